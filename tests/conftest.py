@@ -105,7 +105,9 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
     return FileScheduling(config, log)
 
 
-_API_SERVER_FIXTURES = re.compile(r"kube_(apiserver|cluster|namespace|site|programs)|real\.(shop|lost_objects)")
+_API_SERVER_FIXTURES = re.compile(
+    r"kube_(apiserver|cluster|namespace|programs)|real\.(chart_namespace|helm_cluster|shop|lost_objects)"
+)
 
 
 @cache

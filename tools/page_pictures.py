@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from fakes.page_client import served
+from fakes.page_client import serve_status_page
 from real.peers.chromium import Chromium, find_chromium
 
 IMAGES_DIR = Path(__file__).resolve().parents[1] / "docs" / "images"
@@ -32,12 +32,16 @@ def take_screenshots(directory: Path, *, full_page: bool = False) -> list[Path]:
     if program is None:
         raise SystemExit("cannot find chromium in PATH or in .tools. Install it, or run `make tools-all`.")
     paths = []
-    with served() as client, tempfile.TemporaryDirectory() as scratch, Chromium(program, Path(scratch)) as browser:
+    with (
+        serve_status_page() as client,
+        tempfile.TemporaryDirectory() as scratch,
+        Chromium(program, Path(scratch)) as browser,
+    ):
         for name, (path, viewport) in SCREENSHOTS.items():
             tab = browser.open(f"http://127.0.0.1:{client.port}/{path}", **viewport)
-            tab.value("document.dispatchEvent(new Event('visibilitychange'))")
+            tab.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
             tab.wait_for("document.getElementById('live').classList.contains('renewed')")
-            (directory / name).write_bytes(tab.picture(whole=full_page))
+            (directory / name).write_bytes(tab.screenshot(full_page=full_page))
             paths.append(directory / name)
     return paths
 

@@ -37,8 +37,8 @@ from bench.bench_startup import PROGRAM, bucket_url
 from etcd_dr.adapters.programs import start_child
 from etcd_dr.domain.layout import SnapshotId, format_compact_time
 from etcd_dr.domain.signatures import SignedRecord
-from fakes.signers import Person
-from real.peers.local_cluster import encoded, preferred_etcd_binaries
+from fakes.signers import SigningUser
+from real.peers.local_cluster import preferred_etcd_binaries, to_base64
 from real.peers.s3_server import ADMIN, wait_until
 from real.peers.weed import WeedS3
 
@@ -87,18 +87,18 @@ def main() -> None:
 
 def prepare(work: Path, count: int, stack: contextlib.ExitStack) -> dict[str, Any]:
     """Start etcd, fill the directory `store`, and return the configuration."""
-    owner = Person(work, "owner")
+    owner = SigningUser(work, "owner")
     clusters = start_fleet(work, 1, preferred_etcd_binaries(os.environ), stack)
     with clusters[0].gateway() as gateway:  # Create one revision for each snapshot.
         for _ in range(count):
-            gateway.call("/v3/kv/put", {"key": encoded(b"/registry/leases/one")})
+            gateway.call("/v3/kv/put", {"key": to_base64(b"/registry/leases/one")})
     (work / "pki").mkdir()
     for number in range(20):
         (work / "pki" / f"certificate-{number}.crt").write_text("x" * 1100)
     subprocess.run([*PROGRAM, "keygen", "-q", "--to", work / "key"], check=True, capture_output=True)
     config = fleet_config(clusters, work, workers=2, round_seconds=15)
     config["encryption"] = {"recipients": re.findall(r"age1\w+", (work / "key").read_text())}
-    config["trust"] = {"signing_key": str(owner.key_file), "signers": [owner.line]}
+    config["trust"] = {"signing_key": str(owner.key_file), "signers": [owner.public_key_line]}
     config["clusters"][0] |= {"retention": {"keep_within": "500d"}, "companions": {"files": [str(work / "pki")]}}
     config["clusters"][0] |= {"schedule": {"cron": "0 0 1 1 *"}, "objectives": {}}
     (work / "etcd-dr.yaml").write_text(json.dumps(config))
@@ -107,7 +107,7 @@ def prepare(work: Path, count: int, stack: contextlib.ExitStack) -> dict[str, An
     return config
 
 
-def clone_snapshot(root: Path, owner: Person, count: int) -> None:
+def clone_snapshot(root: Path, owner: SigningUser, count: int) -> None:
     """Replace the only snapshot with `count` hourly clones, of which the newest is one minute old."""
     [folder] = (root / "snapshots").iterdir()
     sign = owner.signatures().sign

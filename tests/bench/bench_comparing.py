@@ -23,7 +23,7 @@ from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.workflows.changes.compare import ChangeDigests
 from fakes.catalog import snapshot
 from fakes.etcd_database import EtcdDatabase
-from fakes.stored_changes import changes_of
+from fakes.stored_changes import make_change_batch
 
 BATCH_SIZE = 10_000
 OLD_BYTES = 1024
@@ -40,7 +40,7 @@ def main() -> None:
     changes = 1000 if options.smallest else options.changes
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "snapshot.db"
-        database = EtcdDatabase.of_keys(100)
+        database = EtcdDatabase.with_keys(100)
         path.write_bytes(database.to_bytes())
         after = database.revision + old
         digests = ChangeDigests(Path(directory))
@@ -48,13 +48,13 @@ def main() -> None:
         digests.reset(snapshot("2026-08-20").id, after=after)
         with NewRecords(Path(directory)) as records:
             for batch in _batches(database.revision + 1, old, OLD_BYTES):
-                records.add(changes_of(batch))
+                records.add(make_change_batch(batch))
             for batch in _batches(after + 1, changes, CHANGE_BYTES):
                 first, payload = _segment(batch)
                 started = time.process_time()
                 digests.add_payload(payload, first)
                 digest_seconds += time.process_time() - started
-                records.add(changes_of(batch))
+                records.add(make_change_batch(batch))
             records.seal()
             extend_database(path, records)
 

@@ -25,7 +25,7 @@ from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds
 from real.peers.local_cluster import preferred_etcd_binaries
-from real.peers.s3_server import ADMIN, program_beside_python
+from real.peers.s3_server import ADMIN, venv_program
 from real.peers.weed import WeedS3
 
 RATIO_TARGET = 1.5
@@ -126,7 +126,7 @@ def import_uncompressed(file: Path, store: Store) -> None:
 
 
 def run(program: str, *arguments: str) -> Measurement:
-    command = [program_beside_python(program), *arguments]
+    command = [venv_program(program), *arguments]
     cpu_before = child_cpu_seconds()
     started = time.perf_counter()
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=ENVIRONMENT, text=True)

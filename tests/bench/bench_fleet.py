@@ -40,7 +40,7 @@ import psutil
 import yaml
 
 from etcd_dr.adapters.programs import start_child
-from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, encoded, preferred_etcd_binaries
+from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, preferred_etcd_binaries, to_base64
 from real.peers.s3_server import wait_until
 
 KEYS = 300
@@ -82,7 +82,7 @@ def start_fleet(work: Path, count: int, binaries: EtcdBinaries, stack: contextli
         stack.callback(cluster.kill)
         cluster.__enter__()
         puts = [
-            {"requestPut": {"key": encoded(b"/registry/pods/%04d" % n), "value": encoded(os.urandom(512))}}
+            {"requestPut": {"key": to_base64(b"/registry/pods/%04d" % n), "value": to_base64(os.urandom(512))}}
             for n in range(KEYS)
         ]
         with cluster.gateway() as gateway:

@@ -30,8 +30,8 @@ from bench.processor_time import child_cpu_seconds
 from builders.command_line import CommandLine
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from real.etcd_command_line import etcdctl_environment
-from real.peers.local_cluster import ClusterSettings, LocalCluster, encoded, preferred_etcd_binaries, revision_of
-from real.peers.s3_server import program_beside_python
+from real.peers.local_cluster import ClusterSettings, LocalCluster, preferred_etcd_binaries, revision_of, to_base64
+from real.peers.s3_server import venv_program
 
 SPEEDUP_TARGET = 10
 MEMORY_TARGET_MB = 200
@@ -135,7 +135,7 @@ def measure_restore(cluster: LocalCluster, values: dict[bytes, bytes], source: s
     if source == "snapshot":
         run(cluster, "snapshot", "save", *flags)
     with cluster.members[0].gateway(timeout_seconds=120) as gateway:
-        response = gateway.call("/v3/kv/deleterange", {"key": encoded(PREFIX), "range_end": encoded(PREFIX_END)})
+        response = gateway.call("/v3/kv/deleterange", {"key": to_base64(PREFIX), "range_end": to_base64(PREFIX_END)})
         if source == "snapshot":
             gateway.call("/v3/kv/compaction", {"revision": revision_of(response), "physical": True})
 
@@ -162,7 +162,7 @@ def read_keys(cluster: LocalCluster) -> dict[bytes, bytes]:
 
 
 def run(cluster: LocalCluster, *arguments: str) -> Measurement:
-    command = [program_beside_python("etcd-dr"), *arguments]
+    command = [venv_program("etcd-dr"), *arguments]
     environment = etcdctl_environment(cluster) | {"ETCD_DR_SCRATCH_DIR": str(cluster.directory)}
     cpu_before = child_cpu_seconds()
     started = time.perf_counter()

@@ -27,7 +27,7 @@ from etcd_dr.errors import KubernetesError
 from etcd_dr.ports.kubernetes import ApiAccess
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.disasters import lose_data
-from real.kubeadm.fixtures import protected, why_not
+from real.kubeadm.fixtures import kubeadm_skip_reason, protected
 from real.kubeadm.machines import Machine, wait_for
 from real.kubeadm.protected import ProtectedCluster
 from real.peers.local_cluster import preferred_etcd_binaries
@@ -50,7 +50,7 @@ def main() -> int:
     parser.add_argument("--smallest", action="store_true", help="run with one node as a smoke test")
     options = parser.parse_args()
     kit = kubeadm.find(os.environ)
-    skip_reason = why_not()
+    skip_reason = kubeadm_skip_reason()
     tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
     helm = shutil.which("helm", path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
     if kit is None or skip_reason or helm is None:

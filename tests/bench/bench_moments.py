@@ -51,7 +51,7 @@ from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
 from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.events import RecordingEvents, RecordingProgress
-from fakes.toolset import GivenToolset
+from fakes.toolset import FakeToolset
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 
 RATIO_TARGET = 1.4
@@ -122,12 +122,12 @@ def measure(directory: Path, *arguments: str | Path) -> Run:
     return run
 
 
-def toolset(directory: Path) -> GivenToolset:
+def toolset(directory: Path) -> FakeToolset:
     identity = directory / "identity"
     recipient = str(pyrage.x25519.Identity.from_str(identity.read_text().strip()).to_public())
     store = DirectoryObjectStore(DirectorySection(path=directory / "store"), clock=SystemClock(), tokens=SystemTokens())
     context = Context(SystemClock(), SystemTokens(), RecordingEvents(), RecordingProgress(), CancellationSwitch())
-    return GivenToolset(
+    return FakeToolset(
         context=context,
         store=store,
         layout=LAYOUT,

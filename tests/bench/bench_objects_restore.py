@@ -28,9 +28,9 @@ import time
 from pathlib import Path
 
 from etcd_dr.ports.kubernetes import KubernetesObject
-from real.lost_objects import administrator, command_for
+from real.lost_objects import kube_command_line, open_admin_api
 from real.peers.kube_apiserver import KubeApiserver
-from real.peers.kube_controllers import KubeControllers, takes_pods
+from real.peers.kube_controllers import KubeControllers, is_ready_for_pods
 from real.peers.local_cluster import preferred_etcd_binaries
 from real.shop import delete_shop, fill_shop, settle, shop_objects, wait_while
 from tools import envtest
@@ -104,8 +104,10 @@ def measure_application(
     created.discard(("ServiceAccount", "default"))  # A controller races to create this in every new namespace.
     delete_shop(server, namespace)
     server.make_namespace(namespace)
-    with administrator(server) as api:  # kubectl cannot create a pod until its service account is ready.
-        wait_while(lambda: None if takes_pods(api.get, namespace, release=server.release) else "no token for pods yet")
+    with open_admin_api(server) as api:  # kubectl cannot create a pod until its service account is ready.
+        wait_while(
+            lambda: None if is_ready_for_pods(api.get, namespace, release=server.release) else "no token for pods yet"
+        )
     items = [
         strip_server_fields(manifest)
         for manifest in before.values()
@@ -136,7 +138,7 @@ def measure_config_maps(
 
 def restore(server: KubeApiserver, namespace: str, directory: Path) -> tuple[int, float, list[KubernetesObject]]:
     """Restore a deleted namespace. Return the number of objects created, the seconds and the per-object results."""
-    result = command_for(server, directory)(
+    result = kube_command_line(server, directory)(
         "objects", "restore", "-n", namespace, "--before-deletion", "--yes", "-o", "json"
     )
     match = re.search(r"(\d+) objects created in (?:(\d+)m )?([\d.]+)s", result.err)

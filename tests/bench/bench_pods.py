@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any
 
 from bench.etcd_files import Dataset, snapshot_file
-from real.kubeadm.fixtures import why_not
+from real.kubeadm.fixtures import kubeadm_skip_reason
 from real.kubeadm.machines import Network
-from real.kubeadm.pods import EtcdSet, node_for_pods
-from real.kubeadm.store import WeedBeside
+from real.kubeadm.pods import EtcdStatefulSet, node_for_pods
+from real.kubeadm.store import ExternalS3Server
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 from tools import container_image, image_archive, kubeadm
 
@@ -30,7 +30,7 @@ RESTORE_SCRIPT = """cd /data; etcdutl snapshot restore db --data-dir new --bump-
 --initial-cluster $1 --initial-advertise-peer-urls https://$0.etcd:2380; rm db; mv new/member/wal new/member ."""
 
 
-class LargeStatefulSet(EtcdSet):
+class LargeStatefulSet(EtcdStatefulSet):
     def _manifests(self, **overrides: str) -> dict[str, Any]:
         manifests = super()._manifests(**overrides)
         [etcd] = manifests["StatefulSet"]["spec"]["template"]["spec"]["containers"]
@@ -86,7 +86,7 @@ class LargeStatefulSet(EtcdSet):
 
 
 def measure(
-    etcd: LargeStatefulSet, store: WeedBeside, programs: EtcdBinaries, *, megabytes: int, methods: list[str]
+    etcd: LargeStatefulSet, store: ExternalS3Server, programs: EtcdBinaries, *, megabytes: int, methods: list[str]
 ) -> None:
     dataset = Dataset(
         f"{megabytes}MB", 100 * megabytes, 10_000, make_value=lambda r, n: r.randbytes(n // 2).hex().encode()
@@ -130,8 +130,8 @@ if __name__ == "__main__":
     options = parser.parse_args()
     kit = kubeadm.find(os.environ)
     binaries = preferred_etcd_binaries(os.environ)
-    if kit is None or why_not():
-        parser.exit(0, f"not measured: {why_not()}\n")
+    if kit is None or kubeadm_skip_reason():
+        parser.exit(0, f"not measured: {kubeadm_skip_reason()}\n")
     with (
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as scratch,
         Network(directory := Path(scratch)) as network,
@@ -147,7 +147,7 @@ if __name__ == "__main__":
             "cp1", image_archive.build_from_checkout(directory / "etcd-dr.tar", name=ETCD_DR_IMAGE, environ=os.environ)
         )
         with (
-            WeedBeside(directory / "store", network) as weed,
+            ExternalS3Server(directory / "store", network) as weed,
             LargeStatefulSet(node, directory, etcd=binaries, volume="20Gi") as statefulset,
         ):
             statefulset.client.close()

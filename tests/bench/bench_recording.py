@@ -22,7 +22,7 @@ import grpc
 
 from etcd_dr.domain.protobuf import encode_field, parse_protobuf
 from real.peers.local_cluster import ClusterSettings, LocalCluster, preferred_etcd_binaries
-from real.recording_rig import RecordingRig
+from real.recording_harness import LiveRecordingHarness
 
 VALUE_BYTES = 535  # The size of a node Lease, which is the most frequent write in Kubernetes.
 KEYS = 5000
@@ -77,12 +77,12 @@ def main() -> None:
         LocalCluster(Path(directory) / "etcd", binaries=binaries, settings=settings) as cluster,
     ):
         (Path(directory) / "recording").mkdir()
-        harness = RecordingRig(cluster, Path(directory) / "recording")
+        harness = LiveRecordingHarness(cluster, Path(directory) / "recording")
         writer = Writer(cluster, batch_size=options.together)
         member_pid = cluster.members[0].pid or 0
         writer.write(rate=rate, seconds=seconds / 4)
         baseline = measure(writer, member_pid, rate=rate, seconds=seconds)
-        operator = harness.operator()
+        operator = harness.start_operator()
         harness.wait_until_recording()
         cpu_before = cpu_seconds(operator.process.pid)
         recorded = measure(writer, member_pid, rate=rate, seconds=seconds)

@@ -36,11 +36,11 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
 from etcd_dr.workflows.transfer import fetch_snapshot
 from fakes.context import fake_context
-from fakes.toolset import GivenToolset
+from fakes.toolset import FakeToolset
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, preferred_etcd_binaries
 from real.peers.weed import WeedS3
+from real.recovery_driver import RecoveryDriver
 from real.recovery_parts import LAYOUT
-from real.recovery_rig import RecoveryRig
 from real.store_settings import open_bucket, s3_section
 
 BUCKET = "bench"
@@ -108,7 +108,7 @@ def measure(dataset: Dataset, binaries: EtcdBinaries) -> Round:
 
 
 @contextmanager
-def wiped_cluster(file: Path, binaries: EtcdBinaries) -> Iterator[RecoveryRig]:
+def wiped_cluster(file: Path, binaries: EtcdBinaries) -> Iterator[RecoveryDriver]:
     """Provide three wiped members and a bucket with one snapshot."""
     BENCH_DIRECTORY.mkdir(exist_ok=True)
     settings = ClusterSettings(
@@ -121,15 +121,15 @@ def wiped_cluster(file: Path, binaries: EtcdBinaries) -> Iterator[RecoveryRig]:
             LocalCluster(directory / "cluster", binaries=binaries, settings=settings) as cluster,
         ):
             store = open_bucket(s3_section(s3, s3.make_bucket(BUCKET), directory / "keys", part_size_bytes=16 << 20))
-            with RecoveryRig(cluster, directory, store=store) as driver:
+            with RecoveryDriver(cluster, directory, store=store) as driver:
                 import_snapshot(file, driver)
                 driver.wipe("m1", "m2", "m3")
                 yield driver
 
 
-def import_snapshot(file: Path, driver: RecoveryRig) -> None:
+def import_snapshot(file: Path, driver: RecoveryDriver) -> None:
     snapshots = driver.snapshots
-    dependencies = GivenToolset(
+    dependencies = FakeToolset(
         scratch=snapshots.scratch,
         decoder=snapshots.decoder,
         context=snapshots.context,
@@ -140,8 +140,8 @@ def import_snapshot(file: Path, driver: RecoveryRig) -> None:
     import_file(file, ImportRequest(taken_by="bench"), snapshots.catalog, dependencies=dependencies)
 
 
-def measure_baseline(driver: RecoveryRig, plan: Plan, binaries: EtcdBinaries) -> Baseline:
-    driver.end_all()
+def measure_baseline(driver: RecoveryDriver, plan: Plan, binaries: EtcdBinaries) -> Baseline:
+    driver.stop_all()
     work = driver.directory / "baseline"
     work.mkdir()
     snapshot = driver.snapshots.catalog.snapshots[0]
@@ -178,7 +178,7 @@ def restore_once(plan: Plan, work: Path, binaries: EtcdBinaries) -> None:
     subprocess.run(command, check=True, capture_output=True)
 
 
-def start_one(driver: RecoveryRig, plan: Plan, work: Path) -> float:
+def start_one(driver: RecoveryDriver, plan: Plan, work: Path) -> float:
     """Time the start of a single member on the restored data directory, and then stop it."""
     member = driver.cluster.member("m1")
     recovered_dir = member.data_dir.with_name("m1.recovered")
@@ -191,7 +191,7 @@ def start_one(driver: RecoveryRig, plan: Plan, work: Path) -> float:
     return seconds
 
 
-def start_three(driver: RecoveryRig) -> float:
+def start_three(driver: RecoveryDriver) -> float:
     """Time a cold start of the three recovered members."""
     return timed(lambda: (driver.cluster.start(), driver.cluster.wait_until_healthy(deadline_seconds=300)))
 

@@ -33,7 +33,7 @@ from bench.live_etcd import LiveEtcd, serve_snapshot
 from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds, cpu_ratio
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
-from real.peers.s3_server import ADMIN, program_beside_python
+from real.peers.s3_server import ADMIN, venv_program
 from real.peers.weed import WeedS3
 
 BUCKET = "bench"
@@ -200,7 +200,7 @@ def measure_baseline(work: Path, etcd: LiveEtcd, s3: WeedS3, binaries: EtcdBinar
         "RCLONE_CONFIG_LOCAL_ACCESS_KEY_ID": ADMIN.access_key,
         "RCLONE_CONFIG_LOCAL_SECRET_ACCESS_KEY": ADMIN.secret_key,
     }
-    upload = timed([program_beside_python("rclone"), "copyto", target, f"local:{BUCKET}/baseline/snapshot.db"], remote)
+    upload = timed([venv_program("rclone"), "copyto", target, f"local:{BUCKET}/baseline/snapshot.db"], remote)
     target.unlink()
     return BaselineRun(child_cpu_seconds() - cpu_before, save, status, upload)
 

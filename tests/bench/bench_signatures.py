@@ -33,7 +33,7 @@ from etcd_dr.workflows.snapshots.commit import put_manifest
 from fakes.catalog import snapshot
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
-from fakes.signers import Person
+from fakes.signers import SigningUser
 
 SNAPSHOTS = 1000
 SIGNATURES = 500
@@ -50,9 +50,9 @@ def main() -> None:
     calls = 1 if options.smallest else options.calls
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
-        owner = Person(directory, "owner")
+        owner = SigningUser(directory, "owner")
         fill_store(directory / "store", owner, snapshots)
-        without_signer, with_signer = (list_command(directory, signers) for signers in ([], [owner.line]))
+        without_signer, with_signer = (list_command(directory, signers) for signers in ([], [owner.public_key_line]))
         pairs = [(time_command(without_signer), time_command(with_signer)) for _ in range(calls)]
         for label, timings in zip(
             (f"snapshot list ({snapshots})", "with a trusted signer"), zip(*pairs, strict=True), strict=True
@@ -65,7 +65,7 @@ def main() -> None:
         print(f"| verify one record | {verifying * 1000:.3f} ms |")
 
 
-def fill_store(directory: Path, owner: Person, count: int) -> None:
+def fill_store(directory: Path, owner: SigningUser, count: int) -> None:
     """Store `count` signed snapshots at hourly intervals, ending an hour ago."""
     store = FakeObjectStore()
     now = datetime.now(UTC).replace(microsecond=0)
@@ -82,10 +82,12 @@ def fill_store(directory: Path, owner: Person, count: int) -> None:
             },
             previous=read_unreferenced_snapshots(Archive(store, LAYOUT, fake_context())),
         )
-        store.plant(LAYOUT.data(entry.id), b"x" * 100)
+        store.add_object(LAYOUT.data(entry.id), b"x" * 100)
         for name, verification in verifications.items():
             key = f"{LAYOUT.verifications(entry.id)}{name}"
-            store.plant(key, store.signatures.sign(canonical_json(verification), record_path=LAYOUT.signing_path(key)))
+            store.add_object(
+                key, store.signatures.sign(canonical_json(verification), record_path=LAYOUT.signing_path(key))
+            )
         put_manifest(Archive(store, LAYOUT, fake_context()), manifest)
     for key in store.keys:
         path = directory / key
@@ -118,7 +120,7 @@ def time_command(command: list[str]) -> tuple[float, float]:
     return time.perf_counter() - started, usage.ru_utime + usage.ru_stime
 
 
-def time_signature(owner: Person, times: int) -> tuple[float, float]:
+def time_signature(owner: SigningUser, times: int) -> tuple[float, float]:
     """Return the median seconds to sign a manifest and to verify its signature."""
     signatures = owner.signatures(trusting=[owner])
     record = canonical_json(snapshot("2026-08-20").manifest)

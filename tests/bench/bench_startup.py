@@ -98,7 +98,7 @@ def fill_store(store: str, directory: Path, snapshots: int) -> None:
     """Import distinct small snapshots with one command."""
     files = []
     for number in range(snapshots):
-        database = EtcdDatabase.of_keys(10 + number).to_bytes()
+        database = EtcdDatabase.with_keys(10 + number).to_bytes()
         path = directory / f"etcd-snapshot-node-{1_690_000_000 + number * 3600}"
         path.write_bytes(database + hashlib.sha256(database).digest())
         files.append(str(path))

@@ -56,7 +56,7 @@ def main() -> None:
         if options.smallest:
             options.file = directory / "tiny"
             options.rounds = 1
-            options.file.write_bytes(EtcdDatabase.of_keys(200).to_bytes())
+            options.file.write_bytes(EtcdDatabase.with_keys(200).to_bytes())
         size = _make_file(directory / "file", options.file, megabytes=options.megabytes)
         with _start_node(directory) as config:
             methods: dict[str, Callable[[], float]] = {

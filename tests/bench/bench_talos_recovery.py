@@ -23,10 +23,10 @@ from grpclib import GRPCError
 
 from etcd_dr.adapters.talos.proto import machine_pb2
 from real.peers.local_cluster import preferred_etcd_binaries
-from real.peers.talos import TalosDouble
-from real.peers.talos.caller import reset_of
-from real.peers.talos.settings import REAL_PACE, Pace, TalosSettings
-from real.talos_site import Site
+from real.peers.talos import TalosSimulator
+from real.peers.talos.client import reset_request
+from real.peers.talos.settings import REAL_TIMINGS, TalosSettings, Timings
+from real.talos_harness import TalosHarness
 
 _TIMEOUT_SECONDS = 900.0
 
@@ -36,7 +36,7 @@ def main() -> None:
     parser.add_argument(
         "--smallest", action="store_true", help="run with short delays as a smoke test (the times are not meaningful)"
     )
-    pace = Pace() if parser.parse_args().smallest else REAL_PACE
+    pace = Timings() if parser.parse_args().smallest else REAL_TIMINGS
     with tempfile.TemporaryDirectory(prefix="bench-talos-recovery-") as scratch:
         directory = Path(scratch)
         manual = _measure_manual(directory / "manual", pace)
@@ -53,21 +53,21 @@ def main() -> None:
     )
 
 
-def _create_simulator(directory: Path, pace: Pace) -> TalosDouble:
+def _create_simulator(directory: Path, pace: Timings) -> TalosSimulator:
     directory.mkdir()
     binaries = preferred_etcd_binaries(os.environ)
-    return TalosDouble(directory / "double", settings=TalosSettings(binaries, pace=pace, load_balancer=True))
+    return TalosSimulator(directory / "double", settings=TalosSettings(binaries, timings=pace, load_balancer=True))
 
 
-def _measure_manual(directory: Path, pace: Pace) -> float:
+def _measure_manual(directory: Path, pace: Timings) -> float:
     """Return the seconds from the snapshot of the survivor until all members are voters."""
     with _create_simulator(directory, pace) as simulator:
         survivor, *lost = simulator.machines
-        Site(simulator, directory).lose(*lost)
-        caller = simulator.caller(survivor)
+        TalosHarness(simulator, directory).wipe(*lost)
+        caller = simulator.client(survivor)
         started = time.monotonic()
-        snapshot = caller.content("EtcdSnapshot")
-        caller.call("Reset", reset_of("EPHEMERAL"))
+        snapshot = caller.download("EtcdSnapshot")
+        caller.call("Reset", reset_request("EPHEMERAL"))
         simulator.wait_until(lambda: survivor.node.etcd_directory_is_empty, deadline_seconds=_TIMEOUT_SECONDS)
         simulator.wait_for_state(survivor, "Preparing", deadline_seconds=_TIMEOUT_SECONDS)
         caller.upload(snapshot)
@@ -77,7 +77,7 @@ def _measure_manual(directory: Path, pace: Pace) -> float:
         return time.monotonic() - started
 
 
-def _all_vote(simulator: TalosDouble) -> bool:
+def _all_vote(simulator: TalosSimulator) -> bool:
     try:
         members = simulator.members()
     except (GRPCError, OSError):  # etcd is not serving requests yet.
@@ -85,15 +85,17 @@ def _all_vote(simulator: TalosDouble) -> bool:
     return len(members) == len(simulator.machines) and not any(member.isLearner for member in members)
 
 
-def _measure_recovery(directory: Path, pace: Pace, *, has_etcd_access: bool) -> dict[str, float]:
+def _measure_recovery(directory: Path, pace: Timings, *, has_etcd_access: bool) -> dict[str, float]:
     """Return the total seconds for each kind of recovery step."""
     with _create_simulator(directory, pace) as simulator:
-        harness = Site(simulator, directory, cluster={"etcd": _etcd_settings(simulator)} if has_etcd_access else {})
-        harness.save()
+        harness = TalosHarness(
+            simulator, directory, cluster={"etcd": _etcd_settings(simulator)} if has_etcd_access else {}
+        )
+        harness.save_snapshot()
         simulator.put(b"/newer", b"than the snapshot")  # Make the survivor the best recovery source.
-        harness.lose(*simulator.machines[1:])
+        harness.wipe(*simulator.machines[1:])
         harness.plan()
-        result = harness.run()
+        result = harness.run_plan()
         assert result.status == 0, result.err
         journal = sorted(directory.glob("store/v1/prod/recoveries/*/journal/*.json"))
         entries: list[dict[str, Any]] = [json.loads(path.read_text()) for path in journal]
@@ -105,7 +107,7 @@ def _measure_recovery(directory: Path, pace: Pace, *, has_etcd_access: bool) -> 
     return steps
 
 
-def _etcd_settings(simulator: TalosDouble) -> dict[str, Any]:
+def _etcd_settings(simulator: TalosSimulator) -> dict[str, Any]:
     tls = simulator.etcd_tls
     files = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
     return {"endpoints": list(simulator.etcd_endpoints), **files}

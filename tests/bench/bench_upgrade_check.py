@@ -29,10 +29,10 @@ from etcd_dr.adapters.platforms import open_nodes
 from etcd_dr.adapters.platforms.member_files import read_member_records
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.ports.control_plane import Node
-from real.peers.control_planes import Plane, systemd_plane
+from real.peers.control_planes import RunningControlPlane, systemd_plane
 from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, preferred_etcd_binaries
-from real.peers.sshd import find_sshd, why_not
+from real.peers.sshd import find_sshd, sshd_skip_reason
 
 VALUE_BYTES = 250_000
 TIMEOUT_SECONDS = 60.0
@@ -50,7 +50,7 @@ def main() -> int:
     log_mb = 5 if options.smallest else options.log_mb
     rounds = 1 if options.smallest else options.rounds
     program = find_sshd(os.environ)
-    skip_reason = why_not(os.environ)
+    skip_reason = sshd_skip_reason(os.environ)
     if program is None or skip_reason:
         print(f"not measured: {skip_reason}")
         return 0
@@ -63,7 +63,7 @@ def main() -> int:
     ):
         with cluster.gateway() as gateway:
             for number in range(log_mb * 1_000_000 // VALUE_BYTES):
-                gateway.put_through(b"/filling/%d" % (number % 100), os.urandom(VALUE_BYTES))
+                gateway.put_with_retries(b"/filling/%d" % (number % 100), os.urandom(VALUE_BYTES))
         with LoadWriter(cluster, seed=1) as load:
             load.wait_for(50)
             durations = measure(build_methods(plane, binaries, Path(directory)), rounds=rounds)
@@ -72,7 +72,9 @@ def main() -> int:
     return 0
 
 
-def build_methods(plane: Plane, binaries: EtcdBinaries, directory: Path) -> Mapping[str, Callable[[], object]]:
+def build_methods(
+    plane: RunningControlPlane, binaries: EtcdBinaries, directory: Path
+) -> Mapping[str, Callable[[], object]]:
     """Return the functions to measure, by row label."""
     [member] = plane.cluster.members
     [node] = plane.control.nodes

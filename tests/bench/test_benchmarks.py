@@ -212,7 +212,7 @@ def required_programs(request: pytest.FixtureRequest, script: str) -> None:
         request.getfixturevalue("kube_programs")
         request.getfixturevalue("stock_program")("kubectl")
     if script in ("bench_kubeadm", "bench_pods"):
-        request.getfixturevalue("kubeadm_kit")
+        request.getfixturevalue("kubeadm_assets")
 
 
 def test_every_benchmark_has_expected_output() -> None:

@@ -19,7 +19,7 @@ from etcd_dr.cli.process import Process
 from etcd_dr.cli.program import run
 
 
-class Stream(io.StringIO):
+class FakeStream(io.StringIO):
     """An in-memory text stream that can simulate a terminal."""
 
     def __init__(self, text: str = "", *, is_terminal: bool = False) -> None:
@@ -31,7 +31,7 @@ class Stream(io.StringIO):
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class CommandResult:
     """The exit status, standard output and standard error of a command."""
 
     status: int
@@ -73,16 +73,16 @@ class CommandLine:
         stdin: str | None = None,
         environment: Mapping[str, str] | None = None,
         stderr_is_terminal: bool = False,
-    ) -> Done:
+    ) -> CommandResult:
         """Run a command. If `stdin` is set, standard input is a terminal at which the user types that text."""
-        out = Stream()
-        err = Stream(is_terminal=stderr_is_terminal)
+        out = FakeStream()
+        err = FakeStream(is_terminal=stderr_is_terminal)
         process = Process(
             environment={**self.environment, **(environment or {})},
-            stdin=Stream(stdin or "", is_terminal=stdin is not None),
+            stdin=FakeStream(stdin or "", is_terminal=stdin is not None),
             stdout=out,
             stderr=err,
             default_config_paths=(self.directory / "etcd-dr.yaml",),
         )
         status = run([str(argument) for argument in arguments], process)
-        return Done(status, out.getvalue(), err.getvalue())
+        return CommandResult(status, out.getvalue(), err.getvalue())

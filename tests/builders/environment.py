@@ -39,7 +39,7 @@ from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotReques
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
 from etcd_dr.workflows.transfer import FetchedSnapshot, fetch_snapshot
 from fakes.change_feed import FakeChangeFeeds
-from fakes.clock import MORNING, CountingTokens, FakeClock
+from fakes.clock import START_TIME, CountingTokens, FakeClock
 from fakes.codec import FakeDecoder, FakeEncoder
 from fakes.context import fake_context
 from fakes.etcd import FakeCluster, FakeEtcdConnector
@@ -49,7 +49,7 @@ from fakes.events import RecordingEvents, RecordingProgress
 from fakes.local_files import FakeScratch
 from fakes.member_probe import FakeMemberProbe
 from fakes.object_store import FakeObjectStore
-from fakes.toolset import GivenToolset
+from fakes.toolset import FakeToolset
 
 ALICE = "age1alice"
 
@@ -63,7 +63,7 @@ class FakeEnvironment:
     layout = ClusterLayout(prefix="backups", cluster="prod")
     limits = SnapshotLimits()
 
-    def __init__(self, directory: Path | None = None, *, keys: int = 200, now: datetime = MORNING) -> None:
+    def __init__(self, directory: Path | None = None, *, keys: int = 200, now: datetime = START_TIME) -> None:
         self._directory = directory
         self._keys = keys
         self.clock = FakeClock(now)
@@ -91,7 +91,7 @@ class FakeEnvironment:
 
     @cached_property
     def database(self) -> EtcdDatabase:
-        return EtcdDatabase.of_keys(self._keys)
+        return EtcdDatabase.with_keys(self._keys)
 
     @cached_property
     def cluster(self) -> FakeCluster:
@@ -139,8 +139,8 @@ class FakeEnvironment:
         return read_catalog(self.archive.with_context(fake_context(clock=FakeClock(now))))
 
     @property
-    def ports(self) -> GivenToolset:
-        return GivenToolset(
+    def ports(self) -> FakeToolset:
+        return FakeToolset(
             connector=self.connector,
             store=self.store,
             layout=self.layout,
@@ -152,29 +152,35 @@ class FakeEnvironment:
             limits=self.limits,
         )
 
-    def share(self, database: EtcdDatabase) -> None:
+    def set_database(self, database: EtcdDatabase) -> None:
         """Replace the database of every member."""
         self.database = database
         _load_database(self.cluster, database)
 
-    def plant(self, snapshot: Snapshot, *, layout: ClusterLayout | None = None, data: bytes | None = None) -> Snapshot:
+    def add_stored_snapshot(
+        self, snapshot: Snapshot, *, layout: ClusterLayout | None = None, data: bytes | None = None
+    ) -> Snapshot:
         """Write a snapshot from `fakes.catalog` directly to the store, with the manifest last."""
         layout = layout or self.layout
-        self.store.plant(layout.data(snapshot.id), b"x" * snapshot.manifest.stored_size_bytes if data is None else data)
+        self.store.add_object(
+            layout.data(snapshot.id), b"x" * snapshot.manifest.stored_size_bytes if data is None else data
+        )
         for verification in snapshot.verifications:
-            self.plant_proof(snapshot, verification, layout=layout)
+            self.add_stored_verification(snapshot, verification, layout=layout)
         if snapshot.pin is not None:
-            self.store.plant(layout.pin(snapshot.id), canonical_json(snapshot.pin))
-        self.store.plant(layout.manifest(snapshot.id), canonical_json(snapshot.manifest))
+            self.store.add_object(layout.pin(snapshot.id), canonical_json(snapshot.pin))
+        self.store.add_object(layout.manifest(snapshot.id), canonical_json(snapshot.manifest))
         return snapshot
 
-    def plant_proof(
+    def add_stored_verification(
         self, snapshot: Snapshot, verification: Verification, *, layout: ClusterLayout | None = None
     ) -> None:
         name = VerificationName(verification.level, verification.at, self.tokens.token())
-        self.store.plant(f"{(layout or self.layout).verifications(snapshot.id)}{name}", canonical_json(verification))
+        self.store.add_object(
+            f"{(layout or self.layout).verifications(snapshot.id)}{name}", canonical_json(verification)
+        )
 
-    def take(
+    def take_snapshot(
         self, *, labels: Mapping[str, str] | None = None, hooks: SnapshotHooks = NO_HOOKS, **options: object
     ) -> SnapshotOutcome:
         """Advance the clock by a minute and take a snapshot. `options` are fields of `TakeSnapshotRequest`."""
@@ -216,12 +222,12 @@ class FakeEnvironment:
         return apply_retention(self.archive, catalog or self.catalog, policy=policy, dry_run=dry_run, changes=changes)
 
     @property
-    def has_left_nothing(self) -> bool:
+    def has_no_leftovers(self) -> bool:
         """Whether no snapshot objects, unfinished uploads, scratch files, streams or connections remain."""
         return not (
             [key for key in self.store.keys if key.startswith(self.layout.snapshots)]
             or list(self.store.unfinished_uploads(""))
-            or self.scratch.left_behind
+            or self.scratch.leftover_files
             or +self.cluster.open_streams
             or +self.cluster.open_connections
         )
@@ -238,7 +244,7 @@ class FakeEnvironment:
 def _load_database(cluster: FakeCluster, database: EtcdDatabase) -> None:
     cluster.live_keys = {b"/registry/pods/": len(database.live_keys())}
     with cluster.changed:
-        cluster.hold(database)
+        cluster.set_history(database)
         for member in cluster.members:
             member.database = database.to_bytes()
-            member.raft_index = member.raft_applied_index = database.entries
+            member.raft_index = member.raft_applied_index = database.applied_index

@@ -30,20 +30,20 @@ from etcd_dr.domain.members.observation import (
     ProbeResult,
 )
 from etcd_dr.errors import Failure
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.health_report import health_report
 from fakes.observations import (
     TIMED_OUT,
-    bent,
     certificate,
     earlier,
     endpoint_of,
     healthy,
     member_id,
     member_list,
-    row,
-    silent,
-    unobserved,
+    member_list_entry,
+    with_responses,
+    with_unreachable,
+    without_endpoint,
     without_quorum,
 )
 
@@ -151,7 +151,7 @@ class HealthCheckBuilder:
 
     def make_unreachable(self, *names: str, error_code: str = "etcd.unreachable", hint: str = "") -> None:
         """Fail every request to these members. The others keep their leader unless you call `lose_quorum`."""
-        self.observation = silent(self.observation, *names, failure=Failure(error_code, "no response", hint))
+        self.observation = with_unreachable(self.observation, *names, failure=Failure(error_code, "no response", hint))
 
     def lose_quorum(self) -> None:
         """Make all reachable members report no leader, and time out the requests that need quorum."""
@@ -159,7 +159,7 @@ class HealthCheckBuilder:
 
     def remove_endpoint(self, name: str) -> None:
         """Stop probing a member. It stays in the member list."""
-        self.observation = unobserved(self.observation, name)
+        self.observation = without_endpoint(self.observation, name)
 
     def add_endpoint_alias(self, url: str, *, member: str, is_configured: bool = True) -> None:
         self._add_endpoint(replace(self.endpoint(member), endpoint=url, is_configured=is_configured))
@@ -182,7 +182,7 @@ class HealthCheckBuilder:
 
     def set_status(self, *names: str, **fields: Unpack[StatusFields]) -> None:
         for name in names:
-            self.observation = bent(self.observation, name, status=fields)
+            self.observation = with_responses(self.observation, name, status=fields)
 
     def set_leader(self, *names: str, leader: str | None) -> None:
         """Set the leader that these members report."""
@@ -201,7 +201,7 @@ class HealthCheckBuilder:
 
     def set_member_list(self, *names: str, voters: Sequence[str], extra: Member | None = None) -> None:
         """Set the member list that these members return."""
-        members = [row(voter) for voter in voters]
+        members = [member_list_entry(voter) for voter in voters]
         if extra is not None:
             members.append(extra)
         self.update_endpoint(*names, members=ProbeResult(member_list(*members)))
@@ -209,7 +209,7 @@ class HealthCheckBuilder:
     # HTTP responses
 
     def set_metrics(self, name: str, **fields: Unpack[MetricsFields]) -> None:
-        self.observation = bent(self.observation, name, metrics=fields)
+        self.observation = with_responses(self.observation, name, metrics=fields)
 
     def remove_metrics(self, *, error_code: str | None = None) -> None:
         """Mark the metrics of all members as not requested, or as failed if `error_code` is specified."""
@@ -222,7 +222,7 @@ class HealthCheckBuilder:
     def restart(self, *names: str, seconds_ago: float = -1) -> None:
         """Set the process start time. The default is just after the store's default snapshot."""
         for name in names:
-            self.set_metrics(name, process_started_at=MORNING.timestamp() - seconds_ago)
+            self.set_metrics(name, process_started_at=START_TIME.timestamp() - seconds_ago)
 
     def set_peer_latency(self, name: str, *, peers: Sequence[str], fast: int = 0, slow: int) -> None:
         """Report `fast` round trips of one millisecond and `slow` round trips of 0.8192 seconds to each peer."""

@@ -50,7 +50,7 @@ class MonitorHarness:
     ) -> None:
         """Set the server or peer certificate that a member presents."""
         member = self.cluster[name]
-        url = member.endpoint if role is CertificateRole.SERVER else member.row.peer_urls[0]
+        url = member.endpoint if role is CertificateRole.SERVER else member.list_entry.peer_urls[0]
         self.probe.certificates[url] = replace(certificate(role, url, days=days_left), **fields)
 
     def set_metrics(self, name: str, **fields: Unpack[MetricsFields]) -> None:

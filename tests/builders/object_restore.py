@@ -53,7 +53,7 @@ class ObjectRestoreHarness:
 
     def create(self, reference: str, **fields: Any) -> Document:
         """Create an object as another client of the API server."""
-        return self.server.make(document(reference, **fields))
+        return self.server.add_object(document(reference, **fields))
 
     def live(self, reference: str) -> Document:
         """Return the server's own document for an object. Modifying it modifies the object."""

@@ -26,11 +26,11 @@ from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.health.count_keys import KeyCounter
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.maintenance.defragment import MaintenancePorts
-from fakes.clock import UnhurriedClock
+from fakes.clock import NoDeadlineClock
 from fakes.codec import FakeDecoder
+from fakes.member_host import FakeMemberHost
 from fakes.restorer import FakeRestorer
-from fakes.throwaway_member import FakeMemberHost
-from fakes.toolset import GivenToolset
+from fakes.toolset import FakeToolset
 
 
 def prod_target(**settings: Any) -> Target:
@@ -45,12 +45,12 @@ def cluster_scope(
     *,
     context: Context,
     leadership: Leadership,
-    tools: Callable[[Cancellation], GivenToolset],
+    tools: Callable[[Cancellation], FakeToolset],
     **scope_fields: Any,
 ) -> ClusterScope:
     """Return the scope of a newly started operator process."""
     board = StatusBoard([initial_cluster_state(target, now=env.clock.now(), reading_interval=timedelta(minutes=5))])
-    observer = ClusterObserver(env.connector, None, clock=UnhurriedClock(env.clock))
+    observer = ClusterObserver(env.connector, None, clock=NoDeadlineClock(env.clock))
     return ClusterScope(
         target=target,
         archive=env.archive.with_context(context),
@@ -169,7 +169,7 @@ class OperatorHarness(FakeEnvironment):
         ]
         return [drill.made_from for drill in drills if drill is not None]
 
-    def tools(self, cancellation: Cancellation) -> GivenToolset:
+    def tools(self, cancellation: Cancellation) -> FakeToolset:
         """Return the dependencies for one run of a job."""
         tools = replace(self.ports, context=self.context.with_cancellation(cancellation))
         if self.drill_directory is None:

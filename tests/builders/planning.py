@@ -61,12 +61,12 @@ class LogLine(StrEnum):
 
 
 class DataChanges(TypedDict, total=False):
-    """Fields of `FakeData`. `entries` is the applied Raft index."""
+    """Fields of `FakeData`."""
 
     cluster_id: int | None
     member_id: int | None
     revision: int | None
-    entries: int
+    applied_index: int
     has_wal: bool
     damage: str
     is_unused: bool
@@ -123,7 +123,7 @@ class PlanningHarness(FakeEnvironment):
         Also asserts that the assessment has no side effects, and that the default plan follows the recommendation.
         """
         stored_objects = self._stored_objects()
-        expected_calls = [[*node.calls, "look"] for node in self.plane.nodes]
+        expected_calls = [[*node.calls, "inspect"] for node in self.plane.nodes]
 
         observed = self.observe(trust_unsigned=options.trust_unsigned)
         result = PlanningResult(observed, PlanAuthor("me@here", "0", self.context), options, self.etcdutl_versions)
@@ -241,7 +241,7 @@ class PlanningHarness(FakeEnvironment):
         """Make both etcd and its node unreachable."""
         for name in names:
             self.member(name).stop()
-            self.node(name).vanish(times=1_000_000)
+            self.node(name).drop_connection(times=1_000_000)
 
     def bootstrap_again(self, *names: str, revision: int = 1) -> None:
         """Leave members stopped after a start on empty disks, with their original IDs but none of the original keys."""
@@ -261,7 +261,7 @@ class PlanningHarness(FakeEnvironment):
                 name, peer_urls=(f"https://{address}:2380",), peer_listeners=("https://0.0.0.0:2380",)
             )
             self.node(name).addresses = frozenset({address, "127.0.0.1"})
-            self.node(name).sought_at = old_urls
+            self.node(name).registered_peer_urls = old_urls
             self.member(name).peer_urls = old_urls
             self.member(name).stop()
 
@@ -272,7 +272,7 @@ class PlanningHarness(FakeEnvironment):
             member.revision = revision
             member.raft_index = raft_index
             member.raft_applied_index = raft_index
-        self.update_data(*names, revision=revision, entries=raft_index)
+        self.update_data(*names, revision=revision, applied_index=raft_index)
 
     def write_during_assessment(self, *, up_to_revision: int) -> None:
         """Advance all members to this revision when a member receives its second status request."""
@@ -287,7 +287,7 @@ class PlanningHarness(FakeEnvironment):
     def expire_peer_certificates(self) -> None:
         expired_at = self.clock.now() - timedelta(hours=1)
         for member in self.cluster.members:
-            [url] = member.row.peer_urls
+            [url] = member.list_entry.peer_urls
             self.probe.certificates[url] = Certificate(
                 role=CertificateRole.PEER,
                 subject=f"CN={member.name}",
@@ -300,9 +300,9 @@ class PlanningHarness(FakeEnvironment):
 
     def expire_client_certificate(self) -> None:
         """Expire /client.crt, which etcd-dr uses to connect to the members."""
-        client, authority = self.probe.own.value
+        client, authority = self.probe.client_certificates.value
         expired = replace(client, not_after=self.clock.now() - timedelta(hours=1))
-        self.probe.own = ProbeResult((expired, authority))
+        self.probe.client_certificates = ProbeResult((expired, authority))
         for member in self.cluster.members:
             member.tls_problem = "the client certificate has expired"
 
@@ -311,7 +311,7 @@ class PlanningHarness(FakeEnvironment):
     def update_data(self, *names: str, **changes: Unpack[DataChanges]) -> None:
         """Change the data on disk. The status that a running member reports does not change."""
         for name in names:
-            self.node(name).learn(**changes)
+            self.node(name).update_data(**changes)
 
     def delete_open_files(self, *names: str) -> None:
         """Delete the data directory while etcd is running and has its files open."""
@@ -333,10 +333,10 @@ class PlanningHarness(FakeEnvironment):
     def set_data_state(self, *names: str, state: DataState) -> None:
         """Make every inspection of the data directory return `state`, regardless of later changes to the data."""
         for name in names:
-            self.node(name)._data_sight = lambda: state  # type: ignore[method-assign]
+            self.node(name)._data_state = lambda: state  # type: ignore[method-assign]
 
     def data_state(self, name: str) -> DataState:
-        return self.node(name)._data_sight()
+        return self.node(name)._data_state()
 
     def set_last_write_time(self, written_at: datetime) -> None:
         """Set the modification time of the files in every data directory."""
@@ -358,12 +358,12 @@ class PlanningHarness(FakeEnvironment):
     def store_member_list(self, name: str, *, voters: Sequence[str] = (), learners: Sequence[str] = ()) -> None:
         """List all current members in the node's database. `voters` and `learners` are its Raft configuration."""
         node = self.node(name)
-        members = tuple(member.row for member in self.cluster.members)
-        node.listed = {member.id: member.peer_urls for member in members}
+        members = tuple(member.list_entry for member in self.cluster.members)
+        node.peer_urls_by_member_id = {member.id: member.peer_urls for member in members}
         if voters:
             voter_ids = frozenset(self.member(voter).id for voter in voters)
             learner_ids = frozenset(self.member(learner).id for learner in learners)
-            node.stored = StoredMembers(members, frozenset(), RaftMembers(voter_ids, learner_ids))
+            node.stored_members = StoredMembers(members, frozenset(), RaftMembers(voter_ids, learner_ids))
 
     # etcd's log
 
@@ -391,7 +391,7 @@ class PlanningHarness(FakeEnvironment):
         revision: int = 900,
         entries: int | None = None,
         keys: int = 1,
-        state: State = "proven",
+        state: State = "verified",
         cluster_id: int = CLUSTER_ID,
         size_bytes: int = 10**6,
         etcd_version: str = "3.5.30",
@@ -410,9 +410,9 @@ class PlanningHarness(FakeEnvironment):
             TopologyMember(
                 id=format_etcd_id(member.id),
                 name=member.name,
-                peer_urls=member.row.peer_urls,
-                client_urls=member.row.client_urls,
-                is_learner=member.row.is_learner,
+                peer_urls=member.list_entry.peer_urls,
+                client_urls=member.list_entry.client_urls,
+                is_learner=member.list_entry.is_learner,
             )
             for member in self.cluster.members
         )
@@ -422,7 +422,7 @@ class PlanningHarness(FakeEnvironment):
             database=template.manifest.database.replace(size_bytes=size_bytes, total_size_bytes=size_bytes),
             trailer_digest=template.manifest.plain_digest,
         )
-        self.plant(template.with_records(manifest=manifest), data=b"data")
+        self.add_stored_snapshot(template.with_records(manifest=manifest), data=b"data")
         return str(template.id)
 
     def record_changes(
@@ -447,5 +447,5 @@ class PlanningHarness(FakeEnvironment):
         member = next((member for member in self.cluster.members if member.name == name), None)
         node = FakeNode(name, data=FakeData(_DATABASE, CLUSTER_ID, member.id if member else 0xF00, revision=1000))
         if member is not None and node.launch is not None:
-            node.launch = replace(node.launch, peer_urls=member.row.peer_urls, client_urls=(member.endpoint,))
+            node.launch = replace(node.launch, peer_urls=member.list_entry.peer_urls, client_urls=(member.endpoint,))
         return node

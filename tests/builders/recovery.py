@@ -46,7 +46,7 @@ from etcd_dr.workflows.journal.store import MirroredJournal, OnEntry, StoreJourn
 from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.control_plane import FakeControlPlane, FakeData, FakeNode
 from fakes.etcd import FakeMember
 from fakes.etcd_database import EtcdDatabase
@@ -58,7 +58,7 @@ from fakes.restorer import FakeRestorer
 ALICE = "alice@home"
 BOB = "bob@office"
 NODES = ("cp1", "cp2", "cp3")
-OTHER_LOCK = RecoveryLock(recovery_id="20260820T050000Z-00000000000b", by=BOB, place="/state", since=MORNING)
+OTHER_LOCK = RecoveryLock(recovery_id="20260820T050000Z-00000000000b", by=BOB, place="/state", since=START_TIME)
 """The lock of an unrelated recovery."""
 
 _OLD_CLUSTER_ID = 0xCDF818194E3A8C32
@@ -71,12 +71,12 @@ class VerifiableRestorer(FakeRestorer):
     source_database: EtcdDatabase | None = None
     """The content of the restore source, or None for the harness's default database."""
 
-    def _make(self, request: MemberRestoreRequest) -> None:
-        super()._make(request)
+    def _create_data_directory(self, request: MemberRestoreRequest) -> None:
+        super()._create_data_directory(request)
         cluster_id, members = expected_ids(request.initial_cluster, request.token)
         wal = request.data_dir / "member" / "wal"
         wal.mkdir()
-        (wal / "0000000000000000-0000000000000000.wal").write_bytes(wal_head(members[request.name], cluster_id))
+        (wal / "0000000000000000-0000000000000000.wal").write_bytes(wal_header(members[request.name], cluster_id))
         if request.bump_revision and request.database is None:
             if self.source_database is None:
                 body = _bumped_default_database(request.bump_revision)
@@ -87,35 +87,35 @@ class VerifiableRestorer(FakeRestorer):
 
 @cache
 def _bumped_default_database(bump: int) -> bytes:
-    return _bumped_database(EtcdDatabase.of_keys(_KEY_COUNT), bump)
+    return _bumped_database(EtcdDatabase.with_keys(_KEY_COUNT), bump)
 
 
 def _bumped_database(database: EtcdDatabase, bump: int) -> bytes:
     """Return the database file after a restore with a revision bump."""
     database = database.copy()
-    database.raise_revision(bump)
+    database.bump_revision(bump)
     return database.to_bytes()
 
 
-def made_plan(recovery_id: str = "20260820T030000Z-000000000001", *, by: str = ALICE) -> Plan:
+def make_empty_plan(recovery_id: str = "20260820T030000Z-000000000001", *, by: str = ALICE) -> Plan:
     """Return a plan without steps."""
     chosen = Candidate(way=RecoveryMethod.START, summary="start it", loss=Loss(text="nothing"))
     facts = PlanFacts(cluster_id="c1", standing="may-return", members=())
-    origin = {"recovery_id": recovery_id, "made_at": MORNING, "made_by": by, "tool_version": "0"}
+    origin = {"recovery_id": recovery_id, "made_at": START_TIME, "made_by": by, "tool_version": "0"}
     return Plan(cluster="prod", platform="local", chosen=chosen, facts=facts, steps=(), **origin)
 
 
-def when_done(kind: str, act: Callable[[], object]) -> OnEntry:
+def after_step(kind: str, action: Callable[[], object]) -> OnEntry:
     """Return an `on_entry` callback that calls `action` after each step of the given kind."""
-    return lambda entry: act() if entry.kind is EntryKind.DONE and kind in entry.step else None
+    return lambda entry: action() if entry.kind is EntryKind.DONE and kind in entry.step else None
 
 
-def entry_count(plan: Plan) -> int:
+def expected_entry_count(plan: Plan) -> int:
     """Return the journal length of a successful run: a start entry, two entries per step and a final entry."""
     return 2 + 2 * len(plan.steps)
 
 
-def wal_head(member_id: int, cluster_id: int) -> bytes:
+def wal_header(member_id: int, cluster_id: int) -> bytes:
     """Return the first two records of a WAL as etcd writes them."""
     metadata = b"\x08" + _varint(member_id) + b"\x10" + _varint(cluster_id)
     record = b"\x08\x01\x10" + _varint(crc32c(metadata)) + b"\x1a" + _varint(len(metadata)) + metadata
@@ -145,7 +145,7 @@ class RecoveryHarness(FakeEnvironment):
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, keys=_KEY_COUNT)
-        self.plane = FakeControlPlane([_node(name, f"m{number}") for number, name in enumerate(NODES, start=1)])
+        self.control_plane = FakeControlPlane([_node(name, f"m{number}") for number, name in enumerate(NODES, start=1)])
         self.kubernetes = FakeKubernetes(dict.fromkeys(NODES, True))
         self.restorer = VerifiableRestorer()
         self.login: FakeLogin | None = None
@@ -160,15 +160,17 @@ class RecoveryHarness(FakeEnvironment):
         self.revisions_by_node: dict[str, int] = {}
         self.revisions_ahead_of_database = 500
 
-        self.save()
-        for node in self.plane.nodes:
+        self.save_snapshot()
+        for node in self.control_plane.nodes:
             node.wipe()
         self.link_members_to_nodes()
 
-    def save(self, database: EtcdDatabase | None = None, *, companions: CompanionRequest | None = None) -> None:
+    def save_snapshot(
+        self, database: EtcdDatabase | None = None, *, companions: CompanionRequest | None = None
+    ) -> None:
         """Start the members, take a snapshot (of `database`, if specified) and stop the members again."""
         if database is not None:
-            self.share(database)
+            self.set_database(database)
             self.restorer.source_database = database
         self.start_members()
         self.clock.advance(60)
@@ -201,13 +203,13 @@ class RecoveryHarness(FakeEnvironment):
 
     def keep_old_data(self) -> None:
         """Give every node a data directory of the old cluster, with etcd running on cp1 and cp2."""
-        for number, node in enumerate(self.plane.nodes, start=1):
+        for number, node in enumerate(self.control_plane.nodes, start=1):
             node.data = FakeData(database=b"old", cluster_id=_OLD_CLUSTER_ID, member_id=number, revision=100)
             node.is_running = node.name != "cp3"
 
     def link_members_to_nodes(self) -> None:
         """Start and stop each fake member when etcd is started or stopped on its node."""
-        for node, member in zip(self.plane.nodes, self.cluster.members, strict=True):
+        for node, member in zip(self.control_plane.nodes, self.cluster.members, strict=True):
             node.on_start = lambda started, member=member: self._start_member(started, member)
             node.on_stop = lambda _, member=member: member.stop()
 
@@ -229,7 +231,8 @@ class RecoveryHarness(FakeEnvironment):
 
     def assessment(self) -> Assessment:
         members = tuple(
-            self._member(node, member) for node, member in zip(self.plane.nodes, self.cluster.members, strict=True)
+            self._member(node, member)
+            for node, member in zip(self.control_plane.nodes, self.cluster.members, strict=True)
         )
         return Assessment(
             cluster="prod",
@@ -276,14 +279,14 @@ class RecoveryHarness(FakeEnvironment):
 
     def rebuild_plan(self, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
         """Return a plan that rebuilds the cluster from m1. If its node cp1 is wiped, give it data first."""
-        if self.plane.node("cp1").data is None:
+        if self.control_plane.node("cp1").data is None:
             self.keep_data_of("cp1")
         return self._plan(RecoveryMethod.REBUILD, "m1", lost_files)
 
     def join_plan(self, *names: str) -> Plan:
         """Return a plan that starts the cluster. The members on the given nodes were added, but never started."""
         self.verdicts_by_node |= dict.fromkeys(names, MemberVerdict.NEVER_STARTED)
-        for node in self.plane.nodes:
+        for node in self.control_plane.nodes:
             if node.name not in names:
                 self.keep_data_of(node.name)
         return self._plan(RecoveryMethod.START, "")
@@ -291,12 +294,12 @@ class RecoveryHarness(FakeEnvironment):
     def keep_data_of(self, name: str) -> None:
         """Give the node an intact database without starting etcd."""
         body = self.database.to_bytes()
-        self.plane.node(name).data = FakeData(database=body, cluster_id=_OLD_CLUSTER_ID, revision=_KEY_COUNT)
+        self.control_plane.node(name).data = FakeData(database=body, cluster_id=_OLD_CLUSTER_ID, revision=_KEY_COUNT)
 
-    def _plan(self, way: RecoveryMethod, target: str, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
+    def _plan(self, method: RecoveryMethod, target: str, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
         self._recoveries = number = self._recoveries + 1
         loss = Loss(revisions=500, text="500 revisions")
-        candidate = Candidate(way=way, target=target, summary="restore it", loss=loss)
+        candidate = Candidate(way=method, target=target, summary="restore it", loss=loss)
         recovery_id = f"20260820T04{number:02d}00Z-00000000000{number}"
         origin = PlanOrigin(recovery_id, f"token-{number}", self.clock.now(), ALICE, "0")
         situation = RecoverySituation(self.assessment(), ProbeResult(self.catalog))
@@ -324,7 +327,7 @@ class RecoveryHarness(FakeEnvironment):
         return RecoveryPorts(
             tools=tools,
             etcd=self.admins,
-            control_plane=self.plane,
+            control_plane=self.control_plane,
             journal=journal,
             workspaces=LocalWorkDirectories(root),
             pause=self._pause,
@@ -350,7 +353,7 @@ class RecoveryHarness(FakeEnvironment):
         ports = ports or self.recovery_ports()
         return run_plan(self.plan, ports, by=by, read_facts=self.read_facts, on_entry=on_entry)
 
-    def fail(
+    def run_expecting_failure(
         self, plan: Plan | None = None, *, ports: RecoveryPorts | None = None, on_entry: OnEntry = lambda _: None
     ) -> StepFailed:
         """Run the plan, assert that a step fails, and return the error."""
@@ -358,10 +361,10 @@ class RecoveryHarness(FakeEnvironment):
             self.run(plan, ports=ports, on_entry=on_entry)
         return raised.value
 
-    def stop_at(self, call: str, *, node: str = "cp2") -> StepFailed:
+    def run_until_node_fails(self, call: str, *, node: str = "cp2") -> StepFailed:
         """Make the node unreachable for one call, run the plan, and return the resulting error."""
-        self.plane.node(node).vanish(call)
-        return self.fail()
+        self.control_plane.node(node).drop_connection(call)
+        return self.run_expecting_failure()
 
     def resume(self, *, state: str = "state", by: str = ALICE, take_over: bool = False) -> RecoveryOutcome:
         ports = self.recovery_ports(state=state)
@@ -384,15 +387,15 @@ class RecoveryHarness(FakeEnvironment):
 
     @property
     def node_calls(self) -> set[str]:
-        return {call for node in self.plane.nodes for call in node.calls}
+        return {call for node in self.control_plane.nodes for call in node.calls}
 
     @property
     def node_states(self) -> list[object]:
-        return [(node.data, node.is_running, dict(node.writers)) for node in self.plane.nodes]
+        return [(node.data, node.is_running, dict(node.writers)) for node in self.control_plane.nodes]
 
     def is_recovered(self) -> bool:
         """Whether every node runs the planned member and its writers, and nothing is locked."""
-        nodes = self.plane.nodes
+        nodes = self.control_plane.nodes
         expected = self.plan.expected.members if self.plan.expected else ()
         return (
             all(node.is_running and node.writers["kube-apiserver"] for node in nodes)

@@ -25,17 +25,17 @@ from etcd_dr.domain.snapshots.verification import HashKvWitness, VerificationLev
 from etcd_dr.domain.stored_membership import ActualRole
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Failure
-from fakes.catalog import State, catalog_of, signed, snapshot, with_proof
-from fakes.change_log import changes_known, compared, segment
-from fakes.clock import MORNING
-from fakes.objectives import standing
+from fakes.catalog import State, catalog_of, signed, snapshot, with_verification
+from fakes.change_log import make_change_log_status, segment, with_log_comparison
+from fakes.clock import START_TIME
+from fakes.objectives import build_objectives_report
 from fakes.observations import CLUSTER_ID, member_id
 
 MINUTE = timedelta(minutes=1)
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)
 CLUSTER_ID_HEX = format_etcd_id(CLUSTER_ID)
-HOUR_OLD_SNAPSHOT = snapshot(MORNING - HOUR, revision=900, cluster_id=CLUSTER_ID_HEX)
+HOUR_OLD_SNAPSHOT = snapshot(START_TIME - HOUR, revision=900, cluster_id=CLUSTER_ID_HEX)
 """A snapshot of the cluster that is not in the store until a test adds it."""
 
 
@@ -46,7 +46,7 @@ class SnapshotFactsBuilder:
     """
 
     def __init__(self) -> None:
-        self._default_snapshot = snapshot(MORNING, revision=900, cluster_id=CLUSTER_ID_HEX)
+        self._default_snapshot = snapshot(START_TIME, revision=900, cluster_id=CLUSTER_ID_HEX)
         self._facts = SnapshotFacts(store="s3://bucket", catalog=catalog_of())
         self.snapshots = [self._default_snapshot]
         self.interval: timedelta | None = DAY
@@ -73,14 +73,17 @@ class SnapshotFactsBuilder:
 
     def set_marker(self, *, cluster_ids: Sequence[str] = (CLUSTER_ID_HEX,), days_ago: float = 30) -> None:
         self.marker = ClusterMarker(
-            cluster="prod", etcd_cluster_ids=tuple(cluster_ids), created_at=MORNING - days_ago * DAY, created_by="test"
+            cluster="prod",
+            etcd_cluster_ids=tuple(cluster_ids),
+            created_at=START_TIME - days_ago * DAY,
+            created_by="test",
         )
 
     def add_snapshot(
         self,
         *,
         days_ago: float = 0,
-        state: State = "proven",
+        state: State = "verified",
         revision: int = 900,
         entries: int | None = None,
         cluster_id: str = CLUSTER_ID_HEX,
@@ -88,7 +91,7 @@ class SnapshotFactsBuilder:
     ) -> None:
         """Add a snapshot. `clock_lead` is how far its writer's clock was ahead of the store's clock."""
         added = snapshot(
-            MORNING - days_ago * DAY, state=state, revision=revision, entries=entries, cluster_id=cluster_id
+            START_TIME - days_ago * DAY, state=state, revision=revision, entries=entries, cluster_id=cluster_id
         )
         if clock_lead is not None:
             added = replace(added, clock_lead=clock_lead)
@@ -116,7 +119,7 @@ class SnapshotFactsBuilder:
             HashKvWitness(member=name, revision=900, compact_revision=revisions[name], live_hash=live_hash, file_hash=1)
             for name, live_hash in hashes.items()
         )
-        self.snapshots[-1] = with_proof(self.snapshots[-1], VerificationLevel.CONSISTENT, witnesses=witnesses)
+        self.snapshots[-1] = with_verification(self.snapshots[-1], VerificationLevel.CONSISTENT, witnesses=witnesses)
 
     def record_decrypted_secrets(self, count_by_node: Mapping[str, int], *, out_of: int) -> None:
         """Record how many sampled Secrets each node's EncryptionConfiguration decrypted."""
@@ -126,8 +129,8 @@ class SnapshotFactsBuilder:
         self._update_manifest(key_files=trials)
 
     def record_drill(self, result: VerificationResult, *, days_ago: float = 0) -> None:
-        self.snapshots[-1] = with_proof(
-            self.snapshots[-1], VerificationLevel.RESTORABLE, result, at=MORNING - days_ago * DAY
+        self.snapshots[-1] = with_verification(
+            self.snapshots[-1], VerificationLevel.RESTORABLE, result, at=START_TIME - days_ago * DAY
         )
 
     def pad_snapshot(self) -> None:
@@ -151,8 +154,8 @@ class SnapshotFactsBuilder:
 
     def set_hidden_snapshot(self, *, days_ago: float) -> None:
         """Report a snapshot of this age that delete markers hide."""
-        hidden = snapshot(MORNING - days_ago * DAY)
-        self._update_catalog(hidden=(HiddenSnapshot(str(hidden.id), hidden.taken_at, hidden_at=MORNING),))
+        hidden = snapshot(START_TIME - days_ago * DAY)
+        self._update_catalog(hidden=(HiddenSnapshot(str(hidden.id), hidden.taken_at, hidden_at=START_TIME),))
 
     def deny_version_listing(self, *, is_versioned: bool | None) -> None:
         failure = HiddenCheckFailure("store.denied", "access denied", "Grant s3:ListBucketVersions.", is_versioned)
@@ -165,7 +168,7 @@ class SnapshotFactsBuilder:
     # Optional features
 
     def record_mass_deletion(self, *, keys_before: int, keys_after: int) -> None:
-        drop = KeyCountDrop(keys_before=keys_before, before_at=MORNING - HOUR, keys_after=keys_after, at=MORNING)
+        drop = KeyCountDrop(keys_before=keys_before, before_at=START_TIME - HOUR, keys_after=keys_after, at=START_TIME)
         deletion = MassDeletion(drop, "20260820T020000Z-aaaa", "20260820T030000Z-bbbb")
         self._facts = replace(self._facts, mass_deletion=deletion)
 
@@ -173,7 +176,7 @@ class SnapshotFactsBuilder:
         self, *, empty_files: int = 0, token_matches: bool = True, clusters: Sequence[str] = ()
     ) -> None:
         """Track another tool's backups. The `empty_files` are newer than the last valid backup."""
-        times = [MORNING + (number + 1) * DAY for number in range(empty_files)]
+        times = [START_TIME + (number + 1) * DAY for number in range(empty_files)]
         bad_files = tuple(
             BadFile(
                 name=f"{time:%d}.db",
@@ -187,7 +190,7 @@ class SnapshotFactsBuilder:
         )
         ledger = ExternalBackupLedger(
             store="file:///backups/",
-            looking_since=MORNING,
+            looking_since=START_TIME,
             bad=bad_files,
             server_token=ServerToken(names=("0123456789ab",), fits=token_matches),
             clusters=tuple(ExternalBackupCluster(members=(name,), files=f"etcd-{name}") for name in clusters),
@@ -204,9 +207,11 @@ class SnapshotFactsBuilder:
         drill_seconds: float | None = None,
     ) -> None:
         """Evaluate the objectives for snapshots of the specified ages, independently of `self.snapshots`."""
-        next_run = None if next_run_in is None else MORNING + next_run_in
+        next_run = None if next_run_in is None else START_TIME + next_run_in
         forecast = ScheduleForecast(next_run, schedule_gap) if next_run or schedule_gap else None
-        report = standing(*snapshot_ages, objectives=objectives, outlook=forecast, drill_seconds=drill_seconds)
+        report = build_objectives_report(
+            *snapshot_ages, objectives=objectives, outlook=forecast, drill_seconds=drill_seconds
+        )
         self._facts = replace(self._facts, objectives=report)
 
     def record_changes(
@@ -219,11 +224,13 @@ class SnapshotFactsBuilder:
         failure: Failure | None = None,
     ) -> None:
         """Add a change log that starts an hour ago and ends `lag_minutes` ago."""
-        base = snapshot(MORNING - HOUR)
-        newest = compared(snapshot(MORNING - HOUR / 2), base, agrees=matches_snapshot)
-        log = ChangeLog.of([segment(base, until=MORNING - lag_minutes * MINUTE)])
+        base = snapshot(START_TIME - HOUR)
+        newest = with_log_comparison(snapshot(START_TIME - HOUR / 2), base, agrees=matches_snapshot)
+        log = ChangeLog.of([segment(base, until=START_TIME - lag_minutes * MINUTE)])
         state = RecordingState(waiting_bytes=waiting_mib << 20, gap=gap, failure=failure)
-        self._facts = replace(self._facts, changes=changes_known(log, base, newest, now=MORNING, recording=state))
+        self._facts = replace(
+            self._facts, changes=make_change_log_status(log, base, newest, now=START_TIME, recording=state)
+        )
 
     def _update_manifest(self, **fields: object) -> None:
         last = self.snapshots[-1]

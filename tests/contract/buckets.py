@@ -7,7 +7,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from real.peers.particular_s3 import keeps_versions
+from real.peers.mock_s3 import reports_versioning
 from real.peers.s3_server import S3Server
 from real.peers.s3_versions import VersionHistory
 from real.store_settings import ServedBucket, open_bucket, s3_section
@@ -66,9 +66,9 @@ class MockBucket:
         self._server.close()
 
     def _install_handlers(self) -> None:
-        self._server.habits = [keeps_versions(*self._rules, status=self._versioning)]
+        self._server.quirks = [reports_versioning(*self._rules, status=self._versioning)]
         if self._versioning:
-            self._server.habits.append(self._history)
+            self._server.quirks.append(self._history)
 
 
 Bucket = RealBucket | MockBucket

@@ -96,7 +96,7 @@ class RealClusterDriver(ClusterDriver):
 
     def write(self, revisions: int) -> int:
         with self.cluster.gateway() as gateway:
-            return max(gateway.put_through(b"/contract/%d" % number, bytes(2000)) for number in range(revisions))
+            return max(gateway.put_with_retries(b"/contract/%d" % number, bytes(2000)) for number in range(revisions))
 
     def delete_one(self) -> None:
         with self.admin() as admin:

@@ -15,8 +15,8 @@ import psutil
 from etcd_dr.adapters.processes import command_line
 from etcd_dr.ports.control_plane import Node
 from fakes.control_plane import FakeControlPlane
-from real.kubeadm.pods import EtcdSet
-from real.peers.control_planes import Plane
+from real.kubeadm.pods import EtcdStatefulSet
+from real.peers.control_planes import RunningControlPlane
 
 TIMEOUT_SECONDS = 60
 _recovery_numbers = itertools.count(1)
@@ -104,7 +104,7 @@ class FakeMachine:
 class RealMachine:
     """The first node of a real control plane. Its SSH sessions see the `files` directory at /mnt."""
 
-    def __init__(self, plane: Plane, directory: Path) -> None:
+    def __init__(self, plane: RunningControlPlane, directory: Path) -> None:
         self.plane = plane
         self.member = plane.cluster.members[0]
         self.directory = directory
@@ -117,7 +117,7 @@ class RealMachine:
         return self.member.is_running
 
     def is_writer_running(self) -> bool:
-        return self.plane.writer_runs(self.member.name)
+        return self.plane.is_writer_running(self.member.name)
 
     def append_writer_log(self, line: str) -> None:
         [log] = self.plane.cluster.directory.rglob("*kube-apiserver*.log")
@@ -139,7 +139,7 @@ class RealMachine:
         self.delete_files("member/wal")
 
     def forced_new_cluster(self) -> contextlib.AbstractContextManager[str]:
-        return self.plane.changed_settings(self.member.name, "--force-new-cluster")
+        return self.plane.extra_flag(self.member.name, "--force-new-cluster")
 
     def build_data_directory(self) -> Path:
         return shutil.copytree(self.member.data_dir, self.directory / "built")
@@ -181,7 +181,7 @@ class PodMachine:
 
     has_kubelet = False
 
-    def __init__(self, etcd: EtcdSet, node: Node, directory: Path) -> None:
+    def __init__(self, etcd: EtcdStatefulSet, node: Node, directory: Path) -> None:
         self.etcd = etcd
         self.node = RecoveryNode(node)
         self.directory = directory

@@ -69,21 +69,21 @@ class SimulatedComponents:
         spec = {"holderIdentity": f"{component}-previous", "leaseDurationSeconds": 15}
         self._api.merge(f"{path}/{component}", {"spec": spec})
 
-    def make_account(self, name: str) -> None:
+    def create_service_account(self, name: str) -> None:
         self._create_if_missing(f"/api/v1/namespaces/{name}/serviceaccounts", {"metadata": {"name": "default"}})
 
-    def bind(self, name: str, node: str) -> None:
+    def bind_pod(self, name: str, node: str) -> None:
         target = {"apiVersion": "v1", "kind": "Binding", "target": {"kind": "Node", "name": node}}
         self._create_if_missing(
             f"/api/v1/namespaces/{name}/pods/trial/binding", {"metadata": {"name": "trial"}, **target}
         )
 
-    def run(self, name: str) -> None:
+    def run_pod(self, name: str) -> None:
         """Write a kubelet's first status update, in which the container has exited but the phase is still Pending."""
         terminated = {"name": "trial", "image": "any", "imageID": "", "state": {"terminated": {"exitCode": 0}}}
         self._api.merge(f"/api/v1/namespaces/{name}/pods/trial/status", {"status": {"containerStatuses": [terminated]}})
 
-    def ask_for_certificate(self, node: str) -> None:
+    def request_certificate(self, node: str) -> None:
         """Request a serving certificate for the node, as its kubelet would."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name.from_rfc4514_string(f"CN=system:node:{node},O=system:nodes")
@@ -125,8 +125,8 @@ def _mirror_pod() -> dict[str, Any]:
 @pytest.fixture(params=[pytest.param("fake"), pytest.param("kubernetes", marks=pytest.mark.slow)])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     if request.param == "fake":
-        fake = FakeKubernetes({NODE: True}, works=False)
-        yield Cluster(fake.open(ApiAccess("https://10.0.0.1:6443", b"")), fake, fake.since)
+        fake = FakeKubernetes({NODE: True}, runs_pods=False)
+        yield Cluster(fake.open(ApiAccess("https://10.0.0.1:6443", b"")), fake, fake.restored_revision)
         return
     running: KubeApiserver = request.getfixturevalue("kube_apiserver")
     admin = open_api(kubeconfig=running.admin_kubeconfig)
@@ -148,15 +148,15 @@ def test_pod_trial_reports_the_component_that_must_act_next(cluster: Cluster) ->
     assert cluster.server.failing_ready_checks(deadline=TIMEOUT_SECONDS) == ()
 
     assert all("account" in cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS).missing for _ in range(2))
-    cluster.components.make_account(name)
+    cluster.components.create_service_account(name)
     assert all(
         "kube-scheduler" in cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS).missing for _ in range(2)
     )
-    cluster.components.bind(name, NODE)
+    cluster.components.bind_pod(name, NODE)
     waiting = cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
     assert "kubelet" in waiting.missing
     assert waiting.node == NODE
-    cluster.components.run(name)
+    cluster.components.run_pod(name)
     finished = cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
     assert finished.missing == ""
     assert finished.node == NODE
@@ -196,7 +196,7 @@ def test_lists_nodes_and_pending_certificate_requests(cluster: Cluster) -> None:
     assert [(node.name, node.is_ready) for node in before.nodes] == [(NODE, True)]
     assert before.requests == ()
 
-    cluster.components.ask_for_certificate(NODE)
+    cluster.components.request_certificate(NODE)
 
     [request] = cluster.server.nodes_and_requests(deadline=TIMEOUT_SECONDS).requests
     assert request.signer == "kubernetes.io/kubelet-serving"

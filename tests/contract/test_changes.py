@@ -21,12 +21,12 @@ from etcd_dr.domain.database import KeyVersion
 from etcd_dr.errors import Cancelled, EtcdError, MemberTimeout, RevisionUnavailable
 from etcd_dr.ports.etcd import ChangeFeed, KeyHistory, ReceivedChanges
 from fakes.change_feed import FakeChangeFeeds
-from fakes.data_directory import FakeDataDirectory, opened
+from fakes.data_directory import FakeDataDirectory, open_key_history
 from fakes.etcd import FakeCluster
 from fakes.etcd_section import etcd_section
-from fakes.objects import file_of
-from real.peers.local_cluster import LocalCluster, encoded
-from real.snapshot_rig import compact_through
+from fakes.objects import snapshot_bytes_of
+from real.peers.local_cluster import LocalCluster, to_base64
+from real.snapshot_harness import compact_with_retries
 
 TIMEOUT_SECONDS = 60.0
 A = b"/registry/configmaps/shop/a"
@@ -39,7 +39,7 @@ MEMBERS = 1
 class FakeKeyspace:
     def __init__(self) -> None:
         self._cluster = FakeCluster.of_three()
-        self._cluster.hold(self._cluster.history)
+        self._cluster.set_history(self._cluster.history)
         self.write = self._cluster.commit
         self.compact = self._cluster.compact
 
@@ -59,7 +59,7 @@ class FakeKeyspace:
         )
 
     def open_history(self) -> AbstractContextManager[KeyHistory]:
-        return boltdb.open_versions(file_of(self._cluster.history))
+        return boltdb.open_versions(snapshot_bytes_of(self._cluster.history))
 
 
 class DirectoryKeyspace(FakeDataDirectory):
@@ -70,7 +70,7 @@ class DirectoryKeyspace(FakeDataDirectory):
         self.purge()
 
     def open_history(self) -> AbstractContextManager[KeyHistory]:
-        return opened(self.path)
+        return open_key_history(self.path)
 
 
 class MemberKeyspace:
@@ -83,16 +83,16 @@ class MemberKeyspace:
     def write(self, *operations: tuple[bytes, bytes | None], lease: int = 0) -> int:
         """Write keys in one transaction and return its revision. A value of None deletes the key."""
         changes = [
-            {"requestDeleteRange": {"key": encoded(key)}}
+            {"requestDeleteRange": {"key": to_base64(key)}}
             if value is None
-            else {"requestPut": {"key": encoded(key), "value": encoded(value), "lease": str(lease)}}
+            else {"requestPut": {"key": to_base64(key), "value": to_base64(value), "lease": str(lease)}}
             for key, value in operations
         ]
         return int(self._call("/v3/kv/txn", {"success": changes})["header"]["revision"])
 
     def compact(self, revision: int) -> None:
         with self.cluster.gateway() as gateway:
-            compact_through(gateway, revision)
+            compact_with_retries(gateway, revision)
 
     def grant(self, seconds: int) -> int:
         return int(self._call("/v3/lease/grant", {"TTL": seconds})["ID"])

@@ -40,8 +40,8 @@ from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.kubernetes import ApiAccess
 from etcd_dr.wiring.members import open_control_plane
 from real.kubeadm.cluster import KubeadmCluster
-from real.kubeadm.pods import EtcdSet
-from real.peers.control_planes import Plane, local_plane, static_pod_plane, systemd_plane, wait_for
+from real.kubeadm.pods import EtcdStatefulSet
+from real.peers.control_planes import RunningControlPlane, local_plane, static_pod_plane, systemd_plane, wait_for
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster
 
 
@@ -304,11 +304,13 @@ def test_reports_a_configuration_without_nodes() -> None:
 
 
 @pytest.fixture(scope="module")
-def planes(etcd_binaries: EtcdBinaries, request: pytest.FixtureRequest) -> Iterator[Callable[[str], Plane]]:
+def planes(
+    etcd_binaries: EtcdBinaries, request: pytest.FixtureRequest
+) -> Iterator[Callable[[str], RunningControlPlane]]:
     """A single-node control plane for each platform, started on first use."""
 
     @cache
-    def plane_of(platform: str) -> Plane:
+    def plane_of(platform: str) -> RunningControlPlane:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="etcd-dr-test-", ignore_cleanup_errors=True))
         cluster = stack.enter_context(
             LocalCluster(Path(directory), binaries=etcd_binaries, settings=ClusterSettings(size=1))
@@ -329,7 +331,7 @@ class RealNode:
     platform: str
 
     @pytest.fixture
-    def machine(self, planes: Callable[[str], Plane], tmp_path: Path) -> Iterator[RealMachine]:
+    def machine(self, planes: Callable[[str], RunningControlPlane], tmp_path: Path) -> Iterator[RealMachine]:
         machine = RealMachine(planes(self.platform), tmp_path)
         yield machine
         machine.reset()
@@ -362,7 +364,7 @@ class RealDataContract(RealNode, DataContract):
     ) -> None:
         """etcd may run as a dedicated user."""
         with machine.member.gateway() as gateway:
-            gateway.put_through(b"/contract/before", b"1")
+            gateway.put_with_retries(b"/contract/before", b"1")
         node.stop_etcd()
         built = machine.build_data_directory()
         machine.member.data_dir.chmod(0o750)
@@ -394,12 +396,12 @@ class RemoteDataContract(RealDataContract):
         switch = CancellationSwitch()
         interruptions = {
             Cancelled: partial(switch.cancel, "SIGINT"),
-            NodeUnreachable: machine.plane.hosts["m1"].cut_connections,
+            NodeUnreachable: machine.plane.hosts["m1"].drop_connections,
         }
 
         # Blocking sha256sum prevents the transfer from reaching its final rename.
         with (
-            machine.plane.held("sha256sum"),
+            machine.plane.block_program("sha256sum"),
             contextlib.closing(open_from_config(machine.plane.section(), switch)) as other,
         ):
             for sender, (error, interrupt) in zip(
@@ -420,7 +422,7 @@ class RemoteDataContract(RealDataContract):
         assert not list(machine.member.data_dir.parent.glob("*.partial*"))
 
     def test_node_is_unreachable_until_sshd_restarts(self, machine: RealMachine, node: RecoveryNode) -> None:
-        machine.plane.hosts["m1"].cut()
+        machine.plane.hosts["m1"].power_off()
 
         with pytest.raises(NodeUnreachable) as raised:
             node.inspect()
@@ -478,13 +480,13 @@ class TestStaticPod(RealProcessContract, RemoteDataContract):
         (machine.files / "kubernetes" / "admin.conf").write_bytes(b"kind: Config\n")
 
         assert node.fence_writers() == ("kube-scheduler", "kube-apiserver")
-        assert not machine.plane.writer_runs("m1", kind="kube-scheduler")
+        assert not machine.plane.is_writer_running("m1", kind="kube-scheduler")
         assert node.api_access() == ApiAccess("https://m1:6443", b"kind: Config\n")
         node.start_writers()
         assert machine.is_writer_running() is True
-        assert machine.plane.writer_runs("m1", kind="kube-scheduler") is False
+        assert machine.plane.is_writer_running("m1", kind="kube-scheduler") is False
         node.lift_fence()
-        wait_for(lambda: machine.plane.writer_runs("m1", kind="kube-scheduler"))
+        wait_for(lambda: machine.plane.is_writer_running("m1", kind="kube-scheduler"))
 
     def test_stopping_etcd_also_stops_a_fenced_writer_that_restarted(
         self, machine: RealMachine, node: RecoveryNode
@@ -494,11 +496,11 @@ class TestStaticPod(RealProcessContract, RemoteDataContract):
         Unfenced writers keep running.
         """
         node.stop_etcd()
-        assert machine.plane.writer_runs("m1", kind="kube-scheduler")
-        with machine.plane.no_api_server_reached("m1"):
+        assert machine.plane.is_writer_running("m1", kind="kube-scheduler")
+        with machine.plane.api_server_unreachable("m1"):
             node.fence_writers()
             node.lift_fence()
-            wait_for(lambda: machine.plane.writer_runs("m1", kind="kube-scheduler"))
+            wait_for(lambda: machine.plane.is_writer_running("m1", kind="kube-scheduler"))
             name = "kube-scheduler.yaml"
             root = machine.files / "kubernetes"
             (root / "manifests" / name).rename(root / aside_suffix(node.id) / name)
@@ -506,13 +508,13 @@ class TestStaticPod(RealProcessContract, RemoteDataContract):
             node.stop_etcd()
 
             assert machine.is_writer_running() is True
-            assert machine.plane.writer_runs("m1", kind="kube-scheduler") is False
+            assert machine.plane.is_writer_running("m1", kind="kube-scheduler") is False
 
     def test_works_if_the_kubelet_has_never_reached_an_api_server(
         self, machine: RealMachine, node: RecoveryNode
     ) -> None:
         """In this state, the kubelet ignores removed and changed manifests."""
-        with machine.plane.no_api_server_reached("m1"):
+        with machine.plane.api_server_unreachable("m1"):
             node.fence_writers()
             node.stop_etcd()
             assert machine.is_writer_running() is False
@@ -559,7 +561,7 @@ class TestStaticPod(RealProcessContract, RemoteDataContract):
     @staticmethod
     def stop_etcd_by_following_the_hint(machine: RealMachine) -> NodeFault:
         """Let a stop fail because the kubelet ignores it, run the suggested command, retry, and return the error."""
-        with machine.plane.no_api_server_reached("m1"):
+        with machine.plane.api_server_unreachable("m1"):
             assert machine.node.inspect().is_running is True
             with pytest.raises(NodeFault, match="etcd is still running") as raised:
                 machine.node.stop_etcd(deadline=12)
@@ -581,7 +583,7 @@ class TestSystemd(RealProcessContract):
         wait_for(lambda: machine.member.pid not in (None, killed) and node.inspect().is_running is True)
         node.stop_etcd()
 
-        machine.plane.start_by_hand("m1")
+        machine.plane.start_manually("m1")
 
         assert not machine.is_etcd_running()
         assert any("asserts failed" in line and node.id in line for line in node.inspect().log_tail)
@@ -595,8 +597,8 @@ class TestSystemdData(RemoteDataContract):
 @pytest.fixture(scope="module")
 def etcd(
     pods_node: KubeadmCluster, kube_etcd: EtcdBinaries, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[EtcdSet]:
-    with EtcdSet(pods_node, tmp_path_factory.mktemp("laptop"), etcd=kube_etcd, size=1) as statefulset:
+) -> Iterator[EtcdStatefulSet]:
+    with EtcdStatefulSet(pods_node, tmp_path_factory.mktemp("laptop"), etcd=kube_etcd, size=1) as statefulset:
         statefulset.client.close()
         yield statefulset
 
@@ -607,7 +609,7 @@ class TestPods(ProcessContract, DataContract):
     """Overrides the tests that do not apply to pods with the equivalent behavior or an expected failure."""
 
     @pytest.fixture
-    def machine(self, etcd: EtcdSet, tmp_path: Path) -> Iterator[PodMachine]:
+    def machine(self, etcd: EtcdStatefulSet, tmp_path: Path) -> Iterator[PodMachine]:
         section = etcd.configuration()["clusters"][0]["control_plane"]
         section["pods"]["kubeconfig"] = str(etcd.kubeconfig)
         with etcd.cluster.network.entered(), contextlib.closing(open_from_config(section)) as control:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from builders.recovery import made_plan
+from builders.recovery import make_empty_plan
 from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
@@ -17,7 +17,7 @@ from etcd_dr.errors import Busy, JournalDamaged, ManifestVersionUnknown, UsageEr
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
 
@@ -25,7 +25,7 @@ ID = "20260820T030000Z-000000000001"
 
 
 def entry(number: int, *, kind: EntryKind = EntryKind.BEGUN, by: str = "alice@home") -> JournalEntry:
-    at = MORNING + timedelta(seconds=number)
+    at = START_TIME + timedelta(seconds=number)
     return JournalEntry(recovery_id=ID, number=number, at=at, kind=kind, by=by, facts={"lag": 0, "name": "m1"})
 
 
@@ -53,20 +53,20 @@ def test_plans_are_immutable_and_listed_oldest_first(journal: JournalStore) -> N
     assert journal.entries(ID) == ()
     assert journal.recovery_ids() == []
 
-    for plan in (made_plan(later), made_plan(), made_plan()):
+    for plan in (make_empty_plan(later), make_empty_plan(), make_empty_plan()):
         journal.create(plan)
     with pytest.raises(Busy):
-        journal.create(made_plan(by="mallory@elsewhere"))
+        journal.create(make_empty_plan(by="mallory@elsewhere"))
     journal.put_report(ID, "report.md", b"first")
     journal.put_report(ID, "report.md", b"may be written again")
 
-    assert journal.plan(ID) == made_plan()
+    assert journal.plan(ID) == make_empty_plan()
     assert list(journal.recovery_ids()) == [ID, later]
 
 
 def test_entries_are_immutable_and_returned_in_order(journal: JournalStore) -> None:
     """This makes two concurrent runs of a recovery conflict at their next entry."""
-    journal.create(made_plan())
+    journal.create(make_empty_plan())
     entries = [entry(1), entry(2, kind=EntryKind.INTENT), entry(3, kind=EntryKind.DONE)]
 
     for new_entry in (entries[0], *entries):
@@ -79,7 +79,7 @@ def test_entries_are_immutable_and_returned_in_order(journal: JournalStore) -> N
 
 
 def test_missing_entry_is_reported_as_damage(journal: JournalStore) -> None:
-    journal.create(made_plan())
+    journal.create(make_empty_plan())
     journal.append(entry(1))
     journal.append(entry(3))
 
@@ -99,7 +99,7 @@ def test_rejects_invalid_recovery_ids_and_report_names(journal: JournalStore) ->
 
 def test_files_are_private_and_partial_writes_are_ignored(tmp_path: Path) -> None:
     journal = DirectoryJournal(root := tmp_path / "state" / "recoveries")
-    journal.create(made_plan())
+    journal.create(make_empty_plan())
     journal.append(entry(1))
     journal.put_report(ID, "report.json", b"{}")
 
@@ -113,7 +113,7 @@ def test_files_are_private_and_partial_writes_are_ignored(tmp_path: Path) -> Non
 def test_rejects_a_malformed_entry_and_an_unknown_format_version(tmp_path: Path) -> None:
     journal = DirectoryJournal(tmp_path)
     path = tmp_path / ID / "journal" / "000001.json"
-    journal.create(made_plan())
+    journal.create(make_empty_plan())
 
     path.write_bytes(b'{"version": 1, "number": "x"}')
     with pytest.raises(JournalDamaged) as raised:

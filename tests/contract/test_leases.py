@@ -13,13 +13,13 @@ import pytest
 from etcd_dr.domain.operator.leadership import LeaseRecord
 from etcd_dr.errors import ApiUnreachable, ResourceConflict
 from etcd_dr.ports.operator import Leases
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.leases import FakeLeaseApi
 from real.peers.kube_apiserver import KubeApiserver
 
 Connect = Callable[..., Leases]
 LEASE = LeaseRecord(
-    "prod", holder="a", transitions=1, lease_seconds=30, acquired_at=MORNING, renewed_at=MORNING, wanted_by="b"
+    "prod", holder="a", transitions=1, lease_seconds=30, acquired_at=START_TIME, renewed_at=START_TIME, wanted_by="b"
 )
 
 
@@ -49,7 +49,7 @@ def test_stores_a_lease_unchanged_except_for_a_new_version(connect: Connect) -> 
     stored = LEASE
     assert leases.list() == ()
 
-    for change in ({}, {"renewed_at": MORNING + timedelta(seconds=5.123456), "wanted_by": ""}, {"holder": ""}):
+    for change in ({}, {"renewed_at": START_TIME + timedelta(seconds=5.123456), "wanted_by": ""}, {"holder": ""}):
         wanted = replace(stored, **change)
         stored = leases.put(wanted)
 

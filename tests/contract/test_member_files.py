@@ -25,10 +25,10 @@ from etcd_dr.errors import Cancelled, EtcdError, NodeError
 from etcd_dr.ports.control_plane import MemberFiles
 from fakes.bolt_file import BoltFile
 from fakes.member_log import MemberLogFile, put
-from fakes.talos import FakeNode
+from fakes.talos import FakeTalosNode
 from real.peers.sshd import Sshd, SshdProgram
-from real.peers.talos import TalosDouble
-from scenarios.file_traces import file_traces
+from real.peers.talos import TalosSimulator
+from scenarios.file_state import read_file_state
 
 TIMEOUT_SECONDS = 120.0
 MEMBER = DATABASE_FILE.removesuffix("/snap/db")
@@ -49,8 +49,8 @@ def _open_fake(member: Path) -> MemberFiles:
     )
 
 
-def _fake_node(member: Path) -> FakeNode:
-    node = FakeNode("10.0.0.1:50000")
+def _fake_node(member: Path) -> FakeTalosNode:
+    node = FakeTalosNode("10.0.0.1:50000")
     for directory in filter(Path.is_dir, member.iterdir()):
         entries = [FileEntry(path.name, path.stat().st_size, path.is_dir()) for path in directory.iterdir()]
         node.directories[f"{MEMBER}/{directory.name}"] = tuple(entries)
@@ -70,7 +70,7 @@ def member(tmp_path: Path) -> Path:
     second = first.next(sequence=1)
     second.add(put(b"/b", b"v"))
     for log in (first, second):
-        (member / "wal" / log.name).write_bytes(log.sealed(allocated=3_000_000))
+        (member / "wal" / log.name).write_bytes(log.committed_bytes(allocated=3_000_000))
     (member / "wal" / "0.tmp").write_bytes(bytes(4096))
     (member / "snap" / SNAPSHOT).write_bytes(b"snapshot" * 1000)
     (member / "snap" / f"{SNAPSHOT}.broken").write_bytes(b"")
@@ -86,7 +86,7 @@ class MemberFilesContract:
         """Only the used part of a WAL file is read. etcd preallocates 64 MB, of which a new file uses a few
         kilobytes.
         """
-        before = file_traces(member)
+        before = read_file_state(member)
         files = open_files(member)
 
         assert list(files.snapshots) == [SNAPSHOT]
@@ -102,7 +102,7 @@ class MemberFilesContract:
         with contextlib.suppress(PeekFailed):  # Talos cannot seek, so the database is read from etcd instead
             assert files.database().versions == StoredVersions(cluster="3.5.0")
         files.find_v2_markers(files.logs)
-        assert file_traces(member) == before
+        assert read_file_state(member) == before
 
     def test_finds_wal_files_with_v2_markers_in_order(self, open_files: OpenFiles, member: Path) -> None:
         """If the files cannot be searched, all are returned. The offset of the last marker is optional."""
@@ -170,7 +170,7 @@ class TestFakeTalos(MemberFilesContract):
             log = MemberLogFile()
             log.add(put(b"/a", bytes(size)))
             log.entry(V2_REQUEST)
-            raw = log.sealed(allocated=100_000)
+            raw = log.committed_bytes(allocated=100_000)
             (member / "wal" / log.name).write_bytes(raw)
             offsets.append(raw.rfind(b"\x12\x03PUT\x1a"))
 
@@ -204,8 +204,8 @@ class TestTalos(MemberFilesContract):
     """The real client, connected to a simulated Talos node on which etcd has not started."""
 
     @pytest.fixture
-    def open_files(self, talos_double: Callable[..., TalosDouble]) -> Iterator[OpenFiles]:
-        double = talos_double(nodes=1, start="unbootstrapped")
+    def open_files(self, talos_simulator: Callable[..., TalosSimulator]) -> Iterator[OpenFiles]:
+        double = talos_simulator(nodes=1, start="unbootstrapped")
         nodes = TalosNodes(TalosSection(config_file=double.talosconfig("reads")), clock=SystemClock())
         node = nodes.open(double.addresses[0])
 

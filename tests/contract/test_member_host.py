@@ -22,8 +22,8 @@ from etcd_dr.ports.etcd import EtcdAdmin, EtcdMember
 from etcd_dr.ports.programs import MemberHost, MemberRestoreRequest, Restorer, RunningMember
 from fakes.etcd_database import EtcdDatabase
 from fakes.etcd_section import etcd_section
+from fakes.member_host import FakeMemberHost
 from fakes.restorer import FakeRestorer
-from fakes.throwaway_member import FakeMemberHost
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster
 
@@ -102,7 +102,7 @@ class MemberHostContract:
 class TestFake(MemberHostContract):
     @pytest.fixture
     def hosting(self, tmp_path: Path) -> HostSetup:
-        (tmp_path / "snapshot.db").write_bytes(EtcdDatabase.of_keys(KEY_COUNT).to_bytes())
+        (tmp_path / "snapshot.db").write_bytes(EtcdDatabase.with_keys(KEY_COUNT).to_bytes())
         return HostSetup(FakeMemberHost(), FakeRestorer(), tmp_path / "snapshot.db", tmp_path, EtcdVersion(3, 5, 30))
 
 

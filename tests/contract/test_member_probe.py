@@ -14,9 +14,9 @@ from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.domain.members.observation import CertificateRole, HttpProbe
 from etcd_dr.ports.etcd import MemberProbe
 from fakes.etcd import FakeCluster
-from fakes.etcd_section import authority_in, etcd_section
+from fakes.etcd_section import create_authority, etcd_section
 from fakes.member_probe import FakeMemberProbe
-from fakes.until import until
+from fakes.polling import eventually
 from real.peers.local_cluster import LocalCluster
 
 TIMEOUT_SECONDS = 10.0
@@ -26,7 +26,7 @@ class FakeProbedCluster(FakeClusterDriver):
     def __init__(self) -> None:
         super().__init__()
         self.probe: MemberProbe = FakeMemberProbe(self.cluster, now=lambda: datetime.now(UTC))
-        self.peer_url = self.cluster.members[0].row.peer_urls[0]
+        self.peer_url = self.cluster.members[0].list_entry.peer_urls[0]
 
     def probe_with_wrong_ca(self, directory: Path) -> MemberProbe:
         other = FakeCluster.of_three()
@@ -42,7 +42,7 @@ class RealProbedCluster(RealClusterDriver):
         self.peer_url = cluster.members[0].settings.peer_url
 
     def probe_with_wrong_ca(self, directory: Path) -> MemberProbe:
-        other_ca = authority_in(directory)
+        other_ca = create_authority(directory)
         return HttpMemberProbe(self.section.model_copy(update={"cacert": other_ca.ca}), clock=SystemClock())
 
 
@@ -56,7 +56,7 @@ def failure_codes(result: HttpProbe) -> set[str]:
 
 def probe_until(etcd: ProbedCluster, condition: Callable[[HttpProbe], bool]) -> HttpProbe:
     """Probe the first member until `condition` is true. Elections and peer connections take time."""
-    return until(lambda: etcd.probe.probe_http(etcd.cluster.endpoints[0], deadline=TIMEOUT_SECONDS), condition)
+    return eventually(lambda: etcd.probe.probe_http(etcd.cluster.endpoints[0], deadline=TIMEOUT_SECONDS), condition)
 
 
 def is_fully_healthy(result: HttpProbe) -> bool:

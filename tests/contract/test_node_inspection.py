@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from builders.recovery import wal_head
+from builders.recovery import wal_header
 from etcd_dr.adapters.platforms.scripts import READ_PART
 from etcd_dr.adapters.programs import ProgramResult
 from etcd_dr.domain.health.control_plane import HostsObservation
@@ -31,41 +31,43 @@ from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment
 from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.errors import NodeDenied, NodeUnreachable
 from fakes.bolt_file import BoltFile
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.etcd_database import EtcdDatabase
-from fakes.observations import healthy, silent
-from real.peers.node_of_files import NodeOfFiles, ShellWithLogin, mounting
+from fakes.observations import healthy, with_unreachable
+from real.peers.stub_node import ShellWithLogin, StubNode, shell_with_mounts
 
 MEMBER_ID = 0x8E9E05C52164694D  # the member ID in the fake database
 CLUSTER_ID = 0xC1
-WAL = wal_head(MEMBER_ID, CLUSTER_ID)
+WAL = wal_header(MEMBER_ID, CLUSTER_ID)
 TIMEOUT_SECONDS = 60.0
 START_LINE = '{"level":"info","msg":"starting an etcd server"}'
 FATAL_LINE = '{"level":"fatal","msg":"an unrecognized error"}'
 DATA_FINDINGS = {"data.missing", "data.damaged", "data.not_mounted", "disk.full", "disk.inodes"}
 
 
-class StoppedNode(NodeOfFiles):
+class StoppedNode(StubNode):
     """A stopped member with intact data. `mounts` is a shell command that runs in each script's mount namespace."""
 
     def __init__(self, directory: Path, mounts: str = "") -> None:
         path = f"PATH=BIN:{os.environ['PATH']}"
-        super().__init__(directory, *(mounting(mounts, then=f'env "{path}" sh') if mounts else ("env", path, "sh")))
-        self.data_inside = str(self.data)  # a unique path, so that no other etcd process matches
+        super().__init__(
+            directory, *(shell_with_mounts(mounts, then=f'env "{path}" sh') if mounts else ("env", path, "sh"))
+        )
+        self.container_data_dir = str(self.data)  # a unique path, so that no other etcd process matches
         self.database = self.data / "member" / "snap" / "db"
         self.wal = self.data / "member" / "wal" / "0000000000000000-0000000000000000.wal"
-        self.put_data()
+        self.create_data_directory()
         self.data.chmod(0o700)
-        self.database.write_bytes(EtcdDatabase.of_keys(9).to_bytes())
+        self.database.write_bytes(EtcdDatabase.with_keys(9).to_bytes())
         self.wal.write_bytes((WAL + b"an entry").ljust(8192, b"\0"))
         self.set_log("the last log line")
-        self.put_etcd("--initial-advertise-peer-urls=https://m1.example:2380")
+        self.write_etcd_manifest("--initial-advertise-peer-urls=https://m1.example:2380")
 
     def set_log(self, *lines: str) -> None:
         """Set the log of etcd's container."""
         log = self.directory / "log"
         log.write_text("\n".join(lines))
-        self.answers(
+        self.stub_program(
             "crictl", f"case $* in *json*) echo '{{\"containers\": []}}';; *logs*) cat {log};; *) echo x;; esac"
         )
 
@@ -81,12 +83,12 @@ class StoppedNode(NodeOfFiles):
         self.set_log("no space left on device", START_LINE, error)
 
     def change_peer_port(self) -> None:
-        self.put_etcd(
+        self.write_etcd_manifest(
             "--initial-advertise-peer-urls=https://m1.example:2390", "--listen-peer-urls=https://0.0.0.0:2390"
         )
 
     def fail(self, program: str, message: str) -> None:
-        self.answers(program, f"echo '{program}: {message}' >&2; exit 2")
+        self.stub_program(program, f"echo '{program}: {message}' >&2; exit 2")
 
 
 @pytest.fixture
@@ -121,14 +123,14 @@ def shared_facts(report: NodeReport) -> tuple[object, ...]:
 
 def findings(report: NodeReport) -> dict[str, str]:
     """Return the findings of `doctor` by code."""
-    observation = HostsObservation(MORNING, platform="static-pod", nodes=(report,))
+    observation = HostsObservation(START_TIME, platform="static-pod", nodes=(report,))
     return {finding.code: str(finding) for finding in evaluate(observation)}
 
 
 def assess_member(report: NodeReport) -> MemberAssessment:
     inspection = NodeInspection("cp1", "here", ProbeResult(report))
-    cluster = silent(healthy(1), "m1")
-    [member] = assess(AssessmentInput("prod", "static-pod", MORNING, cluster, inspections=(inspection,))).members
+    cluster = with_unreachable(healthy(1), "m1")
+    [member] = assess(AssessmentInput("prod", "static-pod", START_TIME, cluster, inspections=(inspection,))).members
     return member
 
 
@@ -262,7 +264,7 @@ def test_detects_a_changed_peer_address(node: StoppedNode) -> None:
 
 @pytest.mark.slow
 def test_detects_force_new_cluster(node: StoppedNode) -> None:
-    node.put_etcd("--force-new-cluster")
+    node.write_etcd_manifest("--force-new-cluster")
 
     assert_diagnosis(
         node, finding="etcd.forces_new_cluster", verdict=MemberVerdict.DOWN, cause=Cause.FORCES_NEW_CLUSTER
@@ -275,7 +277,7 @@ def running(node: StoppedNode) -> Iterator[None]:
     (node.directory / "running").mkdir()
     program = shutil.copy2("/bin/sh", node.directory / "running" / "etcd")
     opens = f'exec 3< "{node.database}" 4< "{node.wal}"; exec "$0" -c "echo serves; read -r _" etcd "--data-dir=$1"'
-    command = ["sh", "-c", opens, program, node.data_inside]
+    command = ["sh", "-c", opens, program, node.container_data_dir]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == b"serves\n"
@@ -383,7 +385,7 @@ def test_retries_a_torn_read_and_keeps_the_other_facts(node: StoppedNode, retry:
 
 def test_reports_an_invalid_manifest_without_raising(tmp_path: Path) -> None:
     node = StoppedNode(tmp_path)
-    node.put_manifest("kube-apiserver.yaml", ["kube-apiserver"], pod="kube-apiserver")
+    node.write_manifest("kube-apiserver.yaml", ["kube-apiserver"], pod="kube-apiserver")
     (node.manifests / "etcd.yaml").write_text("kind: Pod\nspec: [\n")
 
     report = node.node().inspect(deadline=TIMEOUT_SECONDS)
@@ -418,7 +420,7 @@ def test_permission_error_is_not_reported_as_missing_data(tmp_path: Path) -> Non
 def test_reports_agree_on_a_systemd_unit_with_a_wrapper_script(script: str, hides_flags: bool, tmp_path: Path) -> None:
     node = StoppedNode(tmp_path)
     wrapper = f'if [ "$1" = --version ]; then echo "etcd Version: 3.5.30"; exit; fi\n{script}'
-    node.answers("etcd", wrapper)
+    node.stub_program("etcd", wrapper)
     variables = tmp_path / "etcd.env"
     variables.write_text(f"ETCD_DATA_DIR={node.data}\nETCD_NAME=m1\n")
     command = f"{node.bin}/etcd --wal-dir=member/wal --force-new-cluster"
@@ -428,16 +430,16 @@ def test_reports_agree_on_a_systemd_unit_with_a_wrapper_script(script: str, hide
         f"EnvironmentFiles={variables} (ignore_errors=no)"
     )
     unit_file = f"# /etc/systemd/system/etcd.service\n[Service]\nExecStart={command}"
-    node.answers(
+    node.stub_program(
         "systemctl", f"case $1 in cat) cat <<'END'\n{unit_file}\nEND\n;; *) cat <<'END'\n{properties}\nEND\n;; esac"
     )
     timestamp = "2026-08-20T05:00:00+0200"
-    node.answers(
+    node.stub_program(
         "journalctl", f"echo '{timestamp} m1 etcd[7]: rejected connection'; echo '{timestamp} m1 etcd[7]: {FATAL_LINE}'"
     )
 
-    doctor_report = node.unit_node().examine(deadline=TIMEOUT_SECONDS)
-    recovery_report = node.unit_node().inspect(deadline=TIMEOUT_SECONDS)
+    doctor_report = node.systemd_node().examine(deadline=TIMEOUT_SECONDS)
+    recovery_report = node.systemd_node().inspect(deadline=TIMEOUT_SECONDS)
 
     assert shared_facts(doctor_report) == shared_facts(recovery_report)
     assert doctor_report.log_tail == (f"{timestamp} {FATAL_LINE}",)

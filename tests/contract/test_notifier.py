@@ -11,7 +11,7 @@ from etcd_dr.adapters.webhooks import Webhook
 from etcd_dr.config.model import NotificationSection
 from etcd_dr.errors import NotificationFailed, NotificationRefused
 from etcd_dr.ports.operator import Notifier
-from fakes.conditions import message
+from fakes.conditions import make_notification
 from fakes.notifier import FakeNotifier
 from real.peers import webhook_receiver
 from real.peers.webhook_receiver import WebhookReceiver
@@ -32,11 +32,11 @@ def notifier_and_count(request: pytest.FixtureRequest, tmp_path: Path) -> Iterat
     key = {"routing_key_file": tmp_path / "key"} if request.param == "pagerduty" else {}
     with WebhookReceiver(400, 503) as receiver:
         if request.param == "teams":
-            receiver.judge = webhook_receiver.teams
+            receiver.handler = webhook_receiver.teams
         elif request.param == "pagerduty":
-            receiver.judge = webhook_receiver.pagerduty
+            receiver.handler = webhook_receiver.pagerduty
         section = NotificationSection(name="oncall", format=request.param, url=receiver.url, attempts=1, **key)
-        yield Webhook(section, pause=lambda _seconds: None), lambda: len(receiver.posted) - 2
+        yield Webhook(section, pause=lambda _seconds: None), lambda: len(receiver.requests) - 2
 
 
 def test_distinguishes_rejection_from_temporary_failure_and_delivers_once(
@@ -46,10 +46,10 @@ def test_distinguishes_rejection_from_temporary_failure_and_delivers_once(
 
     notifier.check()  # must not send a message
     with pytest.raises(NotificationRefused) as rejected:
-        notifier.deliver(message())
+        notifier.deliver(make_notification())
     with pytest.raises(NotificationFailed) as failed:
-        notifier.deliver(message())
-    notifier.deliver(message())
+        notifier.deliver(make_notification())
+    notifier.deliver(make_notification())
 
     assert not rejected.value.retryable
     assert "oncall" in rejected.value.subject

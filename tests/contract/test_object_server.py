@@ -17,7 +17,7 @@ from etcd_dr.domain.objects.resources import ApiResource
 from etcd_dr.errors import ApiDenied, ApiUnreachable, ResourceConflict, ResourceInvalid, ResourceMissing
 from etcd_dr.ports.kubernetes import KubernetesObject, ObjectServer
 from fakes.object_server import FakeObjectServer
-from fakes.objects import entry
+from fakes.objects import etcd_entry
 from real.peers.kube_apiserver import KubeApiserver
 
 WIDGETS = ApiResource("example.com", "v1", "Widget", "widgets", is_namespaced=True)
@@ -56,7 +56,7 @@ class Collection:
         return list(self.server.list(self.resource, self.namespace, only_metadata=only_metadata))
 
     def _encode(self, fields: dict[str, Any]) -> bytes:
-        _, value = entry(self.kind, **{"namespace": self.namespace, **fields})
+        _, value = etcd_entry(self.kind, **{"namespace": self.namespace, **fields})
         return value
 
 
@@ -268,7 +268,7 @@ class TestFakeObjectServer(ObjectServerContract):
     @pytest.fixture
     def config_maps(self) -> Collection:
         server = FakeObjectServer()
-        server.make({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})
+        server.add_object({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})
         return Collection(server, "shop")
 
 

@@ -28,7 +28,7 @@ from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring import open_store
 from fakes.object_store import FakeObjectStore
 from real.peers.cloud_fixtures import CloudBucket
-from real.peers.particular_s3 import refuses_checksum_headers
+from real.peers.mock_s3 import rejects_checksum_headers
 from real.peers.s3_server import S3Server
 from real.store_settings import MIB, PART_BYTES, ServedBucket, open_bucket, s3_section, system_context
 
@@ -62,7 +62,7 @@ class Backend:
 
 def fake_backend(request: pytest.FixtureRequest, *, put_if_absent: bool = True) -> Backend:
     store = FakeObjectStore(put_if_absent=put_if_absent)
-    return Backend(store, Traits(put_if_absent=put_if_absent, uses_system_clock=False), store.plant)
+    return Backend(store, Traits(put_if_absent=put_if_absent, uses_system_clock=False), store.add_object)
 
 
 def directory_backend(request: pytest.FixtureRequest) -> Backend:
@@ -101,13 +101,13 @@ def mock_s3_backend(request: pytest.FixtureRequest) -> Backend:
     """Open a store with the default checksum setting, on a server that rejects checksum headers."""
     bucket = ServedBucket(request.getfixturevalue("tmp_path"))
     request.addfinalizer(bucket.close)
-    bucket.habits.append(refuses_checksum_headers)
+    bucket.quirks.append(rejects_checksum_headers)
     return Backend(open_bucket(bucket.section()), Traits(), lambda key, body: bucket.objects.update({key: (body, {})}))
 
 
 def cloud_backend(bucket: CloudBucket, traits: Traits, **settings: object) -> Backend:
     section = StoreSection.model_validate({"name": "cloud", bucket.kind: bucket.settings | settings})
-    return Backend(open_store(section, system_context(), None), traits, bucket.plant)
+    return Backend(open_store(section, system_context(), None), traits, bucket.add_object)
 
 
 def azurite_backend(request: pytest.FixtureRequest) -> Backend:

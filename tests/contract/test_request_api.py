@@ -43,11 +43,11 @@ from fakes.catalog import (
     catalog_of,
     snapshot,
     with_manifest,
-    with_proof,
+    with_verification,
 )
-from fakes.clock import MORNING, FakeClock
+from fakes.clock import START_TIME, FakeClock
 from fakes.request_api import FakeRequestApi
-from real.kube_site import make_site
+from real.chart_namespace import apply_chart_resources
 
 SNAPSHOT = snapshot("2026-08-20 03:00")
 FAILURE = Failure("etcd.no_usable_member", "no member responds", "Check the members: etcd-dr health")
@@ -70,10 +70,10 @@ def shared_clients(request: pytest.FixtureRequest) -> Iterator[Clients]:
         yield Clients(fake := FakeRequestApi(FakeClock()), fake)
         return
     server, stock_program = map(request.getfixturevalue, ("kube_apiserver", "stock_program"))
-    site = make_site(server, server.make_namespace("contract-of-requests"), stock_program=stock_program)
+    site = apply_chart_resources(server, server.make_namespace("contract-of-requests"), stock_program=stock_program)
     with closing(site.admin), closing(site.account):
         yield Clients(
-            *(KubernetesRequestApi(api, now=lambda: MORNING, holder="here") for api in (site.account, site.admin))
+            *(KubernetesRequestApi(api, now=lambda: START_TIME, holder="here") for api in (site.account, site.admin))
         )
 
 
@@ -88,13 +88,13 @@ def clients(shared_clients: Clients) -> Clients:
 
 
 def failed_drill_status(request: RequestResource) -> RequestStatus:
-    verification = with_proof(
+    verification = with_verification(
         SNAPSHOT, VerificationLevel.RESTORABLE, VerificationResult.FAILED, detail="hash differs"
     ).verifications[-1]
     checks = (DrillCheck("hash", "1 is not 2", passed=False), DrillCheck("keys", "same", passed=True))
     record = DrillRecord(phases={}, rto_seconds=12.5, objective_seconds=20.0)
     return drill_completed_status(
-        request, SNAPSHOT, verification=verification, record=record, checks=checks, at=MORNING
+        request, SNAPSHOT, verification=verification, record=record, checks=checks, at=START_TIME
     )
 
 
@@ -124,22 +124,22 @@ def test_generates_unique_names_and_rejects_duplicates(clients: Clients) -> None
 
 def test_status_update_replaces_the_status_and_rejects_a_stale_version(clients: Clients) -> None:
     created = clients.create()
-    claimed = clients.api.update_status(created, running_status(claimed_by="first", at=MORNING))
+    claimed = clients.api.update_status(created, running_status(claimed_by="first", at=START_TIME))
     with pytest.raises(ResourceConflict):
-        clients.api.update_status(created, running_status(claimed_by="second", at=MORNING))
+        clients.api.update_status(created, running_status(claimed_by="second", at=START_TIME))
     assert clients.api.get(created) == claimed
 
     completed = clients.api.update_status(
-        claimed, snapshot_completed_status(claimed, SNAPSHOT, store="main", at=MORNING)
+        claimed, snapshot_completed_status(claimed, SNAPSHOT, store="main", at=START_TIME)
     )
-    failed = clients.api.update_status(completed, failed_status(completed, FAILURE, at=MORNING))
+    failed = clients.api.update_status(completed, failed_status(completed, FAILURE, at=START_TIME))
 
     assert claimed.phase == RequestPhase.RUNNING
     assert claimed.claimed_by == "first"
-    assert claimed.started_at == MORNING
+    assert claimed.started_at == START_TIME
     assert completed.phase == RequestPhase.COMPLETED
     assert completed.claimed_by == "first"
-    assert completed.finished_at == MORNING
+    assert completed.finished_at == START_TIME
     assert completed.result == build_snapshot_result(SNAPSHOT, store="main")
     assert failed.phase == RequestPhase.FAILED
     assert failed.result is None
@@ -159,7 +159,7 @@ def test_drill_status_round_trips(clients: Clients) -> None:
 def test_does_not_delete_a_recreated_resource_with_the_same_name(clients: Clients) -> None:
     clients.api.delete(created := clients.create())
     recreated = clients.create()
-    claim = running_status(claimed_by="here", at=MORNING)
+    claim = running_status(claimed_by="here", at=START_TIME)
 
     with pytest.raises(ResourceConflict):
         clients.api.delete(created)
@@ -206,7 +206,7 @@ def test_watch_returns_changes_in_order_from_a_resource_version(clients: Clients
     clients.create("before")
     since = clients.api.list(RequestKind.SNAPSHOT).version
     written = clients.api.update_status(
-        clients.create(), rejected_status(reason="UnknownCluster", message="no", at=MORNING)
+        clients.create(), rejected_status(reason="UnknownCluster", message="no", at=START_TIME)
     )
     clients.create("other-kind", RequestKind.DRILL)
     clients.api.delete(written)
@@ -246,7 +246,7 @@ def test_crd_limits_user_input_and_defines_every_field_in_use(kind: RequestKind)
     [version] = definition["versions"]
     spec, status = (version["schema"]["openAPIV3Schema"]["properties"][name] for name in ("spec", "status"))
     resource = RequestResource(
-        kind, "prod", "now", uid="u", version="1", created_at=MORNING, claimed_by="here", started_at=MORNING
+        kind, "prod", "now", uid="u", version="1", created_at=START_TIME, claimed_by="here", started_at=START_TIME
     )
     options = {"selector": "fresh"} if kind is RequestKind.DRILL else {"note": "why", "wants_pin": True}
 
@@ -257,17 +257,17 @@ def test_crd_limits_user_input_and_defines_every_field_in_use(kind: RequestKind)
     assert list(schema_violations(compose_request(RequestSpec(kind, "prod", **options))["spec"], spec, at="spec")) == []
     for request_status in (
         RequestStatus(RequestPhase.PENDING),
-        running_status(claimed_by="here", at=MORNING),
-        rejected_status(reason="UnknownCluster", message="no", at=MORNING),
-        failed_status(resource, FAILURE, at=MORNING),
+        running_status(claimed_by="here", at=START_TIME),
+        rejected_status(reason="UnknownCluster", message="no", at=START_TIME),
+        failed_status(resource, FAILURE, at=START_TIME),
         failed_drill_status(resource)
         if kind is RequestKind.DRILL
-        else snapshot_completed_status(resource, SNAPSHOT, store="main", at=MORNING),
+        else snapshot_completed_status(resource, SNAPSHOT, store="main", at=START_TIME),
     ):
         assert (
             list(
                 schema_violations(
-                    compose_status(kind, request_status, observed=(1, ()), now=MORNING), status, at="status"
+                    compose_status(kind, request_status, observed=(1, ()), now=START_TIME), status, at="status"
                 )
             )
             == []

@@ -31,9 +31,9 @@ from etcd_dr.domain.nodes.talos import (
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable
 from etcd_dr.ports.control_plane import TalosAdmin
 from fakes.talos import FakeFleet
-from real.peers.talos import TalosDouble
-from real.peers.talos.double import ELECTION
+from real.peers.talos import TalosSimulator
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, OPERATOR, READER
+from real.peers.talos.simulator import ELECTION_ERRORS
 
 T = TypeVar("T")
 TIMEOUT_SECONDS = 30.0
@@ -47,7 +47,7 @@ class TalosDriver(Protocol):
 
     def unsync_clock(self) -> None: ...
 
-    def switch_off(self) -> None: ...
+    def power_off(self) -> None: ...
 
 
 class FakeTalosDriver:
@@ -62,12 +62,12 @@ class FakeTalosDriver:
     def unsync_clock(self) -> None:
         self._node.publish(TIME_STATUS, "node", {"synced": False})
 
-    def switch_off(self) -> None:
+    def power_off(self) -> None:
         self._node.is_off = True
 
 
 class SimulatedTalosDriver:
-    def __init__(self, double: TalosDouble, stack: ExitStack) -> None:
+    def __init__(self, double: TalosSimulator, stack: ExitStack) -> None:
         self._double = double
         self._stack = stack
 
@@ -84,8 +84,8 @@ class SimulatedTalosDriver:
     def unsync_clock(self) -> None:
         self._double.machines[0].faults.clock_is_unsynced = True
 
-    def switch_off(self) -> None:
-        self._double.switch_off(self._double.machines[0])
+    def power_off(self) -> None:
+        self._double.power_off(self._double.machines[0])
 
 
 def _call_when_stable(call: Callable[[], T]) -> T:
@@ -99,7 +99,7 @@ def _call_when_stable(call: Callable[[], T]) -> T:
         try:
             return call()
         except EtcdError as error:
-            is_transient = any(text in error.message for text in (*ELECTION, "unhealthy cluster"))
+            is_transient = any(text in error.message for text in (*ELECTION_ERRORS, "unhealthy cluster"))
             if not (is_transient or isinstance(error, MemberTimeout)) or time.monotonic() > until:
                 raise
         time.sleep(0.2)
@@ -373,7 +373,7 @@ class DisruptiveContract:
         assert node.reboot(deadline=TIMEOUT_SECONDS)
         _wait_for(lambda: _boot_id(talos.open()) != before)
         assert _wait_for_etcd(node, lambda etcd: etcd.is_healthy).state == "Running"
-        talos.switch_off()
+        talos.power_off()
 
         with pytest.raises(MemberUnreachable):
             talos.open().version(deadline=TIMEOUT_SECONDS)
@@ -433,7 +433,7 @@ class TestFakeTalosNode(TalosNodeContract, DisruptiveContract):
 
 class TestClient(TalosNodeContract):
     @pytest.fixture
-    def talos(self, shared_talos: TalosDouble) -> Iterator[TalosDriver]:
+    def talos(self, shared_talos: TalosSimulator) -> Iterator[TalosDriver]:
         with ExitStack() as stack:
             yield SimulatedTalosDriver(shared_talos, stack)
 
@@ -441,6 +441,6 @@ class TestClient(TalosNodeContract):
 @pytest.mark.slow
 class TestClientWithDisruptions(DisruptiveContract):
     @pytest.fixture
-    def new_talos(self, talos_double: Callable[..., TalosDouble]) -> Iterator[Callable[..., TalosDriver]]:
+    def new_talos(self, talos_simulator: Callable[..., TalosSimulator]) -> Iterator[Callable[..., TalosDriver]]:
         with ExitStack() as stack:
-            yield lambda **settings: SimulatedTalosDriver(talos_double(**settings), stack)
+            yield lambda **settings: SimulatedTalosDriver(talos_simulator(**settings), stack)

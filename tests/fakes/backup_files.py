@@ -13,17 +13,17 @@ from fakes.etcd_database import EtcdDatabase
 
 def snapshot_bytes(keys: int = 50) -> bytes:
     """Return a snapshot with its trailing checksum. The number of keys determines the revision."""
-    database = EtcdDatabase.of_keys(keys).to_bytes()
+    database = EtcdDatabase.with_keys(keys).to_bytes()
     return database + hashlib.sha256(database).digest()
 
 
-def flipped(body: bytes, place: int) -> bytes:
+def flip_bit(body: bytes, offset: int) -> bytes:
     changed = bytearray(body)
-    changed[place] ^= 1
+    changed[offset] ^= 1
     return bytes(changed)
 
 
-def zipped(files: Mapping[str, bytes]) -> bytes:
+def zip_archive(files: Mapping[str, bytes]) -> bytes:
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, body in files.items():
@@ -31,7 +31,7 @@ def zipped(files: Mapping[str, bytes]) -> bytes:
     return buffer.getvalue()
 
 
-def tarred(files: Mapping[str, bytes], *, written_at: float = 0) -> bytes:
+def tar_archive(files: Mapping[str, bytes], *, written_at: float = 0) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
         for name, body in files.items():

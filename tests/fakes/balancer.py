@@ -21,10 +21,10 @@ class Balancer(contextlib.ExitStack):
         self.connections = 0
         self._backends = itertools.cycle(backends)
         self._sockets: list[socket.socket] = []
-        self.callback(self.cut)
+        self.callback(self.drop_connections)
         self.address = f"127.0.0.1:{self.enter_context(listening(self._forward))}"
 
-    def cut(self) -> None:
+    def drop_connections(self) -> None:
         """Drop all open connections. New connections are still forwarded."""
         connections, self._sockets = self._sockets, []
         for connection in connections:

@@ -46,9 +46,9 @@ class Shape:
     synced_freelist: bool = False
     free_pages: int = 0
     """The number of free pages, which are interleaved with the pages in use."""
-    uneven: bool = False
+    shallow_first_leaf: bool = False
     """Whether the first leaf of a bucket is a direct child of the root, so that the tree has an uneven depth."""
-    late_leaf: bool = False
+    shallow_last_leaf: bool = False
     """Whether the last leaf of a bucket is a direct child of the root."""
     padding: int = 0
     """The number of unused bytes after the element table. bbolt never writes padding, but the file stays readable."""
@@ -203,7 +203,7 @@ class BoltFile:
         """Return the file as it is stored in a data directory, without a trailer."""
         return bytes(self.data)
 
-    def sealed(self) -> bytes:
+    def snapshot_bytes(self) -> bytes:
         """Return the file as a snapshot, with a SHA-256 trailer that matches the current `data`."""
         return bytes(self.data) + hashlib.sha256(self.data).digest()
 
@@ -224,10 +224,10 @@ class BoltFile:
             else:
                 elements.append((1, key, self._bucket_value(name + b"/" + key if name else key, value)))
         leaves = self._write_leaves(name, elements)
-        if self.shape.late_leaf and not is_root and len(leaves) > 2:
+        if self.shape.shallow_last_leaf and not is_root and len(leaves) > 2:
             subtree = self._write_branches(name, leaves[:-1])
             return self._write_branch(name, [(leaves[0][0], subtree), leaves[-1]])
-        if self.shape.uneven and not is_root and len(leaves) > 2:
+        if self.shape.shallow_first_leaf and not is_root and len(leaves) > 2:
             subtree = self._write_branches(name, leaves[1:])
             return self._write_branch(name, [leaves[0], (leaves[1][0], subtree)])
         return self._write_branches(name, leaves)

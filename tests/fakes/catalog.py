@@ -32,14 +32,14 @@ from etcd_dr.domain.snapshots.verification import (
     VerificationResult,
 )
 
-State = Literal["proven", "unproven", "stored", "damaged", "diverged", "inconclusive"]
+State = Literal["verified", "unverified", "stored", "damaged", "diverged", "inconclusive"]
 
 _RESULTS_BY_STATE: dict[str, tuple[tuple[VerificationLevel, VerificationResult], ...]] = {
-    "proven": (
+    "verified": (
         (VerificationLevel.STORED, VerificationResult.PASSED),
         (VerificationLevel.INTACT, VerificationResult.PASSED),
     ),
-    "unproven": (),
+    "unverified": (),
     "stored": ((VerificationLevel.STORED, VerificationResult.PASSED),),
     "damaged": (
         (VerificationLevel.STORED, VerificationResult.FAILED),
@@ -57,7 +57,7 @@ _RESULTS_BY_STATE: dict[str, tuple[tuple[VerificationLevel, VerificationResult],
 }
 
 
-def moment(text: str | datetime) -> datetime:
+def utc_time(text: str | datetime) -> datetime:
     """Parse an ISO 8601 time such as `2026-08-20 03:00`. The time zone defaults to UTC."""
     parsed = text if isinstance(text, datetime) else datetime.fromisoformat(text)
     return parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)
@@ -66,7 +66,7 @@ def moment(text: str | datetime) -> datetime:
 def snapshot(
     taken_at: str | datetime,
     *,
-    state: State = "proven",
+    state: State = "verified",
     pinned: bool = False,
     cluster: str = "prod",
     revision: int | None = None,
@@ -88,7 +88,7 @@ def snapshot(
     - `plain` and `stored` are the contents from which the digests and sizes are computed.
     - `minutes` is the time from the start of the snapshot to its completion.
     """
-    at = moment(taken_at)
+    at = utc_time(taken_at)
     snapshot_id = SnapshotId.create(at, token or hashlib.sha256(at.isoformat().encode()).hexdigest()[:12])
     body = stored if stored is not None else plain
     manifest = Manifest(
@@ -126,14 +126,14 @@ def snapshot(
     )
 
 
-def daily_snapshots(first: str, last: str, *, state: State = "proven") -> list[Snapshot]:
+def daily_snapshots(first: str, last: str, *, state: State = "verified") -> list[Snapshot]:
     """Build one snapshot per day from `first` to `last`, inclusive."""
-    return _series(moment(first), moment(last), timedelta(days=1), state)
+    return _series(utc_time(first), utc_time(last), timedelta(days=1), state)
 
 
-def hourly_snapshots(first: str, last: str, *, state: State = "proven") -> list[Snapshot]:
+def hourly_snapshots(first: str, last: str, *, state: State = "verified") -> list[Snapshot]:
     """Build one snapshot per hour from `first` to `last`, inclusive."""
-    return _series(moment(first), moment(last), timedelta(hours=1), state)
+    return _series(utc_time(first), utc_time(last), timedelta(hours=1), state)
 
 
 def _series(first: datetime, last: datetime, interval: timedelta, state: State) -> list[Snapshot]:
@@ -159,14 +159,14 @@ def companions_facts(*names: str, size_bytes: int = 1, stages: tuple[StageFacts,
     )
 
 
-def with_proof(
-    one: Snapshot, level: VerificationLevel, result: VerificationResult = VerificationResult.PASSED, **fields: Any
+def with_verification(
+    original: Snapshot, level: VerificationLevel, result: VerificationResult = VerificationResult.PASSED, **fields: Any
 ) -> Snapshot:
     """Return a copy with another verification of the stored object. `fields` are fields of `Verification`."""
-    verification = _verification(level, result, one.taken_at).replace(
+    verification = _verification(level, result, original.taken_at).replace(
         **{"made_from": VerificationOrigin.STORED_OBJECT} | fields
     )
-    return one.with_records(verifications=(*one.verifications, verification))
+    return original.with_records(verifications=(*original.verifications, verification))
 
 
 def catalog_of(*snapshots: Snapshot, cluster: str = "prod") -> Catalog:
@@ -174,20 +174,20 @@ def catalog_of(*snapshots: Snapshot, cluster: str = "prod") -> Catalog:
     return Catalog(cluster, tuple(sorted(snapshots, key=lambda s: s.order)))
 
 
-def signed(original: Snapshot, by: str = "operator@prod", *, is_later: bool = False) -> Snapshot:
+def signed(original: Snapshot, by: str = "operator@prod", *, is_attested: bool = False) -> Snapshot:
     """Return the snapshot with the signature of a trusted signer."""
     return replace(
-        original, signature=SignatureCheck(SignatureStatus.SIGNED, by, f"ssh-ed25519 {by}", is_attested=is_later)
+        original, signature=SignatureCheck(SignatureStatus.SIGNED, by, f"ssh-ed25519 {by}", is_attested=is_attested)
     )
 
 
-def following(original: Snapshot, earlier: Snapshot) -> Snapshot:
+def with_predecessor(original: Snapshot, earlier: Snapshot) -> Snapshot:
     """Return a copy whose manifest references an earlier snapshot, as signed manifests do."""
     reference = EarlierSnapshot(id=str(earlier.id), digest="0" * 64, signed_by="ssh-ed25519 AAAA")
     return original.with_records(manifest=original.manifest.replace(previous=(reference,)))
 
 
-def trusting_catalog(*snapshots: Snapshot, cluster: str = "prod") -> Catalog:
+def signature_checked_catalog(*snapshots: Snapshot, cluster: str = "prod") -> Catalog:
     """Build a catalog with signature checks enabled. Snapshots without a trusted signature are listed in `unsigned`."""
     checked = [s if s.signature is not SIGNATURE_NOT_CHECKED else replace(s, signature=UNSIGNED) for s in snapshots]
     ordered = catalog_of(*checked, cluster=cluster).snapshots

@@ -29,7 +29,7 @@ class FakeChangeFeeds:
     """Implements ports.etcd.ChangeFeeds."""
 
     cluster: FakeCluster
-    left_out: set[int] = field(default_factory=set)
+    dropped_revisions: set[int] = field(default_factory=set)
 
     @contextmanager
     def open_feed(self, endpoint: str, *, since: int | None, deadline: float) -> Iterator[FakeChangeFeed]:
@@ -46,7 +46,7 @@ class FakeChangeFeed:
     def __init__(self, feeds: FakeChangeFeeds, endpoint: str, since: int | None, deadline: float) -> None:
         self.endpoint = endpoint
         self._cluster = feeds.cluster
-        self._dropped_revisions = feeds.left_out
+        self._dropped_revisions = feeds.dropped_revisions
         self._member = self._cluster.reach(endpoint, deadline)
         self._raise_if_no_leader()
         self.initial_position = self.position(deadline=deadline)

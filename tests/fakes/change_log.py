@@ -9,21 +9,21 @@ from etcd_dr.domain.changes.recording import ChangeLogStatus, RecordingSettings,
 from etcd_dr.domain.snapshots.manifest import ComparedChanges, LatePeriod
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalog import catalog_of, moment
+from fakes.catalog import catalog_of, utc_time
 
 RECORDING_ENABLED = RecordingSettings(is_enabled=True)
 
 
 def segment(base: Snapshot, *, until: str | datetime, since: str | datetime | None = None) -> Segment:
     """Return a segment of the recording that starts at `base`. Like `fakes.catalog`, it has one revision per second."""
-    start = moment(since) if since is not None else base.taken_at
-    end = moment(until)
+    start = utc_time(since) if since is not None else base.taken_at
+    end = utc_time(until)
     first = revision_of(base) + 1 + int((start - base.taken_at).total_seconds())
     last = revision_of(base) + int((end - base.taken_at).total_seconds())
     return Segment(base.id, SegmentName(first, last, start, end), 1000)
 
 
-def compared(
+def with_log_comparison(
     snapshot: Snapshot,
     base: Snapshot,
     *,
@@ -43,7 +43,7 @@ def compared(
     return snapshot.with_records(manifest=snapshot.manifest.replace(changes=changes))
 
 
-def changes_known(
+def make_change_log_status(
     log: ChangeLog,
     *snapshots: Snapshot,
     now: str | datetime,
@@ -51,7 +51,7 @@ def changes_known(
     settings: RecordingSettings = RECORDING_ENABLED,
 ) -> ChangeLogStatus:
     """Return the status of a change log that was listed at `now`."""
-    at = moment(now)
+    at = utc_time(now)
     status = change_log_status(log, catalog_of(*snapshots), settings, observed_at=at, now=at, recording=recording)
     assert status is not None
     return status

@@ -31,7 +31,7 @@ class RecordedLog:
         self._last: PreviousSegment | None = None
         self._start_segment()
 
-    def follow(self, *, at: datetime) -> int:
+    def receive_changes(self, *, at: datetime) -> int:
         """Receive the database's new revisions with the timestamp `at`, and return the last revision."""
         new_records = [record for record in self._database.records if record.main > self.revision]
         for revision, records in groupby(new_records, key=lambda record: record.main):

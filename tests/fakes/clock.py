@@ -8,7 +8,7 @@ from itertools import count
 
 from etcd_dr.ports.context import Clock
 
-MORNING = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
+START_TIME = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
 
 
 class FakeClock:
@@ -17,7 +17,7 @@ class FakeClock:
     `advance` is thread-safe, and can be passed to a FakeCluster.
     """
 
-    def __init__(self, now: datetime = MORNING) -> None:
+    def __init__(self, now: datetime = START_TIME) -> None:
         self._now = now
         self._monotonic = 1000.0
         self._lock = threading.Lock()
@@ -34,7 +34,7 @@ class FakeClock:
             self._monotonic += seconds
 
 
-class UnhurriedClock:
+class NoDeadlineClock:
     """Wraps a clock and freezes its monotonic time, so that no deadline expires.
 
     Use it for code that queries members concurrently. A hanging fake member advances the wrapped clock past the shared

@@ -6,27 +6,27 @@ from datetime import datetime
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.operator.notifications import ConditionChange, Notification, NotificationItem
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 
-def condition(
+def make_condition(
     code: str = "member.unreachable",
     severity: Severity = Severity.WARNING,
     *,
     member: str | None = "m2",
-    summary: str = "does not answer",
+    summary: str = "is unreachable",
 ) -> Finding:
-    return Finding(code, severity, summary, "Look: etcd-dr health", member=member)
+    return Finding(code, severity, summary, "Run: etcd-dr health", member=member)
 
 
-def message(
+def make_notification(
     *conditions: Finding,
     change: ConditionChange = ConditionChange.RAISED,
-    at: datetime = MORNING,
+    at: datetime = START_TIME,
     cluster: str = "prod",
 ) -> Notification:
     """Return a notification about the conditions. The default condition is an unreachable member."""
-    findings = conditions or (condition(),)
+    findings = conditions or (make_condition(),)
     return Notification(
         cluster,
         at,

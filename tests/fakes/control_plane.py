@@ -52,7 +52,7 @@ class FakeData:
     placed_by: str = ""
     """The ID of the recovery that installed the directory, if any."""
     files: Mapping[str, bytes] = field(default_factory=dict)
-    entries: int | None = None
+    applied_index: int | None = None
     """The last applied Raft index. Defaults to the revision."""
 
 
@@ -81,14 +81,14 @@ class FakeNode:
         self.abandoned: list[FakeData] = []
         self.held_open: FakeData | None = None
         self.is_running = True
-        self.is_written_to = False
+        self.has_concurrent_writes = False
         """If true, the database changes during an inspection and cannot be read while etcd is running."""
         self.addresses = frozenset({"127.0.0.1"})
-        self.sought_at: tuple[str, ...] = ()
+        self.registered_peer_urls: tuple[str, ...] = ()
         """This member's peer URLs in the member list. Defaults to the URLs in `launch`."""
-        self.listed: Mapping[int, tuple[str, ...]] = {}
+        self.peer_urls_by_member_id: Mapping[int, tuple[str, ...]] = {}
         """The peer URLs of all members in the database. Defaults to this member only."""
-        self.stored: StoredMembers | None = None
+        self.stored_members: StoredMembers | None = None
         """The full membership in the database, including the Raft voters and learners."""
         self.writers: dict[str, bool] = {"kube-apiserver": True}
         self.writer_logs: dict[str, tuple[str, ...]] = {}
@@ -130,7 +130,7 @@ class FakeNode:
         self.held_open = self._existing()
         self.data = replace(self.held_open, has_wal=False)
 
-    def vanish(self, call: str = "", *, times: int = 1, halfway: bool = False) -> None:
+    def drop_connection(self, call: str = "", *, times: int = 1, halfway: bool = False) -> None:
         """Raise NodeUnreachable from the next call with this name (by default, from any call).
 
         If `halfway` is true, the call takes effect and only the response is lost.
@@ -145,14 +145,14 @@ class FakeNode:
         """Set the free disk space. `place_data` fails if the data does not fit."""
         self.free_bytes = free_bytes
 
-    def slow(self, seconds: float) -> None:
+    def delay_calls(self, seconds: float) -> None:
         """Set the duration of every call. A call fails if the duration exceeds its deadline."""
         self.seconds_per_call = seconds
 
     def fail(self, call: str, error: EtcdDrError, *, times: int = 1, halfway: bool = False) -> None:
         self._faults[call] = FakeFault(error, times, halfway)
 
-    def allow(self) -> None:
+    def clear_faults(self) -> None:
         """Remove all injected errors and delays."""
         self._faults.clear()
         self.seconds_per_call = 0.0
@@ -168,7 +168,7 @@ class FakeNode:
         return f"fake {self._name}"
 
     def inspect(self, *, deadline: float) -> NodeReport:
-        return self._call("look", deadline, self._look)
+        return self._call("inspect", deadline, self._report)
 
     def free_disk_bytes(self, *, deadline: float) -> int | None:
         return self._call("free_disk_bytes", deadline, lambda: self.free_bytes)
@@ -287,7 +287,7 @@ class FakeNode:
             files = _files(source)
             if self.data is not None:
                 if self.data.placed_by == recovery_id:
-                    return self._data_sight()
+                    return self._data_state()
                 raise NodeFault("another data directory is in the way", subject=self._name)
             if self.free_bytes is not None and sum(map(len, files.values())) > self.free_bytes:
                 raise NodeFault("no space left on the node", subject=self._name, context={"reason": "disk-full"})
@@ -299,7 +299,7 @@ class FakeNode:
                 placed_by=recovery_id,
                 files=files,
             )
-            return self._data_sight()
+            return self._data_state()
 
         return self._call("place_data", deadline, place)
 
@@ -374,12 +374,12 @@ class FakeNode:
             operation()
         raise fault.error
 
-    def _look(self) -> NodeReport:
+    def _report(self) -> NodeReport:
         return NodeReport(
             self._name,
             is_running=self.is_running,
             etcd=self.launch,
-            data=self._data_sight() if self.launch is not None else None,
+            data=self._data_state() if self.launch is not None else None,
             disk=DiskSpace(self.free_bytes, self.free_bytes) if self.free_bytes is not None else None,
             etcd_version=self.etcd_version,
             writers=dict(self.writers),
@@ -388,7 +388,7 @@ class FakeNode:
             clock=self.clock,
         )
 
-    def _data_sight(self) -> DataState:
+    def _data_state(self) -> DataState:
         directory = self._directory()
         aside = tuple(f"{directory}.{aside_suffix(recovery)}" for recovery in self.aside)
         data = self.data
@@ -402,7 +402,9 @@ class FakeNode:
                 deleted_database_bytes=len(held.database) if held else None,
                 peek=DatabasePeek(held.revision, held.revision, 1) if held and held.revision else None,
             )
-        can_peek = data.revision is not None and not data.damage and not (self.is_running and self.is_written_to)
+        can_peek = (
+            data.revision is not None and not data.damage and not (self.is_running and self.has_concurrent_writes)
+        )
         return DataState(
             directory,
             exists=True,
@@ -418,12 +420,16 @@ class FakeNode:
         )
 
     def _peek(self, data: FakeData) -> DatabasePeek:
-        peer_urls = self.sought_at or (self.launch.peer_urls if self.launch is not None else ())
-        if self.stored is not None:
-            urls = {member.id: member.peer_urls for member in self.stored.members}
-            return DatabasePeek(data.revision or 1, data.revision, 1, urls, self.stored.members, self.stored.raft)
-        entries = data.entries or data.revision
-        return DatabasePeek(data.revision or 1, entries, 1, self.listed or {data.member_id or 0: peer_urls})
+        peer_urls = self.registered_peer_urls or (self.launch.peer_urls if self.launch is not None else ())
+        if self.stored_members is not None:
+            urls = {member.id: member.peer_urls for member in self.stored_members.members}
+            return DatabasePeek(
+                data.revision or 1, data.revision, 1, urls, self.stored_members.members, self.stored_members.raft
+            )
+        entries = data.applied_index or data.revision
+        return DatabasePeek(
+            data.revision or 1, entries, 1, self.peer_urls_by_member_id or {data.member_id or 0: peer_urls}
+        )
 
     def _directory(self) -> str:
         return self.launch.data_dir if self.launch is not None else "/var/lib/etcd"
@@ -439,7 +445,7 @@ class FakeNode:
     def _remembered(self, recovery_id: str, key: str, default: T) -> T:
         return self._memory.get(recovery_id, {}).get(key, default)  # type: ignore[return-value]
 
-    def learn(self, **changes: object) -> None:
+    def update_data(self, **changes: object) -> None:
         """Update fields of the node's FakeData, such as the IDs that etcd writes after it starts."""
         self.data = replace(self._existing(), **changes)  # type: ignore[arg-type]  # fields of FakeData
 

@@ -58,19 +58,21 @@ class FakeDataDirectory:
         self._write_wal()
 
     def _write_wal(self) -> None:
-        self.log_file.write_bytes(self.log.sealed())
+        self.log_file.write_bytes(self.log.committed_bytes())
 
 
 @contextmanager
-def opened(path: Path, *, wal: Path | None = None, notes: list[str] | None = None) -> Iterator[KeyHistory]:
+def open_key_history(
+    path: Path, *, wal: Path | None = None, collect_warnings: list[str] | None = None
+) -> Iterator[KeyHistory]:
     """Yield the key history that etcd-dr reads from a data directory.
 
     If a list is passed, it collects the warnings. Otherwise, any warning fails the test.
     """
     directory = find_data_directory(path, wal=wal)
-    warnings = [] if notes is None else notes
+    warnings = [] if collect_warnings is None else collect_warnings
     scratch = MemoryScratch(limit_bytes=1 << 28)
     with open_data_directory(directory, scratch=scratch, warn=warnings.append, context=fake_context()) as database:
         yield database.versions
-    if notes is None:
+    if collect_warnings is None:
         assert warnings == []

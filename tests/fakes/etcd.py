@@ -67,7 +67,7 @@ class DieAfter:
     """The member is killed during the transfer, which raises MemberUnreachable. It stays down unless it `restarts`."""
 
     sent_bytes: int
-    comes_back: bool = False
+    restarts: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +146,7 @@ class FakeMember:
     db_quota_bytes: int | None = None
     storage_version: str | None = None
     cluster_id: int | None = None
-    sees: MemberList | None = None
+    member_list_override: MemberList | None = None
     hash_flaw: int = 0
     refuses: bool = False
     hangs: bool = False
@@ -158,7 +158,7 @@ class FakeMember:
     errors: dict[str, EtcdError] = field(default_factory=dict)
 
     @property
-    def row(self) -> Member:
+    def list_entry(self) -> Member:
         """The member's entry in a member list."""
         host = self.endpoint.partition("://")[2].rpartition(":")[0]
         peer_urls = self.peer_urls or (f"https://{host}:2380",)
@@ -304,7 +304,7 @@ class FakeCluster:
             self.changed.notify_all()
             return self.history.revision
 
-    def hold(self, history: EtcdHistory) -> None:
+    def set_history(self, history: EtcdHistory) -> None:
         """Give every member a copy of this keyspace."""
         with self.changed:
             self.history = history.copy()
@@ -415,7 +415,7 @@ class FakeConnection:
     def _serve_voter(self, method: str, deadline: float, *, needs_quorum: bool = False) -> FakeMember:
         member = self._serve(method, deadline)
         if member.is_listed_learner:
-            raise self._refused("rpc not supported for learner", "learner")
+            raise self._server_error("rpc not supported for learner", "learner")
         if needs_quorum:
             self._require_quorum(member, deadline)
         return member
@@ -425,7 +425,7 @@ class FakeConnection:
             self._cluster.advance(deadline)
             raise _timed_out(self.endpoint, deadline)
 
-    def _refused(self, message: str, reason: str) -> EtcdError:
+    def _server_error(self, message: str, reason: str) -> EtcdError:
         return EtcdError(f"etcdserver: {message}", subject=self.endpoint, context={"reason": reason})
 
     def _unavailable(self, revision: int, reason: str) -> RevisionUnavailable:
@@ -465,8 +465,8 @@ class FakeEtcdMember(FakeConnection):
         member = self._serve_voter("member_list", deadline)
         if linearizable and not member.version.startswith("3.4."):
             self._require_quorum(member, deadline)
-        rows = sorted((m.row for m in self._cluster.members), key=lambda row: row.id)
-        return member.sees or MemberList(member.cluster_id or self._cluster.cluster_id, tuple(rows))
+        rows = sorted((m.list_entry for m in self._cluster.members), key=lambda row: row.id)
+        return member.member_list_override or MemberList(member.cluster_id or self._cluster.cluster_id, tuple(rows))
 
     def alarms(self, *, deadline: float) -> tuple[Alarm, ...]:
         self._serve_voter("alarms", deadline, needs_quorum=True)
@@ -562,7 +562,7 @@ class FakeSnapshotStream:
         fault = member.stream_fault
         data = member.database
         sent = 0
-        for chunk in honest_messages(data, trailer=not isinstance(fault, MissingTrailer)):
+        for chunk in snapshot_messages(data, trailer=not isinstance(fault, MissingTrailer)):
             match fault:
                 case StallAfter(limit) | TruncateAfter(limit) | DieAfter(limit) | EmptyMessagesAfter(limit):
                     if sent + len(chunk.blob) > limit:
@@ -583,7 +583,7 @@ class FakeSnapshotStream:
         if isinstance(fault, StallAfter):
             raise self._stall_error(self._stall_deadline)
         if isinstance(fault, DieAfter):
-            if fault.comes_back:
+            if fault.restarts:
                 member.stream_fault = None
             else:
                 member.stop()
@@ -599,7 +599,7 @@ class FakeSnapshotStream:
         return MemberTimeout(f"the snapshot stream stalled for {seconds:g} s", subject=self._endpoint)
 
 
-def honest_messages(data: bytes, *, trailer: bool = True) -> Iterator[SnapshotChunk]:
+def snapshot_messages(data: bytes, *, trailer: bool = True) -> Iterator[SnapshotChunk]:
     """Yield the messages that a healthy etcd sends for this database (maintenance.go, Snapshot)."""
     for offset in range(0, len(data), MESSAGE_BYTES):
         blob = data[offset : offset + MESSAGE_BYTES]

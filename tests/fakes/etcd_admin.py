@@ -9,7 +9,7 @@ from datetime import datetime
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.errors import MemberTimeout
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.etcd import FakeCluster, FakeConnection, FakeEtcdConnector, FakeMember
 from fakes.etcd_history import Record
 
@@ -17,21 +17,21 @@ from fakes.etcd_history import Record
 class FakeAdminConnector(FakeEtcdConnector):
     """Implements ports.etcd.AdminConnector."""
 
-    def __init__(self, cluster: FakeCluster, *, now: Callable[[], datetime] = lambda: MORNING) -> None:
+    def __init__(self, cluster: FakeCluster, *, now: Callable[[], datetime] = lambda: START_TIME) -> None:
         super().__init__(cluster)
         self.now = now
         """The members' clock. As in etcd, a new member's ID depends on the time, and a removed ID is rejected."""
-        self.lagging: set[int] = set()
+        self.lagging_learners: set[int] = set()
         """IDs of the learners that cannot be promoted because they have not caught up with the leader."""
         self.too_few_started = False
         """Reject member removals, as etcd does if too few started members would remain."""
-        self.has_users = False
+        self.is_auth_enabled = False
         """Time out promotions sent to a follower, which forwards them to the leader without the credentials."""
-        self.cut_off: set[str] = set()
+        self.lost_responses: set[str] = set()
         """Methods whose next call takes effect but times out, as during a leader election."""
-        self.late: set[str] = set()
+        self.delayed_calls: set[str] = set()
         """Methods whose next call times out, and takes effect only when the method is called again."""
-        self.under_way: dict[str, Callable[[], object]] = {}
+        self.pending_calls: dict[str, Callable[[], object]] = {}
 
     def connect_admin(self, endpoint: str) -> FakeEtcdAdmin:
         return FakeEtcdAdmin(self, endpoint)
@@ -52,23 +52,23 @@ class FakeEtcdAdmin(FakeConnection):
         return Member(learner.id, "", tuple(peer_urls), (), True)
 
     def _add_learner(self, peer_urls: Sequence[str]) -> FakeMember:
-        used_urls = {url for member in self._cluster.members for url in member.row.peer_urls}
+        used_urls = {url for member in self._cluster.members for url in member.list_entry.peer_urls}
         if used_urls & set(peer_urls):
-            raise self._refused("Peer URLs already exists", "exists")
+            raise self._server_error("Peer URLs already exists", "exists")
         if any(member.is_learner for member in self._cluster.members):
-            raise self._refused("too many learner members in cluster", "too-many-learners")
+            raise self._server_error("too many learner members in cluster", "too-many-learners")
         host = peer_urls[0].partition("://")[2].rpartition(":")[0]
         new_id = zlib.crc32(f"{peer_urls[0]}{int(self._connector.now().timestamp())}".encode()) + 1
         if new_id in self._cluster.removed:
-            raise self._refused("member not found", "id-removed")
+            raise self._server_error("member not found", "id-removed")
         learner = FakeMember("", new_id, f"https://{host}:2379", is_learner=True, peer_urls=tuple(peer_urls))
         learner.refuses = True  # the learner has not been started yet
         self._cluster.members.append(learner)
-        self._connector.lagging.add(learner.id)
+        self._connector.lagging_learners.add(learner.id)
         return learner
 
     def promote(self, member_id: int, *, deadline: float) -> None:
-        if self._with_quorum("promote", deadline).name != self._cluster.leader and self._connector.has_users:
+        if self._with_quorum("promote", deadline).name != self._cluster.leader and self._connector.is_auth_enabled:
             raise self._request_timed_out()
         self._inject_delay("promote", lambda: self._promote(member_id))
         self._promote(member_id)
@@ -77,9 +77,9 @@ class FakeEtcdAdmin(FakeConnection):
     def _promote(self, member_id: int) -> None:
         member = self._member(member_id)
         if not member.is_learner:
-            raise self._refused("can only promote a learner member", "not-learner")
-        if member_id in self._connector.lagging:
-            raise self._refused("can only promote a learner member which is in sync with leader", "not-ready")
+            raise self._server_error("can only promote a learner member", "not-learner")
+        if member_id in self._connector.lagging_learners:
+            raise self._server_error("can only promote a learner member which is in sync with leader", "not-ready")
         member.is_learner = False
 
     def remove_member(self, member_id: int, *, deadline: float) -> None:
@@ -91,15 +91,17 @@ class FakeEtcdAdmin(FakeConnection):
     def _remove(self, member_id: int) -> None:
         member = self._member(member_id)
         if self._connector.too_few_started:
-            raise self._refused("re-configuration failed due to not enough started members", "unhealthy")
+            raise self._server_error("re-configuration failed due to not enough started members", "unhealthy")
         self._cluster.members.remove(member)
         self._cluster.removed.add(member_id)
 
     def update_member(self, member_id: int, peer_urls: Sequence[str], *, deadline: float) -> None:
         self._with_quorum("update_member", deadline)
         member = self._member(member_id)
-        if any(set(peer_urls) & set(other.row.peer_urls) for other in self._cluster.members if other is not member):
-            raise self._refused("Peer URLs already exists", "exists")
+        if any(
+            set(peer_urls) & set(other.list_entry.peer_urls) for other in self._cluster.members if other is not member
+        ):
+            raise self._server_error("Peer URLs already exists", "exists")
         member.peer_urls = tuple(peer_urls)
 
     def disarm(self, alarm: Alarm, *, deadline: float) -> None:
@@ -121,14 +123,14 @@ class FakeEtcdAdmin(FakeConnection):
     def put(self, key: bytes, value: bytes, *, deadline: float) -> int:
         self._with_quorum("put", deadline)
         if any(alarm.kind == "NOSPACE" for alarm in self._cluster.raised_alarms):
-            raise self._refused("mvcc: database space exceeded", "no-space")
+            raise self._server_error("mvcc: database space exceeded", "no-space")
         revision = self._cluster.commit((key, value))
         self._inject_lost_response("put")
         return revision
 
     def get(self, key: bytes, *, deadline: float) -> bytes | None:
         self._with_quorum("get", deadline)
-        record = self._cluster.history.living().get(key)
+        record = self._cluster.history.live_records().get(key)
         return None if record is None else KeyVersion.parse(record.stored).value
 
     def delete(self, key: bytes, *, deadline: float) -> None:
@@ -137,7 +139,7 @@ class FakeEtcdAdmin(FakeConnection):
 
     def delete_unchanged(self, key: bytes, revision: int, *, deadline: float) -> bool:
         self._with_quorum("delete_unchanged", deadline)
-        record = self._cluster.history.living().get(key)
+        record = self._cluster.history.live_records().get(key)
         if record is None or record.main != revision:
             return False
         self._cluster.commit((key, None))
@@ -153,7 +155,7 @@ class FakeEtcdAdmin(FakeConnection):
     def _live_records(self, call: str, revision: int, deadline: float) -> dict[bytes, Record]:
         if revision > self._serve(call, deadline).revision:
             raise self._unavailable(revision, "future")
-        return self._cluster.history.living(revision)
+        return self._cluster.history.live_records(revision)
 
     def _with_quorum(self, call: str, deadline: float) -> FakeMember:
         return self._serve_voter(call, deadline, needs_quorum=True)
@@ -162,20 +164,20 @@ class FakeEtcdAdmin(FakeConnection):
         for member in self._cluster.members:
             if member.id == member_id:
                 return member
-        raise self._refused("member not found", "not-found")
+        raise self._server_error("member not found", "not-found")
 
     def _inject_lost_response(self, call: str) -> None:
-        if call in self._connector.cut_off:
-            self._connector.cut_off.remove(call)
+        if call in self._connector.lost_responses:
+            self._connector.lost_responses.remove(call)
             raise self._request_timed_out()
 
     def _inject_delay(self, call: str, apply: Callable[[], object]) -> None:
         """Defer this call if it is marked as delayed. Otherwise, apply any call that was deferred earlier."""
-        if call in self._connector.late:
-            self._connector.late.remove(call)
-            self._connector.under_way[call] = apply
+        if call in self._connector.delayed_calls:
+            self._connector.delayed_calls.remove(call)
+            self._connector.pending_calls[call] = apply
             raise self._request_timed_out()
-        self._connector.under_way.pop(call, lambda: None)()
+        self._connector.pending_calls.pop(call, lambda: None)()
 
     def _request_timed_out(self) -> MemberTimeout:
         return MemberTimeout("etcdserver: request timed out", subject=self.endpoint, context={"reason": "no-quorum"})

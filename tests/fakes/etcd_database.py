@@ -37,12 +37,12 @@ class EtcdDatabase(EtcdHistory):
     """The revision at which the raft log starts. It is positive after a restore."""
 
     @classmethod
-    def of_keys(cls, count: int, *, value_bytes: int = 100) -> EtcdDatabase:
+    def with_keys(cls, count: int, *, value_bytes: int = 100) -> EtcdDatabase:
         """Return a database with `count` Kubernetes-style keys and distinct values."""
         return _build_database(count, value_bytes).copy()
 
     @property
-    def entries(self) -> int:
+    def applied_index(self) -> int:
         """The index of the last applied raft entry."""
         return self.revision - self.restored_at
 
@@ -53,7 +53,7 @@ class EtcdDatabase(EtcdHistory):
 
     def _other_buckets(self) -> dict[bytes, dict[bytes, bytes]]:
         buckets = super()._other_buckets()
-        buckets[b"meta"] |= {b"consistent_index": self.entries.to_bytes(8), b"term": (3).to_bytes(8)}
+        buckets[b"meta"] |= {b"consistent_index": self.applied_index.to_bytes(8), b"term": (3).to_bytes(8)}
         buckets[b"members"] = {
             format_etcd_id(member.id).encode(): _member_json(member) for member in self.members or [_PLACEHOLDER_MEMBER]
         }

@@ -45,15 +45,15 @@ class EtcdHistory:
     """The stored records in revision order, and the revisions of the last scheduled and finished compactions."""
 
     revision: int = 1
-    scheduled: int | None = None
-    finished: int | None = None
+    scheduled_compaction: int | None = None
+    finished_compaction: int | None = None
     records: list[Record] = field(default_factory=list)
-    _lives: dict[bytes, tuple[int, int]] = field(default_factory=dict)
+    _generations: dict[bytes, tuple[int, int]] = field(default_factory=dict)
     """The create revision and the version of each live key."""
 
     def copy(self, **changes: object) -> Self:
         """Return an independent copy, with the specified fields replaced."""
-        return replace(self, records=[*self.records], _lives={**self._lives}, **changes)
+        return replace(self, records=[*self.records], _generations={**self._generations}, **changes)
 
     def put(self, key: bytes, value: bytes = b"", *, lease: int = 0) -> int:
         """Write one key, and return the new revision."""
@@ -65,30 +65,30 @@ class EtcdHistory:
 
     def transact(self, operations: list[tuple[bytes, bytes | None]], *, lease: int = 0) -> int:
         """Write several keys at one revision. A value of None deletes the key."""
-        effective = [(key, value) for key, value in operations if value is not None or key in self._lives]
+        effective = [(key, value) for key, value in operations if value is not None or key in self._generations]
         if not effective:
             return self.revision
         self.revision += 1
         for sub, (key, value) in enumerate(effective):
             if value is None:
-                del self._lives[key]
+                del self._generations[key]
                 stored = key_value(key)
             else:
-                created, version = self._lives.get(key, (self.revision, 0))
-                self._lives[key] = (created, version + 1)
+                created, version = self._generations.get(key, (self.revision, 0))
+                self._generations[key] = (created, version + 1)
                 stored = key_value(
                     key, create=created, mod=self.revision, version=version + 1, value=value, lease=lease
                 )
             self.records.append(Record(self.revision, sub, key, value is None, stored))
         return self.revision
 
-    def compact(self, revision: int, *, keeps_deletions: bool = True, removes: int | None = None) -> None:
+    def compact(self, revision: int, *, keeps_deletions: bool = True, max_removals: int | None = None) -> None:
         """Compact the history up to `revision`.
 
         `max_removals` leaves the compaction unfinished after that many records, as seen after a crash or in a
         concurrent snapshot. `keeps_deletions` keeps a deletion at the compact revision, as etcd 3.5.16 and later do.
         """
-        self.scheduled = revision
+        self.scheduled_compaction = revision
         last = self._last_up_to(revision)
         obsolete = [
             record
@@ -99,28 +99,31 @@ class EtcdHistory:
                 or (record.is_deletion and not (keeps_deletions and record.main == revision))
             )
         ]
-        removed = set(obsolete[:removes])
+        removed = set(obsolete[:max_removals])
         self.records = [record for record in self.records if record not in removed]
-        if removes is None:
-            self.finished = revision
+        if max_removals is None:
+            self.finished_compaction = revision
 
-    def raise_revision(self, by: int) -> None:
+    def bump_revision(self, by: int) -> None:
         """Simulate `--bump-revision --mark-compacted`, which adds an empty record and removes nothing."""
-        self.revision = self.scheduled = self.finished = self.revision + by
+        self.revision = self.scheduled_compaction = self.finished_compaction = self.revision + by
         self.records.append(Record(self.revision, 0, b"", is_deletion=False, stored=b""))
 
-    def living(self, revision: int = 0) -> dict[bytes, Record]:
+    def live_records(self, revision: int = 0) -> dict[bytes, Record]:
         """Return the newest record of each key that exists at `revision`. Revision 0 is the current revision."""
         last = self._last_up_to(revision) if revision else {record.key: record for record in self.records}
         return {key: record for key, record in last.items() if key and not record.is_deletion}
 
     def live_keys(self) -> set[bytes]:
         """Return the keys that exist at the current revision."""
-        return set(self._lives)
+        return set(self._generations)
 
     @property
     def compact_revision(self) -> int:
-        return max(-1 if self.scheduled is None else self.scheduled, -1 if self.finished is None else self.finished)
+        return max(
+            -1 if self.scheduled_compaction is None else self.scheduled_compaction,
+            -1 if self.finished_compaction is None else self.finished_compaction,
+        )
 
     def hash_kv(self, revision: int, compact_revision: int) -> int:
         """Return etcd's HashKV. This follows kvHasher.WriteKeyValue, where `keep` comes from the key index."""
@@ -142,10 +145,10 @@ class EtcdHistory:
 
     def _other_buckets(self) -> dict[bytes, dict[bytes, bytes]]:
         meta = {b"consistent_index": (self.revision + 3).to_bytes(8), b"term": (2).to_bytes(8)}
-        if self.scheduled is not None:
-            meta[b"scheduledCompactRev"] = revision_key(self.scheduled, 0)
-        if self.finished is not None:
-            meta[b"finishedCompactRev"] = revision_key(self.finished, 0)
+        if self.scheduled_compaction is not None:
+            meta[b"scheduledCompactRev"] = revision_key(self.scheduled_compaction, 0)
+        if self.finished_compaction is not None:
+            meta[b"finishedCompactRev"] = revision_key(self.finished_compaction, 0)
         member = {
             "id": MEMBER_ID,
             "peerURLs": ["https://10.0.0.1:2380"],

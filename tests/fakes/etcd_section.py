@@ -20,27 +20,32 @@ def etcd_section(endpoints: Iterable[str], tls: TlsFiles | None = None, **settin
     return EtcdSection.model_validate({"endpoints": tuple(endpoints), **files, **settings})
 
 
-def authority_in(directory: Path) -> LocalAuthority:
+def create_authority(directory: Path) -> LocalAuthority:
     """Create a CA that is valid for 20 days before and after the real time, which `ssl` uses for validation."""
     now = datetime.now(UTC)
     margin = timedelta(days=20)
     return LocalAuthority(directory, valid_from=now - margin, valid_until=now + margin)
 
 
-def connected(
-    url: str, tls: TlsFiles | None = None, *, others: Iterable[str] = (), clock: Clock | None = None, **settings: object
+def connect_to_member(
+    url: str,
+    tls: TlsFiles | None = None,
+    *,
+    other_endpoints: Iterable[str] = (),
+    clock: Clock | None = None,
+    **settings: object,
 ) -> closing[Any]:
     """Return a connection to a member as a context manager. The dial timeout defaults to one hour."""
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector  # noqa: PLC0415 - loads gRPC
 
-    section = etcd_section(dict.fromkeys([*others, url]), tls, **{"dial_timeout": "1h", **settings})
+    section = etcd_section(dict.fromkeys([*other_endpoints, url]), tls, **{"dial_timeout": "1h", **settings})
     return closing(GrpcEtcdConnector(section, clock=clock or SystemClock()).connect(url))
 
 
-class HeldClock(SystemClock):
+class PausedClock(SystemClock):
     """A clock whose monotonic time is frozen until `is_running` is set, so that a slow machine causes no timeouts."""
 
-    runs = False
+    is_running = False
 
     def monotonic(self) -> float:
-        return super().monotonic() if self.runs else 0.0
+        return super().monotonic() if self.is_running else 0.0

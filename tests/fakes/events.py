@@ -10,7 +10,7 @@ Value = str | int | float | bool | None
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class RecordedEvent:
     event: str
     level: Level
     fields: dict[str, Value]
@@ -20,18 +20,18 @@ class Told:
 class RecordingEvents:
     """Implements ports.context.EventSink."""
 
-    told: list[Told] = field(default_factory=list)
+    emitted: list[RecordedEvent] = field(default_factory=list)
 
     def emit(self, event: str, *, level: Level = "info", **fields: Value) -> None:
-        self.told.append(Told(event, level, fields))
+        self.emitted.append(RecordedEvent(event, level, fields))
 
-    def of(self, event: str) -> list[Told]:
+    def named(self, event: str) -> list[RecordedEvent]:
         """Return the events with this name, in the order in which they were emitted."""
-        return [record for record in self.told if record.event == event]
+        return [record for record in self.emitted if record.event == event]
 
     @property
     def names(self) -> list[str]:
-        return [record.event for record in self.told]
+        return [record.event for record in self.emitted]
 
 
 @dataclass

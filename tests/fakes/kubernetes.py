@@ -30,31 +30,31 @@ class FakeKubernetes:
 
     nodes: dict[str, bool]
     """Readiness by node name."""
-    since: int = 1_000_000_000
-    works: bool = True
+    restored_revision: int = 1_000_000_000
+    runs_pods: bool = True
     """Whether test pods start automatically. If False, call `create_service_account`, `bind_pod` and `run_pod`."""
-    policy: str = ""
+    pod_rejection: str = ""
     """If set, an admission policy rejects the test pod with this message."""
-    leads: dict[str, LeaderLease] = field(default_factory=dict)
-    heard: dict[str, int] = field(default_factory=dict)
+    leader_leases: dict[str, LeaderLease] = field(default_factory=dict)
+    heartbeat_revisions: dict[str, int] = field(default_factory=dict)
     """The revision of each node's last heartbeat."""
     trials: dict[str, FakeTrial] = field(default_factory=dict)
     requests: list[SigningRequest] = field(default_factory=list)
-    deleted: list[str] = field(default_factory=list)
-    failing: dict[str, list[tuple[str, ...] | KubernetesError]] = field(default_factory=dict)
+    deleted_trials: list[str] = field(default_factory=list)
+    failures: dict[str, list[tuple[str, ...] | KubernetesError]] = field(default_factory=dict)
     """The next failures of each API server, by URL. Each call consumes a tuple of failing checks or an error."""
-    asked: list[tuple[str, str]] = field(default_factory=list)
+    calls: list[tuple[str, str]] = field(default_factory=list)
     """The URL and the method name of each call."""
-    closed_webhooks: tuple[BlockingWebhook, ...] = ()
-    refuses: str = ""
+    unavailable_webhooks: tuple[BlockingWebhook, ...] = ()
+    create_rejection: str = ""
     """If set, creating any object fails with this message."""
 
     def __post_init__(self) -> None:
-        self.revision = self.since
+        self.revision = self.restored_revision
         for component in ("kube-controller-manager", "kube-scheduler"):
-            self.leads.setdefault(component, LeaderLease(component, f"{component}-previous", 1))
+            self.leader_leases.setdefault(component, LeaderLease(component, f"{component}-previous", 1))
         for node in self.nodes:
-            self.heard.setdefault(node, self.write())
+            self.heartbeat_revisions.setdefault(node, self.write())
 
     def write(self) -> int:
         self.revision += 1
@@ -66,19 +66,19 @@ class FakeKubernetes:
 
     # Actions of the other Kubernetes components.
 
-    def ask_for_certificate(self, node: str) -> None:
+    def request_certificate(self, node: str) -> None:
         self.requests.append(SigningRequest("csr-1", "kubernetes.io/kubelet-serving", f"system:node:{node}"))
 
     def approve(self) -> None:
         self.requests.clear()
 
-    def make_account(self, name: str) -> None:
+    def create_service_account(self, name: str) -> None:
         self.trials[name].has_account = True
 
-    def bind(self, name: str, node: str) -> None:
+    def bind_pod(self, name: str, node: str) -> None:
         self.trials[name].node = node
 
-    def run(self, name: str) -> None:
+    def run_pod(self, name: str) -> None:
         self.trials[name].ran = True
 
 
@@ -94,15 +94,15 @@ class FakeApiServer:
 
     def leader_lease(self, component: str, *, deadline: float) -> LeaderLease | None:
         self._require_ready("leader_lease")
-        lease = self._cluster.leads.get(component)
+        lease = self._cluster.leader_leases.get(component)
         return lease if lease and lease.holder else None
 
     def release_leader_lease(self, lead: LeaderLease, *, deadline: float) -> bool:
         self._require_ready("release_leader_lease")
-        current = self._cluster.leads.get(lead.component)
+        current = self._cluster.leader_leases.get(lead.component)
         if current is None or current.revision != lead.revision:
             return False
-        self._cluster.leads[lead.component] = replace(lead, holder="", revision=self._cluster.write())
+        self._cluster.leader_leases[lead.component] = replace(lead, holder="", revision=self._cluster.write())
         return True
 
     def control_plane_problems(self, *, since: int, deadline: float) -> tuple[str, ...]:
@@ -117,7 +117,7 @@ class FakeApiServer:
 
     def unavailable_webhooks(self, *, deadline: float) -> tuple[BlockingWebhook, ...]:
         self._require_ready("unavailable_webhooks")
-        return self._cluster.closed_webhooks
+        return self._cluster.unavailable_webhooks
 
     def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
         self._require_ready("advance_trial")
@@ -126,7 +126,7 @@ class FakeApiServer:
     def delete_trial(self, name: str, *, deadline: float) -> None:
         self._require_ready("delete_trial")
         if self._cluster.trials.pop(name, None) is not None:
-            self._cluster.deleted.append(name)
+            self._cluster.deleted_trials.append(name)
 
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
         self._require_ready("nodes_and_requests")
@@ -137,22 +137,22 @@ class FakeApiServer:
         pass
 
     def _nodes_without_heartbeat(self, since: int) -> tuple[str, ...]:
-        return tuple(node for node, revision in self._cluster.heard.items() if revision <= since)
+        return tuple(node for node, revision in self._cluster.heartbeat_revisions.items() if revision <= since)
 
     def _next_trial_state(self, name: str) -> PodTrial:
-        if self._cluster.refuses:
-            raise KubernetesError(self._cluster.refuses, subject=self._url)
+        if self._cluster.create_rejection:
+            raise KubernetesError(self._cluster.create_rejection, subject=self._url)
         trial = self._cluster.trials.setdefault(name, FakeTrial())
         if not trial.has_pod:
             if not trial.has_account:
-                trial.has_account = self._cluster.works
+                trial.has_account = self._cluster.runs_pods
                 return PodTrial(
                     "waiting for kube-controller-manager to create the default service account in the test namespace"
                 )
-            if self._cluster.policy:
-                return PodTrial("", rejection=self._cluster.policy)
+            if self._cluster.pod_rejection:
+                return PodTrial("", rejection=self._cluster.pod_rejection)
             trial.has_pod = True
-        if self._cluster.works and not trial.ran:
+        if self._cluster.runs_pods and not trial.ran:
             trial.node = trial.node or next(iter(self._cluster.nodes))
             trial.ran = True
             return PodTrial("waiting for kube-scheduler to schedule the test pod")
@@ -167,8 +167,8 @@ class FakeApiServer:
 
     def _record_call(self, method: str) -> tuple[str, ...] | None:
         """Record a call and consume the next injected failure: raise its error, or return its failing checks."""
-        self._cluster.asked.append((self._url, method))
-        failures = self._cluster.failing.get(self._url)
+        self._cluster.calls.append((self._url, method))
+        failures = self._cluster.failures.get(self._url)
         failure = failures.pop(0) if failures else None
         if isinstance(failure, KubernetesError):
             raise failure

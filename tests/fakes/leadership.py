@@ -15,12 +15,12 @@ class FakeLeadership:
 
     mode: LeadershipMode = LeadershipMode.SOLE
     unavailable_reason: str = ""
-    held: tuple[LeadershipStatus, ...] = ()
+    cluster_statuses: tuple[LeadershipStatus, ...] = ()
     term: Term | None = None
     replica_name: str = ""
 
     def statuses(self) -> tuple[LeadershipStatus, ...]:
-        return self.held
+        return self.cluster_statuses
 
     @contextmanager
     def work(self, cluster: str, *, is_urgent: bool = False) -> Iterator[Term | None]:

@@ -48,10 +48,10 @@ class FakeLeases:
     """Implements ports.operator.Leases for one process."""
 
     def __init__(self, api: FakeLeaseApi) -> None:
-        self.is_cut = False
-        self.loses_answers = 0
-        self.refusal: KubernetesError | None = None
-        self.refused_names: set[str] = set()
+        self.is_unreachable = False
+        self.responses_to_drop = 0
+        self.error: KubernetesError | None = None
+        self.denied_clusters: set[str] = set()
         self.on_call: Callable[[], object] | None = None
         self._api = api
 
@@ -61,20 +61,20 @@ class FakeLeases:
 
     def put(self, record: LeaseRecord) -> LeaseRecord:
         self._inject_faults()
-        if record.cluster in self.refused_names:
+        if record.cluster in self.denied_clusters:
             raise ApiDenied("an admission policy denied the request", subject=record.cluster)
         stored = self._api.put(record)
-        if self.loses_answers:
-            self.loses_answers -= 1
+        if self.responses_to_drop:
+            self.responses_to_drop -= 1
             raise self._timeout_error()
         return stored
 
     def _inject_faults(self) -> None:
         if self.on_call is not None:
             self.on_call()
-        if self.refusal is not None:
-            raise self.refusal
-        if self.is_cut:
+        if self.error is not None:
+            raise self.error
+        if self.is_unreachable:
             raise self._timeout_error()
 
     def _timeout_error(self) -> ApiUnreachable:

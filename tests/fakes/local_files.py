@@ -47,7 +47,7 @@ class FakeScratch:
 
     def __init__(self, directory: Path, *, capacity_bytes: int | None = None) -> None:
         self.capacity_bytes = capacity_bytes
-        self.expected: list[int] = []
+        self.requested_sizes: list[int] = []
         self.stale: tuple[str, ...] = ()
         self._directory = directory
         self._numbers = count(1)
@@ -57,12 +57,12 @@ class FakeScratch:
         return str(self._directory)
 
     @property
-    def left_behind(self) -> list[str]:
+    def leftover_files(self) -> list[str]:
         return sorted(path.name for path in self._directory.iterdir())
 
     @contextmanager
     def create(self, *, expected_bytes: int) -> Iterator[FakeScratchFile]:
-        self.expected.append(expected_bytes)
+        self.requested_sizes.append(expected_bytes)
         scratch = FakeScratchFile(self._directory / f"scratch-{next(self._numbers)}", self.capacity_bytes)
         try:
             yield scratch

@@ -49,8 +49,8 @@ class Http(BaseHTTPRequestHandler):
 
     protocol_version = "HTTP/1.1"
 
-    def __init__(self, answer: Callable[[Http], object], connection: socket.socket) -> None:
-        self._handler = answer
+    def __init__(self, handler: Callable[[Http], object], connection: socket.socket) -> None:
+        self._handler = handler
         super().__init__(connection, ("127.0.0.1", 0), None)
 
     def do_GET(self) -> None:

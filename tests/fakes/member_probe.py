@@ -29,7 +29,7 @@ from etcd_dr.domain.members.observation import (
     ProbeResult,
 )
 from etcd_dr.errors import EtcdError, Failure
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.etcd import FakeCluster, FakeMember
 
 _NOT_FOUND = Failure("http.404", "the request returned HTTP 404")
@@ -42,7 +42,7 @@ class FakeMemberProbe:
     is valid for a year from `now`. `calls` records the method and the URL of each request.
     """
 
-    def __init__(self, cluster: FakeCluster, *, now: Callable[[], datetime] = lambda: MORNING) -> None:
+    def __init__(self, cluster: FakeCluster, *, now: Callable[[], datetime] = lambda: START_TIME) -> None:
         self._cluster = cluster
         self._now = now
         self._blocked: dict[str, threading.Event] = {}
@@ -50,16 +50,16 @@ class FakeMemberProbe:
         self.metrics: dict[str, MemberMetrics] = {}
         self.flags: dict[str, tuple[str, ...]] = {}
         self.certificates: dict[str, Certificate] = {}
-        self.own: ProbeResult[tuple[Certificate, ...]] = ProbeResult(
+        self.client_certificates: ProbeResult[tuple[Certificate, ...]] = ProbeResult(
             (
                 self._default_certificate(CertificateRole.CLIENT, "/client.crt"),
                 self._default_certificate(CertificateRole.CA, "/ca.crt"),
             )
         )
-        self.names: dict[str, tuple[str, ...]] = {}
+        self.addresses_by_host: dict[str, tuple[str, ...]] = {}
         self.calls: list[tuple[str, str]] = []
 
-    def hold(self, url: str) -> threading.Event:
+    def block(self, url: str) -> threading.Event:
         """Block all requests to the URL until the returned event is set."""
         return self._blocked.setdefault(url, threading.Event())
 
@@ -82,10 +82,10 @@ class FakeMemberProbe:
         return self._presented_certificate(url, role)
 
     def addresses(self, url: str) -> tuple[str, ...]:
-        return self.names.get(urlsplit(url).hostname or "", ())
+        return self.addresses_by_host.get(urlsplit(url).hostname or "", ())
 
     def local_certificates(self) -> ProbeResult[tuple[Certificate, ...]]:
-        return self.own
+        return self.client_certificates
 
     def _probe_member(self, member: FakeMember, certificate: ProbeResult[Certificate]) -> HttpProbe:
         has_leader = bool(self._cluster.leader_id(member))

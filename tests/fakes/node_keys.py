@@ -41,9 +41,9 @@ class NodeKey:
 
     @cached_property
     def certificate(self) -> bytes:
-        return self.certify(may_sign=False)
+        return self.certify(is_ca=False)
 
-    def certify(self, *, may_sign: bool) -> bytes:
+    def certify(self, *, is_ca: bool) -> bytes:
         """Return a new self-signed certificate."""
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kubernetes")])
         builder = x509.CertificateBuilder(
@@ -54,7 +54,7 @@ class NodeKey:
             not_valid_before=_NOT_BEFORE,
             not_valid_after=_NOT_BEFORE + timedelta(days=3650),
         )
-        constraints = x509.BasicConstraints(ca=may_sign, path_length=None)
+        constraints = x509.BasicConstraints(ca=is_ca, path_length=None)
         return (
             builder.add_extension(constraints, critical=True)
             .sign(self._key, hashes.SHA256())
@@ -70,8 +70,8 @@ class NodeAuthority:
 
     @cached_property
     def certificate(self) -> bytes:
-        return self.key.certify(may_sign=True)
+        return self.key.certify(is_ca=True)
 
     @property
     def renewed(self) -> bytes:
-        return self.key.certify(may_sign=True)
+        return self.key.certify(is_ca=True)

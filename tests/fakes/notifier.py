@@ -18,11 +18,11 @@ class FakeNotifier:
     name: str = "oncall"
     delivered: list[Notification] = field(default_factory=list)
     faults: list[EtcdDrError] = field(default_factory=list)
-    mistake: EtcdDrError | None = None
+    check_error: EtcdDrError | None = None
 
     def check(self) -> None:
-        if self.mistake is not None:
-            raise self.mistake
+        if self.check_error is not None:
+            raise self.check_error
 
     def deliver(self, notification: Notification) -> None:
         if self.faults:

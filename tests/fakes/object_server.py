@@ -90,11 +90,11 @@ class FakeObjectServer:
         self._mutex = RLock()
         self._revisions = count(1)
         self._uids = count(1)
-        self.make({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}})
+        self.add_object({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}})
 
     # Test controls
 
-    def make(self, document: Document) -> Document:
+    def add_object(self, document: Document) -> Document:
         """Create an object as another client, without logging it in `written`."""
         resource = self.resource(document["kind"])
         created = self.create(resource, document["metadata"].get("namespace", ""), json.dumps(document).encode())

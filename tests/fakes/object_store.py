@@ -38,7 +38,7 @@ from etcd_dr.errors import (
 from etcd_dr.ports.object_store import OnOmitted, PresignedUrl, StoreEntry, StoreGuarantees, UnfinishedUpload
 from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
 
-BEGINNING = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
+DEFAULT_STORE_TIME = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
 
 
 @dataclass
@@ -57,8 +57,8 @@ class Faults:
     read_breaks_after_bytes: int | None = None
     capacity_bytes: int | None = None
     on_chunk: Callable[[str, str], None] | None = None
-    between_look_and_put: Callable[[str], None] | None = None
-    is_gone: bool = False
+    between_check_and_put: Callable[[str], None] | None = None
+    is_unreachable: bool = False
     has_no_probe: bool = False
 
 
@@ -85,7 +85,7 @@ class FakeObjectStore:
         *,
         put_if_absent: bool = True,
         object_lock: bool = False,
-        now: Callable[[], datetime] = lambda: BEGINNING,
+        now: Callable[[], datetime] = lambda: DEFAULT_STORE_TIME,
         chunk_bytes: int = 64 * 1024,
     ) -> None:
         self.faults = Faults()
@@ -116,17 +116,17 @@ class FakeObjectStore:
         with self._mutex:
             self._put_errors[name] = error
 
-    def close_folder(self, prefix: str, error: EtcdDrError) -> None:
+    def fail_prefix(self, prefix: str, error: EtcdDrError) -> None:
         """Raise `error` from every request under this prefix, like a bucket policy that excludes it."""
         with self._mutex:
             self._prefix_errors[prefix] = error
 
-    def refuse_deletion(self, key: str, error: EtcdDrError) -> None:
+    def fail_deletion(self, key: str, error: EtcdDrError) -> None:
         """Raise `error` from every deletion of this object."""
         with self._mutex:
             self._undeletable[key] = error
 
-    def lose_answer(self, name: str) -> None:
+    def drop_response(self, name: str) -> None:
         """Complete the next put whose key ends with `name`, and then raise StoreUnreachable."""
         with self._mutex:
             self._dropped_responses.add(name)
@@ -170,14 +170,14 @@ class FakeObjectStore:
         with self._mutex:
             del self._objects[key]
 
-    def plant(self, key: str, body: bytes, *, modified_at: datetime | None = None) -> None:
+    def add_object(self, key: str, body: bytes, *, modified_at: datetime | None = None) -> None:
         """Write an object directly, without key validation, faults or an entry in `calls`."""
         with self._mutex:
             self._objects[key] = _StoredObject(body, modified_at or self._now())
 
-    def plant_unfinished(self, key: str, *, begun_at: datetime) -> UnfinishedUpload:
+    def add_unfinished_upload(self, key: str, *, started_at: datetime) -> UnfinishedUpload:
         """Create an unfinished upload, as a killed process would."""
-        return self._open_upload(key, begun_at=begun_at).facts
+        return self._open_upload(key, started_at=started_at).facts
 
     @property
     def keys(self) -> list[str]:
@@ -214,8 +214,8 @@ class FakeObjectStore:
                     raise self._unreachable(key)
                 return stored
             exists = key in self._objects
-        if self.faults.between_look_and_put:
-            self.faults.between_look_and_put(key)
+        if self.faults.between_check_and_put:
+            self.faults.between_check_and_put(key)
         if exists and if_absent:
             raise self._exists(key)
         with self._mutex:
@@ -228,7 +228,7 @@ class FakeObjectStore:
 
     def begin_upload(self, key: str) -> _FakeUpload:
         self._begin("begin_upload", validate_key(key, store=self.url()))
-        return self._open_upload(key, begun_at=self._now())
+        return self._open_upload(key, started_at=self._now())
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
         self._begin("get", validate_key(key, store=self.url()))
@@ -303,7 +303,7 @@ class FakeObjectStore:
         self._raise_injected_fault(operation, key)
 
     def _raise_injected_fault(self, operation: str, key: str) -> None:
-        if self.faults.is_gone:
+        if self.faults.is_unreachable:
             raise self._unreachable(key)
         for prefix, error in self._prefix_errors.items():
             if key.startswith(prefix):
@@ -350,8 +350,8 @@ class FakeObjectStore:
     def _visible(self, prefix: str) -> list[str]:
         return [key for key in self.keys if key.startswith(prefix) and is_valid_key(key)]
 
-    def _open_upload(self, key: str, *, begun_at: datetime) -> _FakeUpload:
-        upload = _FakeUpload(self, key, token=f"upload-{next(self._tokens)}", begun_at=begun_at)
+    def _open_upload(self, key: str, *, started_at: datetime) -> _FakeUpload:
+        upload = _FakeUpload(self, key, token=f"upload-{next(self._tokens)}", started_at=started_at)
         with self._mutex:
             self._uploads[upload.token] = upload
         return upload
@@ -397,10 +397,10 @@ class FakeObjectStore:
 class _FakeUpload:
     """A streaming upload to a FakeObjectStore."""
 
-    def __init__(self, store: FakeObjectStore, key: str, *, token: str, begun_at: datetime) -> None:
+    def __init__(self, store: FakeObjectStore, key: str, *, token: str, started_at: datetime) -> None:
         self.key = key
         self.token = token
-        self.started_at = begun_at
+        self.started_at = started_at
         self.body = bytearray()
         self._store = store
         self._committed = False
@@ -436,7 +436,7 @@ class _FakeUpload:
         with store._mutex:
             if not self._committed:
                 store.calls.append(("abort", self.key))
-            if not store.faults.is_gone:
+            if not store.faults.is_unreachable:
                 store._uploads.pop(self.token, None)
 
     def _require_open(self) -> None:

@@ -15,7 +15,7 @@ from etcd_dr.domain.objects.stored import StoredObject, read_object
 from etcd_dr.domain.protobuf import encode_field
 from fakes.bolt_file import BoltFile
 from fakes.etcd_history import EtcdHistory
-from fakes.stored_objects import METADATA, Document, key_of, stored
+from fakes.stored_objects import METADATA, Document, encode_stored_value, key_of
 
 _DEFAULT_API_VERSIONS = {
     **dict.fromkeys(("Deployment", "ReplicaSet", "StatefulSet", "ControllerRevision"), "apps/v1"),
@@ -46,34 +46,33 @@ _CLUSTER_SCOPED_KINDS = {
     "PriorityClass",
 }
 
-GOING = "2026-08-20T03:00:00Z"
+DELETION_TIMESTAMP = "2026-08-20T03:00:00Z"
 
 
 def document(reference: str, **fields: Any) -> Document:
-    api_version, _, kind_and_name = reference.rpartition(" ")
-    kind, _, name = kind_and_name.partition("/")
+    kind, _, name = reference.partition("/")
     metadata = {"name": name or "a", "namespace": "" if kind in _CLUSTER_SCOPED_KINDS else "shop"}
     metadata |= {field: fields.pop(field) for field in METADATA if field in fields}
     nonempty_metadata = {field: value for field, value in metadata.items() if value or field == "name"}
     return {
-        "apiVersion": api_version or _DEFAULT_API_VERSIONS.get(kind, "v1"),
+        "apiVersion": _DEFAULT_API_VERSIONS.get(kind, "v1"),
         "kind": kind,
         "metadata": nonempty_metadata,
         **fields,
     }
 
 
-def entry(reference: str, *, prefix: str = "/registry", **fields: Any) -> tuple[bytes, bytes]:
+def etcd_entry(reference: str, *, prefix: str = "/registry", **fields: Any) -> tuple[bytes, bytes]:
     """Return the etcd key and value of an object."""
     manifest = document(reference, **fields)
     kind = manifest["kind"]
     group = manifest["apiVersion"].rpartition("/")[0]
     is_custom = "." in group and not group.endswith(".k8s.io")
     folder = f"{group}/{kind.lower()}s" if is_custom else _FOLDERS.get(kind, f"{kind.lower()}s")
-    return key_of(manifest, folder, prefix=prefix), stored(manifest)
+    return key_of(manifest, folder, prefix=prefix), encode_stored_value(manifest)
 
 
-def read(key: bytes, value: bytes) -> StoredObject:
+def parse_stored_object(key: bytes, value: bytes) -> StoredObject:
     """Parse an etcd value that must contain an object."""
     parsed = read_object(key, value, revision=7)
     assert parsed is not None
@@ -82,10 +81,10 @@ def read(key: bytes, value: bytes) -> StoredObject:
 
 def stored_object(reference: str, **fields: Any) -> StoredObject:
     """Return a stored object. Its default UID differs from every UID that a server assigns."""
-    return read(*entry(reference, **{"uid": f"old-{reference}", **fields}))
+    return parse_stored_object(*etcd_entry(reference, **{"uid": f"old-{reference}", **fields}))
 
 
-def owner(reference: str, uid: str = "u1", *, controller: bool = True) -> Document:
+def owner_reference(reference: str, uid: str = "u1", *, controller: bool = True) -> Document:
     """Return an entry for `ownerReferences`."""
     manifest = document(reference)
     identity = {"apiVersion": manifest["apiVersion"], "kind": manifest["kind"], "name": manifest["metadata"]["name"]}
@@ -93,15 +92,15 @@ def owner(reference: str, uid: str = "u1", *, controller: bool = True) -> Docume
 
 
 def owned_object(reference: str, by: str, owner_uid: str = "u1", **fields: Any) -> StoredObject:
-    return stored_object(reference, ownerReferences=[owner(by, owner_uid)], **fields)
+    return stored_object(reference, ownerReferences=[owner_reference(by, owner_uid)], **fields)
 
 
-def file_of(history: EtcdHistory) -> bytes:
+def snapshot_bytes_of(history: EtcdHistory) -> bytes:
     """Return the contents of a snapshot file with this history."""
-    return BoltFile(history.buckets()).sealed()
+    return BoltFile(history.buckets()).snapshot_bytes()
 
 
-def message(**fields: Any) -> bytes:
+def protobuf_message(**fields: Any) -> bytes:
     """Encode a protobuf message by field number: `message(_1="name", _2=b"...")`. A list is a repeated field."""
     return b"".join(
         encode_field(int(number[1:]), item)
@@ -112,5 +111,7 @@ def message(**fields: Any) -> bytes:
 
 def schemaless_object(api_version: str, kind: str, **fields: Any) -> StoredObject:
     """Return a protobuf object whose fields are given by number (`_2=...`), for kinds without a test schema."""
-    body = message(_1=message(_1="a", _3="shop"), **fields)
-    return read(b"/registry/any/shop/a", b"k8s\0" + message(_1=message(_1=api_version, _2=kind), _2=body))
+    body = protobuf_message(_1=protobuf_message(_1="a", _3="shop"), **fields)
+    return parse_stored_object(
+        b"/registry/any/shop/a", b"k8s\0" + protobuf_message(_1=protobuf_message(_1=api_version, _2=kind), _2=body)
+    )

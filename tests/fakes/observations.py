@@ -25,7 +25,7 @@ from etcd_dr.domain.members.observation import (
     ProbeResult,
 )
 from etcd_dr.errors import Failure
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 CLUSTER_ID = 0xCDF818194E3A8C32
 REFUSED = Failure("etcd.unreachable", "connection refused")
@@ -42,7 +42,7 @@ def endpoint_of(name: str) -> str:
     return f"https://{name}.example:2379"
 
 
-def row(name: str, *, is_learner: bool = False, has_started: bool = True) -> Member:
+def member_list_entry(name: str, *, is_learner: bool = False, has_started: bool = True) -> Member:
     """Return the member list entry for `mN`."""
     client_urls = (endpoint_of(name),) if has_started else ()
     return Member(
@@ -56,7 +56,7 @@ def member_list(*members: Member) -> MemberList:
 
 def certificate(role: CertificateRole, source: str, *, days: float = 365, lifetime_days: float = 365) -> Certificate:
     """Return a certificate that expires `days` after `MORNING`."""
-    expires_at = MORNING + timedelta(days=days)
+    expires_at = START_TIME + timedelta(days=days)
     return Certificate(
         role=role,
         subject="CN=etcd-ca" if role is CertificateRole.CA else f"CN={source}",
@@ -68,10 +68,10 @@ def certificate(role: CertificateRole, source: str, *, days: float = 365, lifeti
     )
 
 
-def healthy(voters: int = 3, *, learners: int = 0, at: datetime = MORNING) -> Observation:
+def healthy(voters: int = 3, *, learners: int = 0, at: datetime = START_TIME) -> Observation:
     """Return an observation of a healthy cluster. Learners are numbered after the voters."""
     names = [f"m{index + 1}" for index in range(voters + learners)]
-    members = tuple(row(name, is_learner=index >= voters) for index, name in enumerate(names))
+    members = tuple(member_list_entry(name, is_learner=index >= voters) for index, name in enumerate(names))
     return Observation(
         taken_at=at, endpoints=tuple(_healthy_endpoint(member, members, names) for member in members), seconds=0.05
     )
@@ -141,8 +141,8 @@ def _map_endpoint(
     )
 
 
-def bent(
-    seen: Observation,
+def with_responses(
+    observation: Observation,
     name: str,
     *,
     status: Mapping[str, Any] | None = None,
@@ -167,22 +167,24 @@ def bent(
         again = replace(observed.status_again, value=new_status)
         return replace(observed, **({"status": first, "status_again": again, "http": http_probe} | results))
 
-    return _map_endpoint(seen, name, change)
+    return _map_endpoint(observation, name, change)
 
 
-def all_bent(seen: Observation, **changes: Any) -> Observation:
+def with_all_responses(observation: Observation, **changes: Any) -> Observation:
     """Apply the same overrides to the responses of every reachable member."""
-    for observed in seen.endpoints:
+    for observed in observation.endpoints:
         if observed.status.is_known:
-            seen = bent(seen, observed.endpoint.removeprefix("https://").partition(".")[0], **changes)
-    return seen
+            observation = with_responses(
+                observation, observed.endpoint.removeprefix("https://").partition(".")[0], **changes
+            )
+    return observation
 
 
-def silent(seen: Observation, *names: str, failure: Failure = REFUSED) -> Observation:
+def with_unreachable(observation: Observation, *names: str, failure: Failure = REFUSED) -> Observation:
     """Fail every request to these members. The others keep their leader unless you apply `without_quorum`."""
     for name in names:
-        seen = _map_endpoint(seen, name, lambda observed: _unreachable_endpoint(observed, failure))
-    return seen
+        observation = _map_endpoint(observation, name, lambda observed: _unreachable_endpoint(observed, failure))
+    return observation
 
 
 def _unreachable_endpoint(observed: EndpointObservation, failure: Failure) -> EndpointObservation:
@@ -193,11 +195,11 @@ def _unreachable_endpoint(observed: EndpointObservation, failure: Failure) -> En
     )
 
 
-def without_quorum(seen: Observation) -> Observation:
+def without_quorum(observation: Observation) -> Observation:
     """Make all reachable members report no leader, and time out the requests that need quorum."""
     timed_out: ProbeResult[Any] = ProbeResult.failed(TIMED_OUT)
-    return all_bent(
-        seen,
+    return with_all_responses(
+        observation,
         status={"leader_id": 0, "errors": ("etcdserver: no leader",)},
         http={"health": ProbeResult(HttpHealth(is_healthy=False, reason="RAFT NO LEADER"))},
         quorum_read=timed_out,
@@ -205,17 +207,18 @@ def without_quorum(seen: Observation) -> Observation:
     )
 
 
-def unobserved(seen: Observation, name: str) -> Observation:
+def without_endpoint(observation: Observation, name: str) -> Observation:
     """Remove a member's endpoint from the configuration."""
     return replace(
-        seen, endpoints=tuple(observed for observed in seen.endpoints if observed.endpoint != endpoint_of(name))
+        observation,
+        endpoints=tuple(observed for observed in observation.endpoints if observed.endpoint != endpoint_of(name)),
     )
 
 
-def all_list(seen: Observation, *members: Member) -> Observation:
+def with_member_list(observation: Observation, *members: Member) -> Observation:
     """Make every reachable voter return this member list."""
     return _map_endpoints(
-        seen,
+        observation,
         lambda observed: (
             replace(observed, members=ProbeResult(member_list(*members))) if observed.members.is_known else observed
         ),
@@ -228,6 +231,6 @@ def _map_endpoints(
     return replace(observation, endpoints=tuple(change(observed) for observed in observation.endpoints))
 
 
-def earlier(seen: Observation, *, minutes: float) -> Observation:
+def earlier(observation: Observation, *, minutes: float) -> Observation:
     """Return the observation with an earlier timestamp."""
-    return replace(seen, taken_at=seen.taken_at - timedelta(minutes=minutes))
+    return replace(observation, taken_at=observation.taken_at - timedelta(minutes=minutes))

@@ -17,13 +17,13 @@ from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.events import RecordingEvents
 from fakes.leadership import FakeLeadership
-from fakes.status_board import made_up_board
+from fakes.status_board import example_board
 
 TOKEN = "correct-horse-battery-staple"
 
 
 @dataclass(frozen=True)
-class Answered:
+class PageResponse:
     status: int
     headers: Mapping[str, str]
     body: str
@@ -34,7 +34,7 @@ class Answered:
         return self.headers["set-cookie"].partition(";")[0]
 
 
-def ask(port: int, path: str, *, method: str = "GET", body: str | None = None, **headers: str) -> Answered:
+def http_request(port: int, path: str, *, method: str = "GET", body: str | None = None, **headers: str) -> PageResponse:
     """Send a request to a loopback port. Underscores in header names become hyphens."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
     try:
@@ -42,7 +42,7 @@ def ask(port: int, path: str, *, method: str = "GET", body: str | None = None, *
         connection.request(method, path, body=body, headers=request_headers)
         response = connection.getresponse()
         response_headers = {name.lower(): value for name, value in response.getheaders()}
-        return Answered(response.status, response_headers, response.read().decode())
+        return PageResponse(response.status, response_headers, response.read().decode())
     finally:
         connection.close()
 
@@ -55,19 +55,19 @@ class PageClient:
         self.board = board
         self.events = events
         self.port = int(page.url.split(":")[2].partition("/")[0])
-        self.request = partial(ask, self.port)
+        self.request = partial(http_request, self.port)
 
-    def sign_in(self, token: str, **headers: str) -> Answered:
+    def sign_in(self, token: str, **headers: str) -> PageResponse:
         form = {"Content_Type": "application/x-www-form-urlencoded"}
         return self.request("/login", method="POST", body=urlencode({"token": token}), **form, **headers)
 
 
 @contextmanager
-def served(
+def serve_status_page(
     board: StatusBoard | None = None, *, leadership: FakeLeadership | None = None, **page_settings: Any
 ) -> Iterator[PageClient]:
     """Serve `board`, or the example board by default. `page_settings` are fields of `PageSection`."""
-    default_board, clock = made_up_board()
+    default_board, clock = example_board()
     board = board or default_board
     events = RecordingEvents()
     settings = PageSection(enabled=True, **{"listen": "127.0.0.1:0", **page_settings})

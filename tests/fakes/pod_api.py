@@ -26,7 +26,7 @@ from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.kubernetes.transport import KubernetesLogin
 from fakes.loopback import Http, listening
-from fakes.statefulset import Document, SetDocuments
+from fakes.statefulset import Document, StatefulSetDocuments
 
 _WEBSOCKET_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"  # RFC 6455, 1.3
 
@@ -72,7 +72,7 @@ class PodApi(ExitStack):
         self.programs = directory / "bin"
         self.volume.mkdir()
         self.programs.mkdir()
-        self.documents = SetDocuments()
+        self.documents = StatefulSetDocuments()
         container = self.documents.container
         container["volumeMounts"][0]["mountPath"] = str(self.volume)
         container["command"][2] = f"--data-dir={self.volume}/etcd"

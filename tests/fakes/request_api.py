@@ -27,7 +27,7 @@ from etcd_dr.ports.operator import RequestChange, RequestChanges, RequestList
 class KubernetesEvent:
     """An event about a request."""
 
-    about: str
+    request_name: str
     severity: str
     reason: str
     message: str
@@ -49,7 +49,7 @@ class FakeRequestApi:
         self._uids = count(1)
         self._version = 0
         self._mutex = RLock()
-        self.failures_met = 0
+        self.failed_calls = 0
         self._oldest_version = 0
 
     def create(self, order: RequestSpec) -> RequestResource:
@@ -63,15 +63,15 @@ class FakeRequestApi:
                 replace(request, note=order.note, wants_pin=order.wants_pin, selector=order.selector, ttl=order.ttl)
             )
 
-    def replace_as_it_is(self, request: RequestResource) -> RequestResource:
+    def store_unvalidated(self, request: RequestResource) -> RequestResource:
         """Store a request without validation, even if the CRD schema would reject it."""
         return self._store(request)
 
-    def now(self, request: RequestResource) -> RequestResource:
+    def current(self, request: RequestResource) -> RequestResource:
         """Return the stored version of a request, ignoring any injected failure."""
         return self._requests[request.kind, request.name]
 
-    def forget_history(self) -> None:
+    def expire_history(self) -> None:
         self._oldest_version = self._version
 
     def list(self, kind: RequestKind) -> RequestList:
@@ -172,5 +172,5 @@ class FakeRequestApi:
     def _inject_failure(self) -> None:
         failure = self.failure
         if failure is not None:
-            self.failures_met += 1
+            self.failed_calls += 1
             raise failure

@@ -21,7 +21,7 @@ class FakeRestorer:
 
     def __init__(self, versions: Sequence[str] = ("3.5.30",)) -> None:
         self.versions = [version for version in map(EtcdVersion.parse, versions) if version]
-        self.orders: list[MemberRestoreRequest] = []
+        self.requests: list[MemberRestoreRequest] = []
         self.failures: list[EtcdDrError | None] = []
 
     def version_for(self, server: EtcdVersion | None, *, must_bump: bool = False) -> EtcdVersion:
@@ -45,10 +45,10 @@ class FakeRestorer:
             raise failure
         if request.source.read_bytes() == DAMAGED:
             raise SnapshotDamaged("the database is unreadable", subject=str(request.source))
-        self._make(request)
+        self._create_data_directory(request)
 
-    def _make(self, request: MemberRestoreRequest) -> None:
-        self.orders.append(request)
+    def _create_data_directory(self, request: MemberRestoreRequest) -> None:
+        self.requests.append(request)
         snap = request.data_dir / "member" / "snap"
         snap.mkdir(parents=True)
         request.data_dir.chmod(0o700)

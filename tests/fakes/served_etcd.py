@@ -29,14 +29,14 @@ T = TypeVar("T")
 
 
 @contextmanager
-def served(cluster: FakeCluster) -> Iterator[None]:
+def serve_cluster(cluster: FakeCluster) -> Iterator[None]:
     """Start a server for each running member, and set every member's endpoint to its loopback URL."""
     with ExitStack() as stack:
         for member in cluster.members:
             if member.is_up:
                 server = grpc.server(stack.enter_context(ThreadPoolExecutor(4)))
                 member.endpoint = f"http://127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
-                answer_with(_MemberServicer(cluster, member.endpoint), server)
+                register_servicer(_MemberServicer(cluster, member.endpoint), server)
                 server.start()
                 stack.callback(lambda server=server: server.stop(grace=0).wait(_TIMEOUT_SECONDS))
             else:
@@ -44,7 +44,7 @@ def served(cluster: FakeCluster) -> Iterator[None]:
         yield
 
 
-def answer_with(servicer: object, server: grpc.Server) -> None:
+def register_servicer(servicer: object, server: grpc.Server) -> None:
     """Register a handler for each etcd RPC that `servicer` implements."""
     for service in rpc_pb2.DESCRIPTOR.services_by_name.values():
         handlers = {}

@@ -21,7 +21,7 @@ from etcd_dr.wiring import open_store
 from fakes.context import fake_context
 
 
-class Person:
+class SigningUser:
     def __init__(self, directory: Path, name: str) -> None:
         key = Ed25519PrivateKey.generate()
         self.name = name
@@ -32,19 +32,22 @@ class Person:
         self._directory = directory
 
     @property
-    def line(self) -> str:
+    def public_key_line(self) -> str:
         """The public key in the format of `trust.signers`."""
         return f"{self.key} {self.name}"
 
-    def signatures(self, *, trusting: Sequence[Person] = ()) -> Signatures:
+    def signatures(self, *, trusting: Sequence[SigningUser] = ()) -> Signatures:
         """Return `Signatures` that sign with this user's key. If `trusting` is empty, all records are trusted."""
-        return signatures_of(self._directory, signing=self, trusting=trusting)
+        return make_signatures(self._directory, signing=self, trusting=trusting)
 
 
-def signatures_of(directory: Path, *, signing: Person | None = None, trusting: Sequence[Person] = ()) -> Signatures:
+def make_signatures(
+    directory: Path, *, signing: SigningUser | None = None, trusting: Sequence[SigningUser] = ()
+) -> Signatures:
     """Return the `Signatures` for a trust configuration. `directory` can be any existing directory."""
     trust = TrustSection(
-        signers=tuple(signer.line for signer in trusting), signing_key=signing.key_file if signing is not None else None
+        signers=tuple(signer.public_key_line for signer in trusting),
+        signing_key=signing.key_file if signing is not None else None,
     )
     section = StoreSection.model_validate({"name": "any", "directory": {"path": directory}})
     return open_store(section, fake_context(), trust).signatures

@@ -8,12 +8,12 @@ from typing import Any
 
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.statefulset import RECOVERY_GATE, StatefulSet, StatefulSetReport
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 Document = dict[str, Any]
 
 
-class SetDocuments:
+class StatefulSetDocuments:
     """A healthy, 30-day-old StatefulSet. Pod N runs on `node-N`, and its PVC `data-etcd-N` is bound to `pv-N`."""
 
     def __init__(self, namespace: str = "shop", name: str = "etcd", *, replicas: int = 3) -> None:
@@ -48,7 +48,7 @@ class SetDocuments:
             self.make_pod(pod)
 
     def metadata(self, name: str, days: float = 30) -> Document:
-        created_at = f"{MORNING - timedelta(days=days):%Y-%m-%dT%H:%M:%SZ}"
+        created_at = f"{START_TIME - timedelta(days=days):%Y-%m-%dT%H:%M:%SZ}"
         return {
             "name": name,
             "namespace": self.namespace,
@@ -72,7 +72,7 @@ class SetDocuments:
 
     def make_claim(self, pod: str, volume: str, *, days: float = 30, policy: str = "Retain") -> None:
         """Give a pod a new PVC and volume. Its previous volume becomes Released."""
-        self.lose_claim(pod)
+        self.delete_claim(pod)
         metadata = self.metadata(f"data-{pod}", days)
         bound = {"phase": "Bound"}
         self.claims[metadata["name"]] = {"metadata": metadata, "spec": {"volumeName": volume}, "status": bound}
@@ -80,11 +80,11 @@ class SetDocuments:
         spec = {"claimRef": claim, "persistentVolumeReclaimPolicy": policy}
         self.volumes[volume] = {"metadata": self.metadata(volume, days), "spec": spec, "status": {**bound}}
 
-    def lose_claim(self, pod: str) -> None:
+    def delete_claim(self, pod: str) -> None:
         if claim := self.claims.pop(f"data-{pod}", None):
             self.volumes[claim["spec"]["volumeName"]]["status"]["phase"] = "Released"
 
-    def hold(self) -> None:
+    def block_scheduling(self) -> None:
         self.template["spec"]["schedulingGates"] = [{"name": RECOVERY_GATE}]
         self.spec["updateStrategy"] = {"type": "OnDelete"}
 

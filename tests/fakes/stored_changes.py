@@ -9,7 +9,7 @@ import numpy as np
 from etcd_dr.domain.changes.payload import ChangeBatch
 
 
-def changes_of(records: Sequence[tuple[bytes, bytes]]) -> ChangeBatch:
+def make_change_batch(records: Sequence[tuple[bytes, bytes]]) -> ChangeBatch:
     """Return a batch from pairs of revision key and stored record.
 
     As in a real change log payload, the records are separated by unrelated bytes.

@@ -157,7 +157,7 @@ def _schema(api_version: str, kind: str) -> Schema | None:
     return {"metadata": (1, METADATA), **fields}
 
 
-def stored(document: Mapping[str, Any]) -> bytes:
+def encode_stored_value(document: Mapping[str, Any]) -> bytes:
     """Encode an object as an etcd value: protobuf for built-in kinds that have a schema, and JSON otherwise."""
     schema = _schema(document["apiVersion"], document["kind"])
     if schema is None:

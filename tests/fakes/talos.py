@@ -99,7 +99,7 @@ class FakeStream:
 
 
 @dataclass
-class FakeNode:
+class FakeTalosNode:
     """Implements ports.control_plane.TalosAdmin.
 
     `files` maps a path to the contents that successive reads return. The last content is repeated.
@@ -114,15 +114,15 @@ class FakeNode:
     directories: dict[str, tuple[FileEntry, ...]] = field(default_factory=dict)
     files: dict[str, list[bytes]] = field(default_factory=dict)
     failures: dict[str, EtcdError] = field(default_factory=dict)
-    cut_off: set[str] = field(default_factory=set)
+    lost_responses: set[str] = field(default_factory=set)
     """RPCs whose next call takes effect but times out, as during a leader election."""
-    asked: list[str] = field(default_factory=list)
+    calls: list[str] = field(default_factory=list)
     is_closed: bool = False
     is_off: bool = False
 
     roles: tuple[str, ...] = ("os:admin",)
     mode: str = "metal"
-    var: MountUsage = field(default_factory=lambda: MountUsage("/var", 50 << 30, 40 << 30))
+    var_mount: MountUsage = field(default_factory=lambda: MountUsage("/var", 50 << 30, 40 << 30))
     data_partition: str = "EPHEMERAL"
     restore_fails_with: str = ""
     reboots_before_restoring: int = 0
@@ -142,7 +142,7 @@ class FakeNode:
         for call in _ETCD_CALLS:
             self.fail(call, MemberTimeout(f"{call} request timed out"))
 
-    def serve(self) -> None:
+    def start_etcd(self) -> None:
         """Make etcd healthy, with a populated data directory."""
         self.reports = (ServiceReport("etcd", "Running", True), *self.reports[1:])
         self.directories[DATA_DIRECTORY] = (FileEntry("member", 0, is_directory=True),)
@@ -157,17 +157,17 @@ class FakeNode:
         """Boot with a new boot ID. If the node has no data, etcd waits to join a cluster."""
         self.files[BOOT_ID_FILE] = [b"%08x\n" % (int(self.files[BOOT_ID_FILE][0], 16) + 1)]
         if self.directories.get(DATA_DIRECTORY):
-            self.serve()
+            self.start_etcd()
         else:
             self.stop_etcd("Preparing", "Running pre state")
 
-    def refusal(self, call: str, reason: str, detail: str) -> EtcdError:
+    def api_error(self, call: str, reason: str, detail: str) -> EtcdError:
         return EtcdError(
             f"{call} request failed: {detail}", subject=self.address, context={"reason": reason, "detail": detail}
         )
 
     def _start_call(self, call: str, *, is_sensitive: bool = False) -> None:
-        self.asked.append(call)
+        self.calls.append(call)
         if self.is_off:
             raise MemberUnreachable("connection refused", subject=self.address)
         if call in self.failures:
@@ -183,8 +183,8 @@ class FakeNode:
             )
 
     def _inject_lost_response(self, call: str) -> None:
-        if call in self.cut_off:
-            self.cut_off.remove(call)
+        if call in self.lost_responses:
+            self.lost_responses.remove(call)
             raise EtcdError(f"{call} request failed: etcdserver: request timed out", subject=self.address)
 
     def version(self, *, deadline: float) -> TalosVersion:
@@ -225,7 +225,7 @@ class FakeNode:
 
     def mounts(self, *, deadline: float) -> tuple[MountUsage, ...]:
         self._start_call("Mounts")
-        return (self.var,)
+        return (self.var_mount,)
 
     def logs(self, service: str, *, lines: int, deadline: float) -> str:
         self._start_call(f"Logs {service}")
@@ -254,7 +254,7 @@ class FakeNode:
         self._start_call("Read")
         bodies = self.files.get(path)
         if not bodies:
-            raise self.refusal("Read", "not-found", f"stat {path}: no such file or directory")
+            raise self.api_error("Read", "not-found", f"stat {path}: no such file or directory")
         return bodies.pop(0) if len(bodies) > 1 else bodies[0]
 
     def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
@@ -265,16 +265,16 @@ class FakeNode:
         self._start_call("Bootstrap")
         clock = self.published.get((TIME_STATUS.type, "node"))
         if clock is not None and is_time_synced(clock.spec) is False:
-            raise self.refusal("Bootstrap", "not-ready", "time is not in sync yet")
+            raise self.api_error("Bootstrap", "not-ready", "time is not in sync yet")
         if self.directories.get(DATA_DIRECTORY):
-            raise self.refusal("Bootstrap", "already-exists", "etcd data directory is not empty")
+            raise self.api_error("Bootstrap", "already-exists", "etcd data directory is not empty")
         if self.reboots_before_restoring:
             self.reboots_before_restoring -= 1
             self.boot()
         elif recover and _UPLOAD_PATH not in self.files:
             self.stop_etcd("Failed", f"error verifying snapshot: stat {_UPLOAD_PATH}: no such file or directory")
         else:
-            self.serve()
+            self.start_etcd()
             if recover and (failure := self.restore_fails_with or _digest_error(self.files[_UPLOAD_PATH][0])):
                 self.stop_etcd("Failed", f"error recovering from the snapshot: {failure}")
 
@@ -282,7 +282,7 @@ class FakeNode:
         assert labels, "a reset without partition labels would wipe the entire disk"
         self._start_call("Reset")
         if self.mode == "container":
-            raise self.refusal("Reset", "refused", f'failed to reset: volume "{labels[0]}" is not located')
+            raise self.api_error("Reset", "refused", f'failed to reset: volume "{labels[0]}" is not located')
         if self.data_partition in labels:
             self.lose_data()
         else:
@@ -292,7 +292,7 @@ class FakeNode:
     def reboot(self, *, deadline: float) -> str:
         self._start_call("Reboot")
         if self.mode == "container":
-            raise self.refusal("Reboot", "not-ready", "method is not supported in container mode")
+            raise self.api_error("Reboot", "not-ready", "method is not supported in container mode")
         self.boot()
         return "actor"
 
@@ -300,7 +300,7 @@ class FakeNode:
         self._start_call("EtcdRemoveMemberByID")
         if all(member.id != member_id for member in self.members):
             detail = f"failed to remove member {member_id}: etcdserver: member not found"
-            raise self.refusal("EtcdRemoveMemberByID", "not-found", detail)
+            raise self.api_error("EtcdRemoveMemberByID", "not-found", detail)
         self.members = tuple(member for member in self.members if member.id != member_id)
         self._inject_lost_response("EtcdRemoveMemberByID")
 
@@ -322,7 +322,7 @@ class FakeFleet:
     """Implements ports.control_plane.TalosFleet. `fleet[address]` returns a node, which outlives its connections."""
 
     def __init__(self, count: int) -> None:
-        self._nodes = {f"10.0.0.{i}:50000": FakeNode(f"10.0.0.{i}:50000") for i in range(1, count + 1)}
+        self._nodes = {f"10.0.0.{i}:50000": FakeTalosNode(f"10.0.0.{i}:50000") for i in range(1, count + 1)}
 
     @classmethod
     def healthy(cls, count: int) -> FakeFleet:
@@ -353,13 +353,13 @@ class FakeFleet:
                 node.publish(STATIC_PODS, name, None)
         return fleet
 
-    def __getitem__(self, address: str) -> FakeNode:
+    def __getitem__(self, address: str) -> FakeTalosNode:
         return self._nodes[address]
 
     def nodes(self) -> Sequence[str]:
         return tuple(self._nodes)
 
-    def open(self, address: str) -> FakeNode:
+    def open(self, address: str) -> FakeTalosNode:
         """Return the node for a Talos API address or a member URL."""
         host = urlsplit(address if "://" in address else f"//{address}").hostname
         return self._nodes[f"{host}:50000"]
@@ -407,7 +407,7 @@ class FakeTalosProbe(TalosMemberProbe):
         return NOT_PROBED
 
 
-def observer_of(fleet: FakeFleet, *, clock: Clock) -> ClusterObserver:
+def make_talos_observer(fleet: FakeFleet, *, clock: Clock) -> ClusterObserver:
     """Return a `ClusterObserver` for the nodes."""
     probe = FakeTalosProbe(cast("TalosNodes", fleet))
     return ClusterObserver(FakeTalosConnector(fleet), probe, clock=clock, options=ObserveOptions(deadline_seconds=60.0))

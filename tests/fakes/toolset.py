@@ -25,7 +25,7 @@ _LAYOUT = ClusterLayout(prefix="backups", cluster="prod")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class GivenToolset:
+class FakeToolset:
     """Dependencies for any workflow. An omitted dependency is None, so a workflow that uses it fails."""
 
     context: Context = field(default_factory=fake_context)
@@ -47,11 +47,11 @@ class GivenToolset:
     companions: CompanionRequest | None = None
     key_files: KeyFiles | None = None
     login: EtcdLogin | None = None
-    given_archive: Archive | None = None
+    archive_override: Archive | None = None
 
-    def with_archive(self, archive: Archive) -> GivenToolset:
-        return replace(self, store=archive.store, layout=archive.layout, given_archive=archive)
+    def with_archive(self, archive: Archive) -> FakeToolset:
+        return replace(self, store=archive.store, layout=archive.layout, archive_override=archive)
 
     @property
     def archive(self) -> Archive:
-        return self.given_archive or Archive(self.store, self.layout, self.context)
+        return self.archive_override or Archive(self.store, self.layout, self.context)

@@ -22,7 +22,7 @@ SHAPES = (
     Shape(),
     Shape(leaf_records=4, branch_children=3),
     Shape(page_size=1024, leaf_records=6, inline=False, synced_freelist=True, free_pages=4),
-    Shape(leaf_records=3, branch_children=4, uneven=True, padding=3),
+    Shape(leaf_records=3, branch_children=4, shallow_first_leaf=True, padding=3),
 )
 
 
@@ -38,7 +38,7 @@ def seeds() -> tuple[BoltFile, ...]:
         else:
             history.put(key, rng.randbytes(rng.randrange(80)), lease=rng.choice((0, 9, 1 << 62)))
     history.put(b"/large", bytes(6000))
-    history.compact(30, removes=8)
+    history.compact(30, max_removals=8)
     return tuple(BoltFile(history.buckets(), shape) for shape in SHAPES)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from etcd_dr.boltdb import examine
 from fakes.bolt_file import BoltFile
-from fakes.written_databases import busy_history
+from fakes.sample_databases import random_history
 from fuzz.boltdb_mutations import check_reader, mutant
 
 PAGE_BYTES = 4096
@@ -73,7 +73,7 @@ def damaged_copies(snapshot: bytes, *, stride: int) -> Iterator[tuple[str, bytes
 @pytest.mark.parametrize("stride", [pytest.param(4, marks=pytest.mark.slow), pytest.param(1, marks=pytest.mark.matrix)])
 def test_detects_all_damage_and_detects_truncation_without_the_trailer(stride: int) -> None:
     """The trailer covers every byte, but a database that was copied from a data directory has no trailer."""
-    snapshot = BoltFile(busy_history().buckets()).sealed()
+    snapshot = BoltFile(random_history().buckets()).snapshot_bytes()
 
     for description, body in damaged_copies(snapshot, stride=stride):
         examination = examine(body, check_trailer=True)

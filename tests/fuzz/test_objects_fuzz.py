@@ -37,12 +37,12 @@ from etcd_dr.domain.write_ahead_log import parse_wal_file
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError, SnapshotDamaged
 from etcd_dr.workflows.changes.read import read_segment
 from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
-from fakes.clock import MORNING
-from fakes.data_directory import FakeDataDirectory, opened
+from fakes.clock import START_TIME
+from fakes.data_directory import FakeDataDirectory, open_key_history
+from fakes.encrypted_values import encryption_config
 from fakes.member_log import MemberLogFile, alarm, condition, delete, put, remove, revoke, txn, update
-from fakes.objects import GOING, document, message, owner
-from fakes.sealed_values import encryption_config
-from fakes.stored_objects import stored, stored_as_cbor
+from fakes.objects import DELETION_TIMESTAMP, document, owner_reference, protobuf_message
+from fakes.stored_objects import encode_stored_value, stored_as_cbor
 
 
 def mutate(original: bytes, rng: random.Random, *extra_fragments: bytes) -> bytes:
@@ -64,11 +64,16 @@ def mutants(original: bytes, count: int = 1000, *extra_fragments: bytes) -> Iter
 KEY = b"/registry/configmaps/shop/settings"
 POD_A = b"/registry/pods/shop/a"
 POD_B = b"/registry/pods/shop/b"
-METADATA = {"uid": "u1", "creationTimestamp": GOING, "labels": {"app": "web"}, "ownerReferences": [owner("Deployment")]}
-METADATA["managedFields"] = [{"manager": "kubectl", "operation": "Update", "time": GOING}]
+METADATA = {
+    "uid": "u1",
+    "creationTimestamp": DELETION_TIMESTAMP,
+    "labels": {"app": "web"},
+    "ownerReferences": [owner_reference("Deployment")],
+}
+METADATA["managedFields"] = [{"manager": "kubectl", "operation": "Update", "time": DELETION_TIMESTAMP}]
 VALUES = {
-    "protobuf": stored(document("Secret", data={"x": "YQ=="}, **METADATA)),
-    "json": stored(document("Widget", spec={"size": 1}, **METADATA)),
+    "protobuf": encode_stored_value(document("Secret", data={"x": "YQ=="}, **METADATA)),
+    "json": encode_stored_value(document("Widget", spec={"size": 1}, **METADATA)),
     "cbor": stored_as_cbor(document("Widget", spec={"size": 1}, **METADATA)),
     "encrypted": b"k8s:enc:secretbox:v1:key1:" + bytes(60),
 }
@@ -160,9 +165,13 @@ def test_rejects_encryption_resources_with_an_arbitrary_structure(
     "data",
     [
         pytest.param(
-            b"k8s\0" + message(_1=message(_2="Secret"), _2=message(_1=message(_11=b"") * 100_000)), id="many labels"
+            b"k8s\0"
+            + protobuf_message(
+                _1=protobuf_message(_2="Secret"), _2=protobuf_message(_1=protobuf_message(_11=b"") * 100_000)
+            ),
+            id="many labels",
         ),
-        pytest.param(b"k8s\0" + message(_2=b"") * 100_000, id="many bodies"),
+        pytest.param(b"k8s\0" + protobuf_message(_2=b"") * 100_000, id="many bodies"),
         pytest.param(b'{"metadata": ' + b"[" * 200_000, id="deeply nested JSON"),
         pytest.param(b"k8s:enc:aescbc:v1:" + b"a" * 200_000, id="very long encryption key name"),
         pytest.param(b"/a" * 100_000, id="very long key"),
@@ -199,8 +208,8 @@ def valid_payload() -> bytes:
 @pytest.fixture
 def segment(env: FakeEnvironment) -> Segment:
     """Upload a valid segment as the only object in the store."""
-    until = MORNING + timedelta(seconds=10)
-    batch = RecordedBatch(FIRST_REVISION, FIRST_REVISION + 2, MORNING, until, 4, valid_payload(), "cdf818194e3a8c32")
+    until = START_TIME + timedelta(seconds=10)
+    batch = RecordedBatch(FIRST_REVISION, FIRST_REVISION + 2, START_TIME, until, 4, valid_payload(), "cdf818194e3a8c32")
     encoder = EnvelopeEncoder(zstd_level=3, recipients=())
     return store_segment(env.archive, BASE_SNAPSHOT_ID, batch, encoder=encoder, previous=None)[0]
 
@@ -213,7 +222,7 @@ def segment_body(env: FakeEnvironment) -> bytes:
 def replace_and_read(env: FakeEnvironment, segment: Segment, body: bytes) -> bytes:
     """Overwrite the stored segment with `body`, then read it and return its payload."""
     [key] = env.store.keys
-    env.store.plant(key, body)
+    env.store.add_object(key, body)
     return read_segment(env.archive, replace(segment, size_bytes=len(body)), decoder=EnvelopeDecoder(()))[1]
 
 
@@ -274,7 +283,7 @@ def valid_wal() -> MemberLogFile:
 
 def test_replay_of_mutated_wal_requests_keeps_revisions_in_order() -> None:
     """The WAL checksum rejects most corrupt requests. This test covers requests that pass it."""
-    raw = valid_wal().sealed()
+    raw = valid_wal().committed_bytes()
     entries = [raw[max(start, 0) : max(end, 0)] for _, start, end in parse_wal_file(raw).entries]
     for rng in map(random.Random, range(1500)):
         requests = [mutate(data, rng) if rng.random() < 0.4 else data for data in entries]
@@ -294,7 +303,7 @@ def test_replay_of_mutated_wal_requests_keeps_revisions_in_order() -> None:
 
 
 def test_mutated_wal_file_reports_a_problem_or_has_no_extra_entries() -> None:
-    raw = valid_wal().sealed(allocated=64)
+    raw = valid_wal().committed_bytes(allocated=64)
     entry_count = len(parse_wal_file(raw).entries)
 
     for parsed in map(parse_wal_file, mutants(raw, 1500)):
@@ -311,7 +320,7 @@ def test_mutated_data_directory_is_readable_or_reported_as_damaged(tmp_path: Pat
     for rng in map(random.Random, range(150)):
         for path, raw in files.items():
             path.write_bytes(mutate(raw, rng) if rng.random() < 0.7 else raw)
-        with suppress(SnapshotDamaged), opened(directory.path, notes=[]) as versions:
+        with suppress(SnapshotDamaged), open_key_history(directory.path, collect_warnings=[]) as versions:
             keys = {change.key for change in versions.changes()} | set(versions.keys())
             for revision in (versions.revision, versions.compact_revision):
                 versions.versions_at(dict.fromkeys(keys, revision))

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from real.chart_rig import KUBEADM, Chart
+from real.helm_chart import KUBEADM, Chart
 from tools.dashboards import DIRECTORY
 
 PROJECT = Path(__file__).resolve().parents[2]

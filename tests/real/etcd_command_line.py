@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from builders.command_line import CommandLine, Done
-from fakes.until import settled
+from builders.command_line import CommandLine, CommandResult
+from fakes.polling import poll_until
 from real.peers.local_cluster import LocalCluster
 from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
 
@@ -41,14 +41,14 @@ def command_line(cluster: LocalCluster, directory: Path) -> CommandLine:
     )
 
 
-def healthy(cli: CommandLine, *arguments: str) -> Done:
+def poll_health(cli: CommandLine, *arguments: str) -> CommandResult:
     """Poll `etcd-dr health` until it succeeds. On a timeout, return the last result."""
-    return settled(lambda: cli("health", *arguments), lambda result: result.status == 0)
+    return poll_until(lambda: cli("health", *arguments), lambda result: result.status == 0)
 
 
-def assert_is_clear(done: Done, *, status: int, code: str) -> None:
+def assert_fails_with(result: CommandResult, *, status: int, code: str) -> None:
     """Assert that a command failed with this error, with a hint and without a traceback."""
-    assert done.status == status, done.err
-    assert done.error["code"] == code
-    assert done.error["next_step"]
-    assert "Traceback" not in done.err
+    assert result.status == status, result.err
+    assert result.error["code"] == code
+    assert result.error["next_step"]
+    assert "Traceback" not in result.err

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from real.chart_rig import Chart
+from real.helm_chart import Chart
 from real.peers.kube_apiserver import KubeApiserver
 
 

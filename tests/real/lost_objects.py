@@ -46,14 +46,14 @@ ENTIRE_OBJECT = ""
 """The field path that `diff_objects` reports for an object that exists on only one side."""
 
 
-def command_for(server: KubeApiserver, directory: Path, *, kubeconfig: Path | None = None) -> CommandLine:
+def kube_command_line(server: KubeApiserver, directory: Path, *, kubeconfig: Path | None = None) -> CommandLine:
     """Return a command line with etcdctl's environment and a kubeconfig, but without a store."""
     environment = {"KUBECONFIG": str(kubeconfig or server.admin_kubeconfig)}
     return CommandLine(directory, {**etcdctl_environment(server.etcd), **environment})
 
 
 @contextmanager
-def administrator(server: KubeApiserver) -> Iterator[KubernetesApi]:
+def open_admin_api(server: KubeApiserver) -> Iterator[KubernetesApi]:
     """Yield a client with cluster-admin permissions."""
     api = open_api(kubeconfig=server.admin_kubeconfig)
     try:

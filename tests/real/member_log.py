@@ -82,7 +82,7 @@ def wait_for_log_finding(member: EtcdProcess, code: str) -> None:
     member.wait_until(lambda: code in _all_codes(member), deadline_seconds=60)
 
 
-def wait_until_ended(member: EtcdProcess) -> None:
+def wait_until_exited(member: EtcdProcess) -> None:
     with pytest.raises(MemberUnreachable, match="exited with status"):
         member.wait_until(lambda: False, deadline_seconds=60)
 
@@ -94,7 +94,7 @@ def start_and_expect_exit(member: EtcdProcess, **changes: Any) -> LogDiagnosis:
     member.settings = replace(original, **changes)
     try:
         member.start()
-        wait_until_ended(member)
+        wait_until_exited(member)
     finally:
         member.settings = original
     return diagnose_log(member)
@@ -165,7 +165,7 @@ def change_member(cluster: LocalCluster, verb: Literal["promote", "remove"], mem
     """
 
     def is_applied() -> bool:
-        members = gateway.call_through("/v3/cluster/member/list", {})["members"]
+        members = gateway.call_with_retries("/v3/cluster/member/list", {})["members"]
         matches = [entry for entry in members if member.settings.peer_url in entry["peerURLs"]]
         if not matches or (verb == "promote" and not matches[0].get("isLearner")):
             return True

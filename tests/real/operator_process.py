@@ -46,7 +46,7 @@ def start_stalling_proxy(cluster: LocalCluster, tcp_proxy: Callable[[int], TcpPr
     """Fill a single-member cluster, and return a proxy that stalls in the middle of the first snapshot."""
     with cluster.gateway() as gateway:
         for number in range(15):
-            gateway.put_through(b"/large/%d" % number, os.urandom(200_000))
+            gateway.put_with_retries(b"/large/%d" % number, os.urandom(200_000))
     proxy = tcp_proxy(cluster.members[0].settings.client_port)
     proxy.stall_after(STALL_AFTER_BYTES)
     return proxy

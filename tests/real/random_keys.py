@@ -9,7 +9,7 @@ from base64 import b64decode
 from typing import Any, NamedTuple
 
 from real.etcd_command_line import etcdctl_environment
-from real.peers.local_cluster import EtcdGateway, LocalCluster, encoded, revision_of
+from real.peers.local_cluster import EtcdGateway, LocalCluster, revision_of, to_base64
 
 _SUFFIX_PARTS = (b"a", b"b", b"/", b"\x00", b"\xff", b"\n", b"\x1b[2J", b"\\", "é".encode())
 
@@ -56,7 +56,9 @@ class RandomHistory:
         return self._commit({key: value})
 
     def delete_range(self, start: bytes, end: bytes) -> int:
-        return revision_of(self._gateway.call("/v3/kv/deleterange", {"key": encoded(start), "range_end": encoded(end)}))
+        return revision_of(
+            self._gateway.call("/v3/kv/deleterange", {"key": to_base64(start), "range_end": to_base64(end)})
+        )
 
     def compact(self, revision: int) -> None:
         self._gateway.call("/v3/kv/compaction", {"revision": revision, "physical": True})
@@ -94,7 +96,7 @@ class RandomHistory:
         operations: list[dict[str, Any]] = []
         for key, value in values.items():
             if value is None:
-                operations.append({"request_delete_range": {"key": encoded(key)}})
+                operations.append({"request_delete_range": {"key": to_base64(key)}})
             else:
-                operations.append({"request_put": {"key": encoded(key), "value": encoded(value)}})
+                operations.append({"request_put": {"key": to_base64(key), "value": to_base64(value)}})
         return revision_of(self._gateway.call("/v3/kv/txn", {"success": operations}))

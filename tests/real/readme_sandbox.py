@@ -32,7 +32,7 @@ from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
 from etcd_dr.adapters.programs import log_tail, start_child
 from real.doc_blocks import code_blocks
 from real.kubeadm.machines import Network, wait_for
-from real.kubeadm.store import WeedBeside
+from real.kubeadm.store import ExternalS3Server
 from real.peers import crictl, kubelet, systemctl
 from real.peers.control_planes import write_pod
 from real.peers.local_cluster import EtcdBinaries
@@ -206,7 +206,7 @@ def control_plane_node(etcd: EtcdBinaries, *, zstd: Path) -> Iterator[Sandbox]:
     with (
         tempfile.TemporaryDirectory(prefix="etcd-dr-test-", ignore_cleanup_errors=True) as name,
         Network(Path(name)) as network,
-        WeedBeside(Path(name) / "store", network) as store,
+        ExternalS3Server(Path(name) / "store", network) as store,
         Sandbox(Path(name), programs=programs, enter=network.enter) as sandbox,
     ):
         network.run("ip", "address", "add", f"{_ADDRESS}/32", "dev", "lo")

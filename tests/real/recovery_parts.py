@@ -14,8 +14,8 @@ from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
-from fakes.toolset import GivenToolset
-from real.snapshot_rig import SnapshotRig
+from fakes.toolset import FakeToolset
+from real.snapshot_harness import LiveSnapshotHarness
 
 LAYOUT = ClusterLayout(prefix="backups", cluster="prod")
 CALL_SECONDS = 5.0
@@ -32,10 +32,10 @@ main()
 
 
 def recovery_ports(
-    snapshots: SnapshotRig, connector: GrpcEtcdConnector, plane: ControlPlane, state: Path
+    snapshots: LiveSnapshotHarness, connector: GrpcEtcdConnector, plane: ControlPlane, state: Path
 ) -> RecoveryPorts:
     root = state / "prod" / "recoveries"
-    tools = GivenToolset(
+    tools = FakeToolset(
         connector=connector,
         store=snapshots.store,
         layout=LAYOUT,

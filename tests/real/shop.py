@@ -14,9 +14,9 @@ from contextlib import suppress
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.errors import ApiUnreachable, KubernetesError, ResourceConflict, ResourceMissing
 from etcd_dr.ports.kubernetes import KubernetesObject
-from real.lost_objects import administrator
+from real.lost_objects import open_admin_api
 from real.peers.kube_apiserver import KubeApiserver
-from real.peers.kube_controllers import takes_pods
+from real.peers.kube_controllers import is_ready_for_pods
 from real.shop_manifests import FINALIZER, NEW_IMAGE, NODE, cluster_manifests, node_manifest, shop_manifests
 
 _TIMEOUT_SECONDS = 90.0
@@ -32,11 +32,13 @@ def fill_shop(server: KubeApiserver, namespace: str = "shop") -> None:
     """
     server.make_namespace(namespace)
     add_node(server)
-    with administrator(server) as api:
+    with open_admin_api(server) as api:
         for manifest in cluster_manifests(namespace):
             with suppress(ResourceConflict):
                 _create(api, manifest, namespace=None)
-        wait_while(lambda: None if takes_pods(api.get, namespace, release=server.release) else "no token for pods yet")
+        wait_while(
+            lambda: None if is_ready_for_pods(api.get, namespace, release=server.release) else "no token for pods yet"
+        )
         created: dict[tuple[str, str], KubernetesObject] = {}
         for manifest in shop_manifests(namespace, release=server.release):
             for owner in manifest["metadata"].get("ownerReferences", []):
@@ -52,7 +54,7 @@ def fill_shop(server: KubeApiserver, namespace: str = "shop") -> None:
 
 def add_node(server: KubeApiserver) -> None:
     """Register the node for `settle`, and remove its taint as the node controller would."""
-    with administrator(server) as api:
+    with open_admin_api(server) as api:
         with suppress(ResourceConflict):  # Another test has registered the node.
             _create(api, node_manifest(), namespace=None)
         api.merge(f"/api/v1/nodes/{NODE}", {"spec": {"taints": None}})
@@ -64,7 +66,7 @@ def shop_objects(server: KubeApiserver, namespace: str = "shop") -> dict[tuple[s
     The keys are the full resource name and the object name, such as ("deployments.apps", "web").
     """
     objects: dict[tuple[str, str], KubernetesObject] = {}
-    with administrator(server) as api:
+    with open_admin_api(server) as api:
         for kind, path in _kinds(api).items():
             listed = api.get(path.format(namespace=namespace))
             for item in listed["items"]:
@@ -80,14 +82,14 @@ def delete_shop(server: KubeApiserver, namespace: str = "shop", *, seconds: floa
     The controllers remove their own finalizers from PVCs and pods. This function removes the finalizer of Databases,
     which have no operator. It also finalizes the empty namespace, which would take the controller about 8 s.
     """
-    with administrator(server) as api:
+    with open_admin_api(server) as api:
         api.delete(f"/api/v1/namespaces/{namespace}")
         wait_while(lambda: _advance_deletion(api, namespace), seconds=seconds)
 
 
 def settle(server: KubeApiserver, namespace: str = "shop") -> None:
     """Simulate the scheduler and kubelet until all workloads, PVCs, Services and token Secrets are ready."""
-    with administrator(server) as api:
+    with open_admin_api(server) as api:
         wait_while(lambda: _run_pods(api, namespace) or next(_unsettled(api, namespace), None))
 
 
@@ -230,7 +232,7 @@ def _root(api_version: str) -> str:
     return f"/apis/{api_version}" if "/" in api_version else f"/api/{api_version}"
 
 
-def wait_while(why: Callable[[], str | None], *, seconds: float = _TIMEOUT_SECONDS) -> None:
+def wait_while(reason_to_wait: Callable[[], str | None], *, seconds: float = _TIMEOUT_SECONDS) -> None:
     """Poll until the callback returns None instead of a reason to wait.
 
     Resources that are not served yet are retried.
@@ -238,7 +240,7 @@ def wait_while(why: Callable[[], str | None], *, seconds: float = _TIMEOUT_SECON
     end = time.monotonic() + seconds
     while True:
         try:
-            reason: str | KubernetesError | None = why()
+            reason: str | KubernetesError | None = reason_to_wait()
         except (ResourceMissing, ApiUnreachable) as error:  # ApiUnreachable: "storage is (re)initializing"
             reason = error
         if reason is None:

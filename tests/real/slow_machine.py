@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-SLOWNESS_IS_NO_FINDING = dict.fromkeys(
+HIGH_LATENCY_THRESHOLDS = dict.fromkeys(
     ("slow_round_trip_seconds", "peer_round_trip_seconds", "fsync_warning_seconds", "commit_warning_seconds"), 60.0
 )
 """`health.thresholds` of a cluster's configuration."""
 
-PATIENT = {"timeout": "15s"}
+LONG_HEALTH_TIMEOUTS = {"timeout": "15s"}
 """Settings for a cluster's `health` section. With the default of 3 s, a healthy member sometimes seems unreachable."""
 
 LONG_ETCD_TIMEOUTS = {"request_timeout": "60s"}

@@ -16,7 +16,7 @@ from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from fakes.clock import CountingTokens, FakeClock
 from fakes.context import fake_context
 from fakes.events import RecordingEvents
-from real.peers.particular_s3 import BUCKET, Habit, ParticularS3, serving
+from real.peers.mock_s3 import BUCKET, MockS3, Quirk, serve_s3
 from real.peers.s3_server import ADMIN, S3Credentials, S3Server
 
 MIB = 1024 * 1024
@@ -49,17 +49,17 @@ def open_bucket(section: S3Section, *, clock: Clock | None = None) -> S3ObjectSt
     return S3ObjectStore(section, clock=clock or SystemClock(), tokens=SystemTokens())
 
 
-class ServedBucket(ParticularS3, ExitStack):
+class ServedBucket(MockS3, ExitStack):
     """A fake bucket that is served until the context exits. Its stores advance `clock` instead of sleeping."""
 
     def __init__(self, keys: Path) -> None:
-        ParticularS3.__init__(self)
+        MockS3.__init__(self)
         ExitStack.__init__(self)
         self.clock = FakeClock()
         self.events = RecordingEvents()
         self._keys = key_files(keys, ADMIN)
         server = self.enter_context(ExitStack())
-        self.port = server.enter_context(serving(self))
+        self.port = server.enter_context(serve_s3(self))
         self.stop = server.close
         self.endpoint = f"http://127.0.0.1:{self.port}"
 
@@ -68,9 +68,9 @@ class ServedBucket(ParticularS3, ExitStack):
         defaults = {"bucket": BUCKET, "endpoint": self.endpoint, "part_size_bytes": PART_BYTES, "upload_threads": 1}
         return S3Section(**(defaults | self._keys | fields))
 
-    def open(self, *behaviors: Habit, **overrides: Any) -> S3ObjectStore:
+    def open(self, *behaviors: Quirk, **overrides: Any) -> S3ObjectStore:
         """Add behaviors to the server and open a store. `overrides` are S3Section fields or S3ObjectStore arguments."""
-        self.habits += behaviors
+        self.quirks += behaviors
         fields = {name: overrides.pop(name) for name in S3Section.model_fields if name in overrides}
         dependencies = {
             "clock": self.clock,

@@ -15,7 +15,7 @@ import pytest
 from alerts import CASES, cases_for
 from alerts.case import promtool_test_group
 from real.alert_rules import PROJECT, chart_rules, dashboard_queries, load_dashboards
-from real.programs import printed
+from real.programs import run_checked
 from tools.dashboards import DASHBOARDS, DIRECTORY, dashboard_text
 
 pytestmark = pytest.mark.quick
@@ -31,14 +31,14 @@ class Promtool:
     directory: Path
 
     def check_rules(self, rules: list[dict[str, Any]]) -> None:
-        printed(self.program, "check", "rules", self._write_rules(rules))
+        run_checked(self.program, "check", "rules", self._write_rules(rules))
 
     def run_tests(self, rule: dict[str, Any], groups: list[dict[str, Any]], *, interval_minutes: int = 1) -> None:
         rule_file = self._write_rules([rule])
         tests = {"rule_files": [rule_file.name], "evaluation_interval": f"{interval_minutes}m", "tests": groups}
         test_file = self.directory / "tests.json"
         test_file.write_text(json.dumps(tests))
-        printed(self.program, "test", "rules", test_file)
+        run_checked(self.program, "test", "rules", test_file)
 
     def _write_rules(self, rules: list[dict[str, Any]]) -> Path:
         path = self.directory / "rules.json"
@@ -100,7 +100,7 @@ def test_documented_alertmanager_configuration_is_valid(stock_program: Callable[
     [example] = re.findall(r"```yaml\n(route:.*?)```", page, flags=re.DOTALL)
     (tmp_path / "alertmanager.yaml").write_text(example)
 
-    printed(stock_program("amtool"), "check-config", tmp_path / "alertmanager.yaml")
+    run_checked(stock_program("amtool"), "check-config", tmp_path / "alertmanager.yaml")
     assert set(re.findall(r"EtcdDR\w+", example)) <= set(ALERTS)
 
 

@@ -22,7 +22,7 @@ from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster
 from real.peers.monitoring import Alertmanager, Prometheus
 from real.peers.webhook_receiver import WebhookReceiver
-from real.slow_machine import SLOWNESS_IS_NO_FINDING
+from real.slow_machine import HIGH_LATENCY_THRESHOLDS
 
 _PANELS_WITHOUT_DATA = {
     # The cluster is healthy.
@@ -62,7 +62,7 @@ class MonitoringStack:
 
     def configure(self, cluster: LocalCluster) -> None:
         """Write the configuration for the CLI and the operator."""
-        health = {"interval": "1s", "timeout": "5s", "thresholds": SLOWNESS_IS_NO_FINDING}
+        health = {"interval": "1s", "timeout": "5s", "thresholds": HIGH_LATENCY_THRESHOLDS}
         self._config = operator_settings(
             cluster, self._directory, health=health, objectives={"rpo": "2d", "rto": "1h"}, drill={"max_age": "8d"}
         )
@@ -95,7 +95,7 @@ class MonitoringStack:
 
     def received_alerts(self, name: str) -> list[dict[str, Any]]:
         """Return the deliveries of one alert, oldest first."""
-        alerts = [alert for request in self.alerts.posted for alert in request.body["alerts"]]
+        alerts = [alert for request in self.alerts.requests for alert in request.body["alerts"]]
         return [alert for alert in alerts if alert["labels"]["alertname"] == name]
 
     def wait_for_alerts(self, *names: str, status: str, finding: str) -> None:
@@ -109,7 +109,7 @@ class MonitoringStack:
         def is_delivered() -> bool:
             conditions = {
                 (condition["code"], condition["status"])
-                for request in self.notifications.posted
+                for request in self.notifications.requests
                 for condition in request.body["conditions"]
             }
             return expected in conditions and all(map(has_status, names))
@@ -129,7 +129,7 @@ def monitoring(stock_program: Callable[[str], Path], tmp_path: Path) -> Iterator
 def write_keys(cluster: LocalCluster) -> None:
     with cluster.gateway() as gateway:
         for number in range(50):
-            gateway.put_through(b"/registry/pods/%d" % number, b"x" * 200)
+            gateway.put_with_retries(b"/registry/pods/%d" % number, b"x" * 200)
 
 
 def run_cli(directory: Path, *arguments: str | Path) -> None:
@@ -195,8 +195,8 @@ def test_healthy_cluster_fires_no_alerts_and_populates_the_dashboards(
 
     alerts = monitoring.prometheus.get("/api/v1/alerts")["data"]["alerts"]
     assert [alert for alert in alerts if alert["state"] == "firing"] == []
-    assert monitoring.alerts.posted == []
-    assert monitoring.notifications.posted == []
+    assert monitoring.alerts.requests == []
+    assert monitoring.notifications.requests == []
     for panel, query in dashboard_queries():
         if panel in _PANELS_WITHOUT_DATA:
             monitoring.prometheus.query(query)  # The query must still run without an error.

@@ -21,10 +21,10 @@ from etcd_dr.errors import EtcdError, RevisionUnavailable
 from etcd_dr.ports.etcd import EtcdMember
 from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_section import etcd_section
-from fakes.written_databases import SHAPES, busy_history
+from fakes.sample_databases import SHAPES, random_history
 from real.peers.etcd_tools import StockTools
 from real.peers.load_writer import LoadWriter
-from real.peers.local_cluster import LocalCluster, encoded
+from real.peers.local_cluster import LocalCluster, to_base64
 
 TIMEOUT_SECONDS = 30.0
 KEPT_REVISIONS = 1000
@@ -41,7 +41,7 @@ def connect_members(cluster: LocalCluster) -> Iterator[list[EtcdMember]]:
 
 
 def live_key_count(cluster: LocalCluster, revision: int) -> int:
-    everything = {"key": encoded(b"\0"), "range_end": encoded(b"\0"), "count_only": True, "revision": str(revision)}
+    everything = {"key": to_base64(b"\0"), "range_end": to_base64(b"\0"), "count_only": True, "revision": str(revision)}
     with cluster.gateway() as gateway:
         return int(gateway.call("/v3/kv/range", everything).get("count", 0))
 
@@ -78,7 +78,7 @@ def compare_snapshots_under_load(
 ) -> int:
     """Snapshot the members in turn, check each file, and return the number of hash comparisons."""
     comparisons = 0
-    load = writers(cluster, seed=7, keeps=KEPT_REVISIONS)
+    load = writers(cluster, seed=7, retained_revisions=KEPT_REVISIONS)
     load.wait_until_compacted()
     with connect_members(cluster) as members:
         for number in range(rounds):
@@ -125,12 +125,13 @@ def test_snapshot_taken_during_a_compaction_has_the_members_hash(
         member.status(deadline=TIMEOUT_SECONDS)  # Connect before the compaction starts.
         for number in range(0, record_count, 100):
             puts = [
-                {"requestPut": {"key": encoded(b"/key/%d" % (n % 40)), "value": ""}} for n in range(number, number + 40)
+                {"requestPut": {"key": to_base64(b"/key/%d" % (n % 40)), "value": ""}}
+                for n in range(number, number + 40)
             ]
             for start in range(0, 100, 40):
                 gateway.call("/v3/kv/txn", {"success": puts[: 100 - start]})
         revision = gateway.put(b"/key/1", b"last")
-        gateway.call("/v3/kv/deleterange", {"key": encoded(b"/key/2")})
+        gateway.call("/v3/kv/deleterange", {"key": to_base64(b"/key/2")})
 
         gateway.call("/v3/kv/compaction", {"revision": str(revision), "physical": False})
         with member.snapshot(stall_deadline=30, total_deadline=60) as stream:
@@ -173,9 +174,9 @@ def test_members_alarms_and_leases_are_read_as_etcd_reports_them(
 @pytest.mark.every_etcd
 def test_etcdutl_accepts_the_generated_databases_of_the_unit_tests(stock_tools: StockTools, tmp_path: Path) -> None:
     """etcdutl runs bbolt's own consistency check on each file."""
-    history = busy_history()
+    history = random_history()
     history.put(b"/large", bytes(50_000))
     history.compact(200)
     for shape in (*SHAPES.values(), Shape(leaf_records=10, padding=5)):
-        (tmp_path / "built.db").write_bytes(BoltFile(history.buckets(), shape).sealed())
+        (tmp_path / "built.db").write_bytes(BoltFile(history.buckets(), shape).snapshot_bytes())
         assert_status_matches_etcdutl(tmp_path / "built.db", stock_tools)

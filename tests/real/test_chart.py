@@ -21,18 +21,18 @@ from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import PageSection
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
-from real.chart_rig import (
+from real.helm_chart import (
     ALL_VALUES,
     CHART,
     EXAMPLES,
     HOST_CERTIFICATES,
     KUBEADM,
+    OPERATOR_PERMISSIONS,
     PODS,
     PROJECT,
-    RIGHTS,
     Chart,
     Manifest,
-    Rendered,
+    RenderedChart,
     manifests,
 )
 from real.peers.s3_server import ADMIN
@@ -128,7 +128,7 @@ def test_operator_reads_its_configuration_environment_and_files(chart: Chart, va
 def test_alerts_have_runbooks_and_can_be_disabled_and_labeled(chart: Chart) -> None:
     overrides = {"disabled": {"EtcdDRQuorumLost": True}, "additionalRuleLabels": {"team": "platform"}}
 
-    def alerts(rendered: Rendered) -> list[Manifest]:
+    def alerts(rendered: RenderedChart) -> list[Manifest]:
         groups = rendered["PrometheusRule"][0]["spec"]["groups"]
         return [rule for group in groups for rule in group["rules"] if "alert" in rule]
 
@@ -227,7 +227,7 @@ def test_roles_have_only_the_required_permissions(chart: Chart) -> None:
     [binding] = rendered["RoleBinding"]
 
     granted = {(resource, verb) for rule in role["rules"] for resource in rule["resources"] for verb in rule["verbs"]}
-    assert granted == {(resource, verb) for _, resource, verb in RIGHTS}
+    assert granted == {(resource, verb) for _, resource, verb in OPERATOR_PERMISSIONS}
     assert [subject["kind"] for subject in binding["subjects"]] == ["ServiceAccount"]
     assert "ClusterRoleBinding" not in rendered
     for cluster_role in rendered["ClusterRole"]:
@@ -237,7 +237,7 @@ def test_roles_have_only_the_required_permissions(chart: Chart) -> None:
 def test_recovery_permissions_are_bound_on_request_without_restarting_pods(chart: Chart) -> None:
     """By default, the service account is read-only and sees only the listed Secrets. No role can delete a volume."""
 
-    def rules(rendered: Rendered) -> list[Manifest]:
+    def rules(rendered: RenderedChart) -> list[Manifest]:
         bound = {binding["roleRef"]["name"] for binding in (*rendered["RoleBinding"], *rendered["ClusterRoleBinding"])}
         roles = [role for role in (*rendered["Role"], *rendered["ClusterRole"]) if role["metadata"]["name"] in bound]
         return [rule for role in roles if role["metadata"].get("namespace") != "etcd-dr" for rule in role["rules"]]
@@ -363,7 +363,7 @@ def test_restore_command_in_the_notes_opens_the_snapshots_of_the_release(
     values["config"]["stores"][0]["s3"] |= {"bucket": s3_bucket, "endpoint": s3_server.endpoint}
     values["config"]["clusters"][0]["etcd"]["endpoints"] = ["https://127.0.0.1:1"]
     (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
-    (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.of_keys(3).to_bytes()))
+    (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.with_keys(3).to_bytes()))
     imported = cli("snapshot", "import", "etcd.db", "--config", "values.yaml")
     assert imported.status == 0, imported.err
     [command] = restore_commands(release_notes(chart, tmp_path / "values.yaml"))

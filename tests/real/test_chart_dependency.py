@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import yaml
 
-from real.chart_rig import CHART, KUBEADM, Chart, Manifest, manifests
+from real.helm_chart import CHART, KUBEADM, Chart, Manifest, manifests
 
 VALUES = yaml.safe_load(KUBEADM.read_text(encoding="utf-8"))
 

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from etcd_dr.adapters.signing_key import parse_signing_key
-from real.chart_rig import CHART, HOST_CERTIFICATES, KUBEADM, TALOS, Chart, manifests
+from real.helm_chart import CHART, HOST_CERTIFICATES, KUBEADM, TALOS, Chart, manifests
 from real.helm_cluster import HelmCluster
 from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver

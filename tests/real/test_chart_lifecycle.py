@@ -15,7 +15,7 @@ import yaml
 from etcd_dr.adapters.kubernetes.leases import KubernetesLeases
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.domain.operator.leadership import LeaseRecord
-from real.chart_rig import CHART, KUBEADM, PODS, PROJECT, Chart
+from real.helm_chart import CHART, KUBEADM, PODS, PROJECT, Chart
 from real.helm_cluster import HelmCluster
 from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from real.chart_rig import KUBEADM, Chart, Manifest, Overrides
+from real.helm_chart import KUBEADM, Chart, Manifest, Overrides
 
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 MASTER = "node-role.kubernetes.io/master"

@@ -16,7 +16,7 @@ from etcd_dr.config.load import load_config, parse_config
 from etcd_dr.config.model import Config
 from etcd_dr.config.store_location import location_of
 from etcd_dr.config.stores import parse_store_url
-from real.chart_rig import CHART, EXAMPLES, Chart, Rendered
+from real.helm_chart import CHART, EXAMPLES, Chart, RenderedChart
 
 AZURE = EXAMPLES["azure"]
 GCS = EXAMPLES["gcs"]
@@ -27,11 +27,11 @@ CONTAINER = {"account": "companybackups", "container": "backups"}
 AZURE_ANNOTATION = {"serviceAccount.annotations": {"azure.workload.identity/client-id": "client"}}
 
 
-def pod_config(rendered: Rendered) -> Config:
+def pod_config(rendered: RenderedChart) -> Config:
     return parse_config(yaml.safe_dump(rendered.config), rendered.env, subject="the ConfigMap")
 
 
-def volume_of(rendered: Rendered, file: Path) -> dict[str, Any]:
+def volume_of(rendered: RenderedChart, file: Path) -> dict[str, Any]:
     """Return the volume that provides a file in the operator's container."""
     [mount] = [mount for mount in rendered.container["volumeMounts"] if mount["mountPath"] == str(file.parent)]
     assert "subPath" not in mount, "the kubelet does not update a subPath mount after a rotation"

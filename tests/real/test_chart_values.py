@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from etcd_dr.config.load import parse_config
-from real.chart_rig import ALL_VALUES, CHART, HOST_CERTIFICATES, KUBEADM, TALOS, Chart, Overrides
+from real.helm_chart import ALL_VALUES, CHART, HOST_CERTIFICATES, KUBEADM, TALOS, Chart, Overrides
 
 PKI = "/etc/etcd-dr/pki"
 MINIMAL_VALUES = """\

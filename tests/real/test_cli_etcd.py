@@ -13,10 +13,10 @@ from typing import IO, Any
 
 import pytest
 
-from builders.command_line import CommandLine, Done
-from fakes.etcd_section import authority_in
-from fakes.until import settled
-from real.etcd_command_line import assert_is_clear, command_line, etcdctl_environment, healthy
+from builders.command_line import CommandLine, CommandResult
+from fakes.etcd_section import create_authority
+from fakes.polling import poll_until
+from real.etcd_command_line import assert_fails_with, command_line, etcdctl_environment, poll_health
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.peers.tcp_proxy import TcpProxy
@@ -37,14 +37,14 @@ def test_save_members_and_health_work_with_etcdctls_environment(fresh_cluster: F
     cli = command_line(cluster := fresh_cluster(), tmp_path)
     members_arguments = ("members", "--endpoints", cluster.endpoints[0], "-o", "json")
 
-    def roles(result: Done) -> list[str]:
+    def roles(result: CommandResult) -> list[str]:
         return sorted(row["role"] for row in result.document["members"])
 
     saved = cli("snapshot", "save", "-o", "json", "--label", "change=4711")
-    members = settled(
+    members = poll_until(
         lambda: cli(*members_arguments), lambda result: roles(result) == ["follower", "follower", "leader"]
     )
-    health = healthy(cli, "-o", "json")
+    health = poll_health(cli, "-o", "json")
 
     assert saved.status == 0, saved.err
     verifications = {verification["level"]: verification["result"] for verification in saved.document["proofs"]}
@@ -132,13 +132,13 @@ def test_health_and_save_as_members_fail_one_by_one(fresh_cluster: FreshCluster,
     assert (watch.returncode, errors) in [(1, ""), (2, "")], rest
 
     warning = "WARNING default: has quorum but no fault tolerance"
-    one_down = settled(lambda: cli("health", "--no-snapshots"), lambda result: result.out.startswith(warning))
+    one_down = poll_until(lambda: cli("health", "--no-snapshots"), lambda result: result.out.startswith(warning))
     assert one_down.status == 1
     assert one_down.out.startswith(warning)
     assert "m3" in one_down.out
 
     cluster.member("m2").kill()
-    two_down = settled(  # The survivor reports a leader until its election timeout.
+    two_down = poll_until(  # The survivor reports a leader until its election timeout.
         lambda: cli("health", "--no-snapshots", "-o", "json"),
         lambda result: bool(result.document["quorum"]["verdict"] == "lost-may-return"),
     )
@@ -152,11 +152,11 @@ def test_health_and_save_as_members_fail_one_by_one(fresh_cluster: FreshCluster,
 
 
 def test_wrong_certificates_are_reported_by_save_and_health(cli: CommandLine, tmp_path: Path) -> None:
-    other = authority_in(tmp_path).issue("other")
+    other = create_authority(tmp_path).issue("other")
     plain = cli.environment["ETCDCTL_ENDPOINTS"].replace("https", "http")
     save = ("snapshot", "save", "-o", "json", "--log-level", "error")
 
-    def codes(result: Done) -> set[str]:
+    def codes(result: CommandResult) -> set[str]:
         return {member["failure_code"] for member in result.document["members"]}
 
     for arguments in (
@@ -164,10 +164,10 @@ def test_wrong_certificates_are_reported_by_save_and_health(cli: CommandLine, tm
         ("--cert", other.certificate, "--key", other.key),
         ("--endpoints", plain),
     ):
-        assert_is_clear(cli(*save, *arguments), status=77, code="etcd.tls")
-    assert_is_clear(cli(*save, "--key", other.key), status=78, code="config")
+        assert_fails_with(cli(*save, *arguments), status=77, code="etcd.tls")
+    assert_fails_with(cli(*save, "--key", other.key), status=78, code="config")
     health_arguments = ("health", "--no-snapshots", "--cacert", other.ca, "-o", "json")
-    health = settled(lambda: cli(*health_arguments), lambda result: codes(result) == {"etcd.tls"})
+    health = poll_until(lambda: cli(*health_arguments), lambda result: codes(result) == {"etcd.tls"})
     assert health.status in (2, 3)
     assert codes(health) == {"etcd.tls"}
 
@@ -213,7 +213,7 @@ def test_sigterm_cancels_a_stalled_save_and_cleans_up(
     cli: CommandLine, shared_cluster: LocalCluster, tcp_proxy: Callable[[int], TcpProxy], tmp_path: Path
 ) -> None:
     with shared_cluster.gateway() as gateway:
-        gateway.put_through(b"large", os.urandom(1_000_000))
+        gateway.put_with_retries(b"large", os.urandom(1_000_000))
     proxy = tcp_proxy(shared_cluster.members[0].settings.client_port)
     proxy.stall_after(500_000)
     configure(cli, shared_cluster, "snapshot: {stall_timeout: 8h, total_timeout: 9h}")

@@ -15,34 +15,34 @@ import pytest
 
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import RecoveryLock
-from real.etcd_command_line import healthy
+from real.etcd_command_line import poll_health
+from real.local_nodes import LocalNodes, TerminalSession
 from real.peers.local_cluster import LocalCluster, find_etcd_binaries
-from real.recovering_nodes import Conversation, Nodes
 from scenarios.documented_json import differences, examples
 
 FreshCluster = Callable[..., LocalCluster]
 
 
 @pytest.fixture
-def nodes(fresh_cluster: FreshCluster, tmp_path: Path) -> Nodes:
+def nodes(fresh_cluster: FreshCluster, tmp_path: Path) -> LocalNodes:
     """Three members, and a snapshot."""
-    nodes = Nodes(fresh_cluster(size=3), tmp_path)
+    nodes = LocalNodes(fresh_cluster(size=3), tmp_path)
     nodes.fill_and_save()
     return nodes
 
 
 @pytest.fixture
-def single_node(fresh_cluster: FreshCluster, tmp_path: Path) -> Nodes:
-    nodes = Nodes(fresh_cluster(size=1), tmp_path)
+def single_node(fresh_cluster: FreshCluster, tmp_path: Path) -> LocalNodes:
+    nodes = LocalNodes(fresh_cluster(size=1), tmp_path)
     nodes.fill_and_save()
     return nodes
 
 
-def recoveries(nodes: Nodes) -> Any:
+def recoveries(nodes: LocalNodes) -> Any:
     return nodes.cli("recover", "status", "-o", "json").document["recoveries"]
 
 
-def choose_recommended_method(child: Conversation) -> str:
+def choose_recommended_method(child: TerminalSession) -> str:
     """Accept the recommended method, and return the text that confirms the plan."""
     child.answer("Choose a method", "")
     return child.confirmation()
@@ -65,7 +65,7 @@ def choose_recommended_method(child: Conversation) -> str:
 def test_invalid_command_fails_with_a_message_and_a_hint(
     shared_cluster: LocalCluster, tmp_path: Path, command: str, message: str
 ) -> None:
-    result = Nodes(shared_cluster, tmp_path).cli("recover", *command.split())
+    result = LocalNodes(shared_cluster, tmp_path).cli("recover", *command.split())
 
     assert result.status in (64, 65, 66)
     assert message in result.err
@@ -74,7 +74,7 @@ def test_invalid_command_fails_with_a_message_and_a_hint(
 
 def test_abort_releases_the_lock_of_a_recovery_that_never_started(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     """The process was killed before it stored a plan. Its lock would otherwise block every later recovery."""
-    nodes = Nodes(shared_cluster, tmp_path)
+    nodes = LocalNodes(shared_cluster, tmp_path)
     recovery_id = "20260820T030000Z-0123456789ab"
     lock = RecoveryLock(recovery_id=recovery_id, by="bob@office", place="/elsewhere", since=datetime.now(UTC))
     lock_file = tmp_path / "store" / "v1" / "prod" / "recoveries" / "lock.json"
@@ -94,7 +94,7 @@ def test_abort_releases_the_lock_of_a_recovery_that_never_started(shared_cluster
 
 
 @pytest.mark.parametrize("term", ["dumb", pytest.param("xterm-256color", marks=pytest.mark.matrix)])
-def test_interactive_recovery_ends_with_a_healthy_cluster(single_node: Nodes, term: str) -> None:
+def test_interactive_recovery_ends_with_a_healthy_cluster(single_node: LocalNodes, term: str) -> None:
     single_node.wipe("m1")
 
     child = single_node.spawn("recover", "run", term=term)
@@ -104,11 +104,11 @@ def test_interactive_recovery_ends_with_a_healthy_cluster(single_node: Nodes, te
     child.sendline(confirmation)
 
     assert child.status_after("prod is recovered and verified") == 0
-    assert healthy(single_node.cli, "--no-snapshots").status == 0
+    assert poll_health(single_node.cli, "--no-snapshots").status == 0
     assert term != "dumb" or "\x1b" not in child.before
 
 
-def test_rollback_of_a_serving_cluster_requires_consent_and_the_plan_digest(single_node: Nodes) -> None:
+def test_rollback_of_a_serving_cluster_requires_consent_and_the_plan_digest(single_node: LocalNodes) -> None:
     """A wrong digest shows that the user has not read this plan."""
     child = single_node.spawn("recover", "run")
     child.expect(r"(\d) +restore a snapshot")
@@ -138,7 +138,7 @@ def test_rollback_of_a_serving_cluster_requires_consent_and_the_plan_digest(sing
     ],
 )
 def test_signal_before_the_confirmation_cancels_without_waiting_for_input(
-    single_node: Nodes, signal_number: signal.Signals, after_output: str
+    single_node: LocalNodes, signal_number: signal.Signals, after_output: str
 ) -> None:
     single_node.wipe("m1")
 
@@ -158,10 +158,10 @@ def test_signal_before_the_confirmation_cancels_without_waiting_for_input(
     ],
 )
 def test_interrupted_recovery_can_be_resumed_or_aborted(
-    nodes: Nodes, args: list[str], final_state: str, wiped_member_runs: bool
+    nodes: LocalNodes, args: list[str], final_state: str, wiped_member_runs: bool
 ) -> None:
     nodes.wipe("m1", "m2")
-    with nodes.held_at_start("m1"):  # otherwise, the recovery could finish before the signal arrives
+    with nodes.block_start("m1"):  # otherwise, the recovery could finish before the signal arrives
         child = nodes.spawn("recover", "run")
         child.sendline(choose_recommended_method(child))
         child.expect(r"aside on \S+: done")
@@ -179,7 +179,7 @@ def test_interrupted_recovery_can_be_resumed_or_aborted(
     assert nodes.is_running("m3")
 
 
-def test_recovery_waits_for_manual_steps_if_no_nodes_are_configured(nodes: Nodes) -> None:
+def test_recovery_waits_for_manual_steps_if_no_nodes_are_configured(nodes: LocalNodes) -> None:
     """The CLI prints each command, waits for the user to run it, and then checks the result."""
     nodes.stop("m2", "m3")
     del nodes.document["clusters"][0]["control_plane"]
@@ -207,7 +207,7 @@ def test_recovery_waits_for_manual_steps_if_no_nodes_are_configured(nodes: Nodes
     assert {step["standing"] for step in recovery["steps"]} == {"done"}
 
 
-def test_plan_file_runs_without_prompts_and_the_json_output_matches_the_manual(nodes: Nodes) -> None:
+def test_plan_file_runs_without_prompts_and_the_json_output_matches_the_manual(nodes: LocalNodes) -> None:
     nodes.wipe("m1", "m2", "m3")
 
     assessed = nodes.cli("recover", "assess", "-o", "json")
@@ -242,7 +242,7 @@ def _without_variable_fields(document: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.matrix
-def test_second_disaster_is_recovered_like_the_first(nodes: Nodes) -> None:
+def test_second_disaster_is_recovered_like_the_first(nodes: LocalNodes) -> None:
     """The second revision bump supersedes the record of the first. etcd, the database reader and the plan must still
     agree on the hash.
     """
@@ -253,10 +253,10 @@ def test_second_disaster_is_recovered_like_the_first(nodes: Nodes) -> None:
 
         assert planned["chosen"]["way"] == method
         assert run["report"]["verification"]["is_as_predicted"] is True
-    assert healthy(nodes.cli, "--no-snapshots").status == 0
+    assert poll_health(nodes.cli, "--no-snapshots").status == 0
 
 
-def test_stopped_members_are_started_without_a_restore(nodes: Nodes) -> None:
+def test_stopped_members_are_started_without_a_restore(nodes: LocalNodes) -> None:
     nodes.cluster.stop()
 
     lines = nodes.cli("recover", "plan").out.splitlines()
@@ -269,10 +269,12 @@ def test_stopped_members_are_started_without_a_restore(nodes: Nodes) -> None:
     assert planned["chosen"]["way"] == "start"
     assert planned["chosen"]["loss"]["revisions"] == 0
     assert planned["highest_revision_seen"] >= 51
-    assert healthy(nodes.cli, "--no-snapshots").status == 0
+    assert poll_health(nodes.cli, "--no-snapshots").status == 0
 
 
-def test_plan_is_rejected_if_overridden_edited_stale_or_for_another_cluster(single_node: Nodes, tmp_path: Path) -> None:
+def test_plan_is_rejected_if_overridden_edited_stale_or_for_another_cluster(
+    single_node: LocalNodes, tmp_path: Path
+) -> None:
     single_node.stop("m1")
     plan = single_node.plan()
     changed = tmp_path / "changed.json"
@@ -298,7 +300,7 @@ def test_plan_is_rejected_if_overridden_edited_stale_or_for_another_cluster(sing
     assert not single_node.is_running("m1")
 
 
-def test_missing_recipient_is_reported_during_planning(single_node: Nodes) -> None:
+def test_missing_recipient_is_reported_during_planning(single_node: LocalNodes) -> None:
     """The recovery saves a snapshot, which would otherwise fail only after the user has confirmed the plan."""
     single_node.document["encryption"] = {}
     single_node.write()
@@ -311,7 +313,7 @@ def test_missing_recipient_is_reported_during_planning(single_node: Nodes) -> No
     assert "recipient" in result.error["message"]
 
 
-def test_plan_warns_if_its_snapshots_would_use_a_rotated_key(single_node: Nodes, tmp_path: Path) -> None:
+def test_plan_warns_if_its_snapshots_would_use_a_rotated_key(single_node: LocalNodes, tmp_path: Path) -> None:
     old_key = tmp_path / "old.key"
     new_key = tmp_path / "new.key"
     recipients = {key: single_node.cli("keygen", "--to", key).out.strip() for key in (old_key, new_key)}
@@ -335,7 +337,7 @@ def test_plan_warns_if_its_snapshots_would_use_a_rotated_key(single_node: Nodes,
 
 def test_wrong_key_is_reported_before_any_node_is_changed(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     """With the correct key, the recovery resumes. It restores a missing companion file and keeps an existing file."""
-    nodes = Nodes(fresh_cluster(size=1), tmp_path)
+    nodes = LocalNodes(fresh_cluster(size=1), tmp_path)
     correct_key = tmp_path / "right.key"
     wrong_key = tmp_path / "wrong.key"
     recipient, _ = (nodes.cli("keygen", "--to", key).out.split()[0] for key in (correct_key, wrong_key))
@@ -372,20 +374,22 @@ def test_wrong_key_is_reported_before_any_node_is_changed(fresh_cluster: FreshCl
     assert "the snapshot can be decrypted on this machine" in assessed_with(correct_key)
     resumed = nodes.cli("recover", "resume")
     assert resumed.status == 0, resumed.err
-    assert healthy(nodes.cli, "--no-snapshots").status == 0
+    assert poll_health(nodes.cli, "--no-snapshots").status == 0
     assert missing_file.read_text() == "as it was"
     assert missing_file.stat().st_mode & 0o777 == 0o600
     assert changed_file.read_text() == "newer"
 
 
-def test_cluster_is_recovered_even_if_the_store_disappears_during_the_run(single_node: Nodes, tmp_path: Path) -> None:
+def test_cluster_is_recovered_even_if_the_store_disappears_during_the_run(
+    single_node: LocalNodes, tmp_path: Path
+) -> None:
     single_node.wipe("m1")
-    with single_node.held_at_start("m1"):  # the store must disappear before the recovery finishes
+    with single_node.block_start("m1"):  # the store must disappear before the recovery finishes
         child = single_node.spawn("recover", "run", "--plan", str(single_node.plan()), "--yes")
         child.expect(r"aside on \S+: done")
         (tmp_path / "store").rename(tmp_path / "elsewhere")
     assert child.status_after("recover resume") == 74
-    assert healthy(single_node.cli, "--no-snapshots").status == 0
+    assert poll_health(single_node.cli, "--no-snapshots").status == 0
     (tmp_path / "elsewhere").rename(tmp_path / "store")
 
     resumed = single_node.cli("recover", "resume", "-o", "json")
@@ -394,7 +398,7 @@ def test_cluster_is_recovered_even_if_the_store_disappears_during_the_run(single
     assert resumed.document["journal_lag"] == 0
 
 
-def test_snapshot_from_another_minor_version_requires_a_flag(single_node: Nodes) -> None:
+def test_snapshot_from_another_minor_version_requires_a_flag(single_node: LocalNodes) -> None:
     """etcdutl, etcd and the snapshot must match (etcd #13070). An older etcd might not support newer data."""
     current = single_node.cluster.binaries
     older = next(

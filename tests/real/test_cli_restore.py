@@ -8,26 +8,26 @@ import pytest
 
 from builders.command_line import CommandLine
 from real.kubeadm.user import Transcript, answer_prompts
-from real.peers.control_planes import Plane, ssh_host
-from real.peers.local_cluster import LocalCluster, encoded
+from real.local_nodes import PROGRAM, LocalNodes
+from real.peers.control_planes import RunningControlPlane, ssh_host
+from real.peers.local_cluster import LocalCluster, to_base64
 from real.peers.sshd import Sshd, SshdProgram
-from real.peers.talos.double import TalosDouble
 from real.peers.talos.roles import ADMIN, READER
-from real.recovering_nodes import PROGRAM, Nodes
-from real.snapshot_rig import wait_until_applied
-from real.talos_site import Site
+from real.peers.talos.simulator import TalosSimulator
+from real.snapshot_harness import wait_until_applied
+from real.talos_harness import TalosHarness
 from scenarios.documented_json import examples
 
 
 @pytest.fixture
-def make_nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Callable[[int], Nodes]:
+def make_nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Callable[[int], LocalNodes]:
     """Return a function that starts a cluster and saves a snapshot. Only /late is written after the snapshot."""
 
-    def make(size: int) -> Nodes:
-        nodes = Nodes(fresh_cluster(size=size), tmp_path)
+    def make(size: int) -> LocalNodes:
+        nodes = LocalNodes(fresh_cluster(size=size), tmp_path)
         nodes.fill_and_save()
         with nodes.cluster.gateway() as gateway:
-            revision = gateway.put_through(b"/late", b"written")
+            revision = gateway.put_with_retries(b"/late", b"written")
         for member in nodes.cluster.members:
             wait_until_applied(member, revision)
         return nodes
@@ -37,15 +37,15 @@ def make_nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Ca
 
 def has_key(cluster: LocalCluster, key: bytes) -> bool:
     with cluster.gateway() as gateway:
-        return "kvs" in gateway.call_through("/v3/kv/range", {"key": encoded(key)})
+        return "kvs" in gateway.call_with_retries("/v3/kv/range", {"key": to_base64(key)})
 
 
-def restore_in_terminal(nodes: Nodes, *arguments: str) -> Transcript:
+def restore_in_terminal(nodes: LocalNodes, *arguments: str) -> Transcript:
     return answer_prompts([*PROGRAM, "restore", "--config", str(nodes.directory / "etcd-dr.yaml"), *arguments])
 
 
 @pytest.mark.quick
-def test_cluster_with_quorum_is_restored_only_with_roll_back(make_nodes: Callable[[int], Nodes]) -> None:
+def test_cluster_with_quorum_is_restored_only_with_roll_back(make_nodes: Callable[[int], LocalNodes]) -> None:
     nodes = make_nodes(1)
 
     dry_run = nodes.cli("restore", "--dry-run")
@@ -69,7 +69,7 @@ def test_cluster_with_quorum_is_restored_only_with_roll_back(make_nodes: Callabl
     assert not has_key(nodes.cluster, b"/late")
 
 
-def test_specified_snapshot_is_restored_instead_of_the_newest(make_nodes: Callable[[int], Nodes]) -> None:
+def test_specified_snapshot_is_restored_instead_of_the_newest(make_nodes: Callable[[int], LocalNodes]) -> None:
     nodes = make_nodes(1)
     [older] = nodes.cli("snapshot", "list", "-o", "json").document["snapshots"]
     assert nodes.cli("snapshot", "save").status == 0
@@ -83,7 +83,7 @@ def test_specified_snapshot_is_restored_instead_of_the_newest(make_nodes: Callab
 
 
 @pytest.mark.parametrize("wiped", [["m3"], ["m2", "m3"]], ids=["one member lost", "quorum lost"])
-def test_method_that_loses_less_is_offered_first(make_nodes: Callable[[int], Nodes], wiped) -> None:
+def test_method_that_loses_less_is_offered_first(make_nodes: Callable[[int], LocalNodes], wiped) -> None:
     nodes = make_nodes(3)
     nodes.wipe(*wiped)
 
@@ -98,14 +98,14 @@ def test_method_that_loses_less_is_offered_first(make_nodes: Callable[[int], Nod
 
 
 def test_restore_does_not_start_while_a_member_runs_on_an_inaccessible_node(
-    static_pod_control_plane: Callable[..., Plane], tmp_path: Path
+    static_pod_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:
     plane = static_pod_control_plane(size=3)
-    nodes = Nodes(plane.cluster, tmp_path)
+    nodes = LocalNodes(plane.cluster, tmp_path)
     nodes.document["clusters"][0]["control_plane"] = plane.section()
     nodes.write()
     nodes.fill_and_save()
-    plane.hosts["m2"].cut()
+    plane.hosts["m2"].power_off()
 
     dry_run = nodes.cli("restore", "--dry-run")
     result = nodes.cli("restore", "--yes", "--roll-back")
@@ -122,7 +122,7 @@ def ssh_flags(host: Sshd) -> list[str]:
 
 
 def test_systemd_unit_and_client_certificate_are_detected_over_ssh(
-    systemd_control_plane: Callable[..., Plane], tmp_path: Path
+    systemd_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:
     """The member listens only on loopback, so the connection to etcd also goes through ssh."""
     plane = systemd_control_plane(size=1)
@@ -137,7 +137,7 @@ def test_systemd_unit_and_client_certificate_are_detected_over_ssh(
 
 
 def test_static_pod_is_restored_over_ssh_with_only_the_store_and_the_key(
-    static_pod_control_plane: Callable[..., Plane], sshd_program: SshdProgram, tmp_path: Path
+    static_pod_control_plane: Callable[..., RunningControlPlane], sshd_program: SshdProgram, tmp_path: Path
 ) -> None:
     plane = static_pod_control_plane(size=1)
     cluster = plane.cluster
@@ -151,15 +151,15 @@ def test_static_pod_is_restored_over_ssh_with_only_the_store_and_the_key(
     cli = CommandLine(tmp_path, environment)
     recipient = cli("keygen", "--to", key).out.strip()
     with cluster.gateway() as gateway:
-        gateway.put_through(b"/kept", b"before")
-    plane.hosts["m1"].cut()
+        gateway.put_with_retries(b"/kept", b"before")
+    plane.hosts["m1"].power_off()
 
     with ssh_host(plane.directory / "m1", sshd_program, mounts={"/var/lib": tmp_path / "lib"}) as host:
         flags = ["--store", cli.store, *ssh_flags(host)]
         saved = cli("snapshot", "save", "--cluster", "prod", "--recipient", recipient, *flags)
         assert saved.status == 0, saved.err
         with cluster.gateway() as gateway:
-            gateway.put_through(b"/late", b"written")
+            gateway.put_with_retries(b"/late", b"written")
         without_key = cli("restore", "--yes", "--roll-back", *flags)
         result = cli("restore", "--yes", "--roll-back", "--identity", key, *flags)
 
@@ -174,30 +174,32 @@ def test_static_pod_is_restored_over_ssh_with_only_the_store_and_the_key(
     assert all(recipient in manifest for manifest in manifests)
 
 
-def test_talos_cluster_is_restored_with_a_talosconfig(talos_double: Callable[..., TalosDouble], tmp_path: Path) -> None:
-    site = Site(talos_double(nodes=1), tmp_path)
-    site.save()
+def test_talos_cluster_is_restored_with_a_talosconfig(
+    talos_simulator: Callable[..., TalosSimulator], tmp_path: Path
+) -> None:
+    site = TalosHarness(talos_simulator(nodes=1), tmp_path)
+    site.save_snapshot()
     (tmp_path / "etcd-dr.yaml").unlink()
     cli = CommandLine(tmp_path, {"ETCD_DR_TOOLS__DIRECTORIES": str(site.tools), "XDG_STATE_HOME": str(tmp_path)})
 
     def restore(*arguments, role):
-        talosconfig = site.double.talosconfig("restore", roles=(role,))
-        flags = ["--talosconfig", talosconfig, "--nodes", site.double.addresses[0], "--no-encryption"]
+        talosconfig = site.simulator.talosconfig("restore", roles=(role,))
+        flags = ["--talosconfig", talosconfig, "--nodes", site.simulator.addresses[0], "--no-encryption"]
         return cli("restore", "--store", cli.store, *flags, *arguments)
 
     as_reader = restore("--dry-run", role=READER)
     as_admin = restore("--dry-run", role=ADMIN)
-    site.lose()
+    site.wipe()
     result = restore("--yes", role=ADMIN)
 
     assert as_reader.status == 2, as_reader.out + as_admin.out + as_admin.err
     assert as_admin.status == 0, as_reader.out + as_admin.out + as_admin.err
     assert result.status == 0, result.err
-    assert site.has_the_treasure()
+    assert site.is_recovered()
 
 
 def test_kit_check_does_not_promise_a_recovery_unless_it_checked_the_nodes(
-    make_nodes: Callable[[int], Nodes], tmp_path: Path
+    make_nodes: Callable[[int], LocalNodes], tmp_path: Path
 ) -> None:
     nodes = make_nodes(1)
     assert nodes.cli("kit", "create", tmp_path / "with-nodes").status == 0

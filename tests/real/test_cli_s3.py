@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from fakes.etcd_database import EtcdDatabase
 from fakes.loopback import closed_port
-from real.etcd_command_line import assert_is_clear
+from real.etcd_command_line import assert_fails_with
 from real.peers.s3_server import ADMIN, S3Credentials
-from real.peers.silent_server import silent_port
+from real.peers.unresponsive_server import unresponsive_port
 from real.peers.weed import READER, WeedS3
 from real.store_settings import key_files
 
@@ -30,7 +30,7 @@ class BucketCli:
         self.name = name
         self.base_url = f"s3://{name}/etcd"
         self.settings = {"endpoint": server.endpoint, "region": "us-east-1", **key_files(directory, ADMIN)}
-        database = EtcdDatabase.of_keys(20).to_bytes()
+        database = EtcdDatabase.with_keys(20).to_bytes()
         self.file = directory / "etcd.db"
         self.file.write_bytes(database + hashlib.sha256(database).digest())
         self.import_arguments = ("import", self.file, "--no-encryption")
@@ -46,7 +46,7 @@ class BucketCli:
         file.write_text(f"stores: [{{name: here, prefix: {prefix}, s3: {{bucket: {self.name}, {section}}}}}]\n")
         return "--config", file
 
-    def __call__(self, *arguments: object, store: str = "") -> Done:
+    def __call__(self, *arguments: object, store: str = "") -> CommandResult:
         result = self.cli("snapshot", *arguments, "--store", store or self.url(), "-o", "json", "--log-level", "error")
         assert ADMIN.secret_key not in result.err
         return result
@@ -99,14 +99,14 @@ def test_prefix_that_resembles_a_cluster_folder_is_not_shortened(bucket: BucketC
 def test_missing_bucket_and_unreachable_server_have_distinct_errors(bucket: BucketCli) -> None:
     """etcd-dr never creates a bucket, because a typo must not start a second store."""
     missing = bucket("list", store=bucket.url("s3://no-such-bucket"))
-    with closed_port() as closed, silent_port() as unresponsive:
+    with closed_port() as closed, unresponsive_port() as unresponsive:
         refused = bucket("list", store=bucket.url(endpoint=f"http://127.0.0.1:{closed}", attempts="1"))
         bucket.settings |= {"call_timeout": "1s", "read_timeout": "9h"}
         hung = bucket("list", store=bucket.url(endpoint=f"http://127.0.0.1:{unresponsive}"))
 
-    assert_is_clear(missing, status=78, code="store.misconfigured")
-    assert_is_clear(refused, status=69, code="store.unreachable")
-    assert_is_clear(hung, status=69, code="store.unreachable")
+    assert_fails_with(missing, status=78, code="store.misconfigured")
+    assert_fails_with(refused, status=69, code="store.unreachable")
+    assert_fails_with(hung, status=69, code="store.unreachable")
 
 
 def test_missing_permissions_or_credentials_are_reported_as_denied(
@@ -114,17 +114,17 @@ def test_missing_permissions_or_credentials_are_reported_as_denied(
 ) -> None:
     key_files(bucket.cli.directory, READER)
     assert bucket("list", "--cluster", "default").status == 0
-    assert_is_clear(bucket(*bucket.import_arguments), status=77, code="store.denied")
+    assert_fails_with(bucket(*bucket.import_arguments), status=77, code="store.denied")
 
     key_files(bucket.cli.directory, S3Credentials("nobody", "nothing-at-all-0123456789"))
-    assert_is_clear(bucket("list"), status=77, code="store.denied")
+    assert_fails_with(bucket("list"), status=77, code="store.denied")
 
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_PROFILE"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     monkeypatch.setenv("HOME", str(bucket.cli.directory))
     del bucket.settings["access_key_file"], bucket.settings["secret_key_file"]
-    assert_is_clear(bucket("list"), status=77, code="store.denied")
+    assert_fails_with(bucket("list"), status=77, code="store.denied")
 
 
 AWS_ENVIRONMENT = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_EC2_METADATA_DISABLED": "true"}

@@ -25,11 +25,11 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.etcd_database import EtcdDatabase
+from real.local_nodes import LocalNodes
 from real.operator_process import OperatorUnderTest
 from real.peers.cloud_fixtures import CloudBucket
-from real.peers.local_cluster import LocalCluster, encoded
-from real.programs import printed
-from real.recovering_nodes import Nodes
+from real.peers.local_cluster import LocalCluster, to_base64
+from real.programs import run_checked
 from real.slow_machine import LONG_ETCD_TIMEOUTS
 from real.store_settings import system_context
 
@@ -60,9 +60,9 @@ def encryption(tmp_path: Path) -> dict[str, list[str]]:
 @pytest.fixture
 def nodes(
     bucket: CloudBucket, encryption: dict[str, list[str]], fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
-) -> Nodes:
+) -> LocalNodes:
     """A cluster with one member, configured to save encrypted snapshots in the bucket."""
-    nodes = Nodes(fresh_cluster(size=1), tmp_path, encryption=encryption)
+    nodes = LocalNodes(fresh_cluster(size=1), tmp_path, encryption=encryption)
     nodes.document["stores"] = [{"name": "here", "prefix": PREFIX, bucket.kind: bucket.settings}]
     nodes.document["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
     nodes.write()
@@ -76,7 +76,7 @@ def cli(tmp_path: Path) -> CommandLine:
 
 @pytest.fixture(scope="module")
 def snapshot_bytes() -> bytes:
-    database = EtcdDatabase.of_keys(20).to_bytes()
+    database = EtcdDatabase.with_keys(20).to_bytes()
     return database + hashlib.sha256(database).digest()
 
 
@@ -88,17 +88,17 @@ def run_json(cli: CommandLine, *arguments) -> dict[str, Any]:
 
 def put(cluster: LocalCluster, key: bytes, value: bytes) -> int:
     with cluster.gateway() as gateway:
-        return gateway.put_through(key, value)
+        return gateway.put_with_retries(key, value)
 
 
 def has_value(cluster: LocalCluster, key: bytes, value: bytes) -> bool:
     with cluster.gateway() as gateway:
-        response = gateway.call_through("/v3/kv/range", {"key": encoded(key)})
-    return [entry["value"] for entry in response.get("kvs", ())] == [encoded(value)]
+        response = gateway.call_with_retries("/v3/kv/range", {"key": to_base64(key)})
+    return [entry["value"] for entry in response.get("kvs", ())] == [to_base64(value)]
 
 
 def test_wiped_cluster_is_restored_from_a_snapshot_larger_than_one_upload_part(
-    nodes: Nodes, bucket: CloudBucket
+    nodes: LocalNodes, bucket: CloudBucket
 ) -> None:
     values = {b"/large/%d" % number: os.urandom(1_000_000) for number in range(18)}
     for key, value in values.items():
@@ -114,7 +114,7 @@ def test_wiped_cluster_is_restored_from_a_snapshot_larger_than_one_upload_part(
 
 
 def test_write_after_the_last_snapshot_is_restored_from_the_change_log(
-    nodes: Nodes, archive: Archive, tmp_path: Path
+    nodes: LocalNodes, archive: Archive, tmp_path: Path
 ) -> None:
     nodes.document["clusters"][0]["changes"] = {"enabled": True, "interval": "1s"}
     config = {**nodes.document, "scratch_dir": str(tmp_path), "operator": {"listen": "127.0.0.1:0"}}
@@ -134,8 +134,8 @@ def test_write_after_the_last_snapshot_is_restored_from_the_change_log(
 def test_watch_verifies_the_backups_of_another_tool_without_writing(
     cli: CommandLine, bucket: CloudBucket, archive: Archive, snapshot_bytes: bytes
 ) -> None:
-    bucket.plant("edge/truncated.db", snapshot_bytes[: len(snapshot_bytes) // 2])
-    bucket.plant("edge/intact.db", snapshot_bytes)
+    bucket.add_object("edge/truncated.db", snapshot_bytes[: len(snapshot_bytes) // 2])
+    bucket.add_object("edge/intact.db", snapshot_bytes)
     objects_before = list(archive.store.list(""))
 
     result = cli("watch", bucket.url("edge"), "-o", "json")
@@ -153,7 +153,7 @@ def test_fetcher_downloads_an_imported_snapshot_from_a_presigned_url(
     snapshot_bytes: bytes,
     tmp_path: Path,
 ) -> None:
-    bucket.plant("old/etcd.db", snapshot_bytes)
+    bucket.add_object("old/etcd.db", snapshot_bytes)
     options = ("--store", bucket.url(PREFIX), "--cluster", "prod", "--recipient", *encryption["recipients"])
     run_json(cli, "snapshot", "import", "--object", "old/etcd.db", *options)
     [snapshot] = read_catalog(archive).snapshots
@@ -167,7 +167,7 @@ def test_fetcher_downloads_an_imported_snapshot_from_a_presigned_url(
     order = tmp_path / "order.json"
     order.write_text(fetcher.serialize_order(download))
 
-    printed(sys.executable, "-m", fetcher.__name__, order, tmp_path)
+    run_checked(sys.executable, "-m", fetcher.__name__, order, tmp_path)
 
     assert (tmp_path / fetcher.SNAPSHOT_FILE_NAME).read_bytes() == snapshot_bytes
 
@@ -175,7 +175,7 @@ def test_fetcher_downloads_an_imported_snapshot_from_a_presigned_url(
 def test_list_suggests_a_working_url_if_the_prefix_is_omitted(
     cli: CommandLine, bucket: CloudBucket, snapshot_bytes: bytes
 ) -> None:
-    bucket.plant("etcd.db", snapshot_bytes)
+    bucket.add_object("etcd.db", snapshot_bytes)
     run_json(cli, "snapshot", "import", "--object", "etcd.db", "--no-encryption", "--store", bucket.url(PREFIX))
 
     [suggestion] = run_json(cli, "snapshot", "list", "--store", bucket.url(""))["elsewhere"]

@@ -39,7 +39,9 @@ def test_member_files_are_detected_imported_and_restored(
     """A raw database gets the checksum trailer that etcdutl requires. A compressed snapshot is preserved exactly."""
     cluster = fresh_cluster(size=1)
     with cluster.gateway() as gateway:
-        revision = max(gateway.put_through(b"/imported/%d" % (number % 20), b"value " * 80) for number in range(60))
+        revision = max(
+            gateway.put_with_retries(b"/imported/%d" % (number % 20), b"value " * 80) for number in range(60)
+        )
     saved = stock_tools.save_snapshot(cluster, tmp_path / "saved.db").read_bytes()
     cluster.stop()
     member = cluster.members[0].data_dir / "member"

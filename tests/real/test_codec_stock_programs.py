@@ -13,7 +13,7 @@ from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import SnapshotDamaged
 from fakes.etcd_database import EtcdDatabase
 
-PLAIN = EtcdDatabase.of_keys(2000).to_bytes()
+PLAIN = EtcdDatabase.with_keys(2000).to_bytes()
 Run = Callable[..., bytes]
 
 

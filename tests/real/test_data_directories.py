@@ -13,10 +13,10 @@ import pytest
 from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.workflows.keys.wal_history import WalHistory, open_wal
-from fakes.data_directory import opened
+from fakes.data_directory import open_key_history
 from real.peers.etcd_tools import StockTools
-from real.peers.local_cluster import EtcdGateway, LocalCluster, encoded
-from real.snapshot_rig import compact_through
+from real.peers.local_cluster import EtcdGateway, LocalCluster, to_base64
+from real.snapshot_harness import compact_with_retries
 
 Versions = dict[tuple[bytes, int], bytes | None]
 KEYS = [b"/registry/pods/shop/%d" % number for number in range(8)]
@@ -25,12 +25,12 @@ KEYS = [b"/registry/pods/shop/%d" % number for number in range(8)]
 def compare_and_swap(gateway: EtcdGateway, key: bytes, value: bytes | None, *, mod_revision: int) -> int:
     """Write a key as the API server does, or delete it if `value` is None. Return the revision, or 0 on a conflict."""
     change = (
-        {"requestDeleteRange": {"key": encoded(key)}}
+        {"requestDeleteRange": {"key": to_base64(key)}}
         if value is None
-        else {"requestPut": {"key": encoded(key), "value": encoded(value)}}
+        else {"requestPut": {"key": to_base64(key), "value": to_base64(value)}}
     )
-    condition = {"target": "MOD", "key": encoded(key), "mod_revision": str(mod_revision)}
-    read = {"requestRange": {"key": encoded(key)}}
+    condition = {"target": "MOD", "key": to_base64(key), "mod_revision": str(mod_revision)}
+    read = {"requestRange": {"key": to_base64(key)}}
     response = gateway.call("/v3/kv/txn", {"compare": [condition], "success": [change], "failure": [read]})
     return int(response["header"]["revision"]) if response.get("succeeded") else 0
 
@@ -84,12 +84,12 @@ def test_compacted_versions_are_read_from_the_wal(
     notes = list[str]()
     with cluster.gateway() as gateway:
         written = write_with_conflicts(gateway, rounds=150)
-        compact_through(gateway, max(revision for _, revision in written))
+        compact_with_retries(gateway, max(revision for _, revision in written))
         written[b"/late", late := gateway.put(b"/late", b"1")] = b"1"
         gateway.put(b"/last", b"1")  # The WAL may not record the commit of the last entry yet.
     directory = cluster.members[0].data_dir
 
-    with opened(directory) as versions:
+    with open_key_history(directory) as versions:
         assert by_key_and_revision(versions.changes()) == written
         key, revision = next(pair for pair, value in written.items() if value is None)
         last = max(
@@ -101,14 +101,14 @@ def test_compacted_versions_are_read_from_the_wal(
 
     copy = shutil.copytree(directory, tmp_path / "copy")
     (copy / "member" / "snap" / "db").unlink()
-    with opened(copy, notes=notes) as versions:
+    with open_key_history(copy, collect_warnings=notes) as versions:
         assert by_key_and_revision(versions.changes()) == written
         assert len(notes) == 1
 
     snapshot = stock_tools.save_snapshot(cluster, tmp_path / "db")
     restored = tmp_path / "restored"
     stock_tools.etcdutl("snapshot", "restore", snapshot, "--data-dir", restored)
-    with opened(restored) as versions, open_wal(restored / "member" / "wal", stop=lambda: None) as log:
+    with open_key_history(restored) as versions, open_wal(restored / "member" / "wal", stop=lambda: None) as log:
         assert by_key_and_revision(versions.changes()) == {(b"/late", late): b"1"}
         assert set(versions.keys()) == live_keys
         assert log.first == 1

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from builders.command_line import CommandLine
-from fakes.etcd_section import authority_in
-from fakes.until import until
+from fakes.etcd_section import create_authority
+from fakes.polling import eventually
 from real.peers import systemctl
-from real.peers.control_planes import Plane
-from real.slow_machine import SLOWNESS_IS_NO_FINDING
+from real.peers.control_planes import RunningControlPlane
+from real.slow_machine import HIGH_LATENCY_THRESHOLDS
 from scenarios.documented_json import differences, examples
 
 HANG_SECONDS = 120.0
@@ -26,12 +26,12 @@ HANG_SECONDS = 120.0
 class Doctor:
     """Runs the command against one control plane. `document` and `findings` hold the result of the last run."""
 
-    def __init__(self, plane: Plane, directory: Path) -> None:
+    def __init__(self, plane: RunningControlPlane, directory: Path) -> None:
         self.plane = plane
         tls = plane.cluster.client_tls
         files = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
         etcd = {"endpoints": list(plane.cluster.endpoints), **files}
-        health = {"timeout": "10s", "thresholds": SLOWNESS_IS_NO_FINDING}
+        health = {"timeout": "10s", "thresholds": HIGH_LATENCY_THRESHOLDS}
         cluster = {"name": "prod", "control_plane": plane.section(), "store": "here", "etcd": etcd, "health": health}
         stores = [{"name": "here", "directory": {"path": str(directory / "store")}}]
         self.config = directory / "etcd-dr.yaml"
@@ -52,15 +52,15 @@ class Doctor:
     def wait_for_findings(self, *codes: str, exactly: bool = False) -> dict[str, dict[str, Any]]:
         """Poll until these codes are reported. Elections and crash loops make the findings vary between runs."""
         if exactly:
-            return until(self.run, lambda findings: findings.keys() == set(codes))
-        return until(self.run, lambda findings: findings.keys() >= set(codes))
+            return eventually(self.run, lambda findings: findings.keys() == set(codes))
+        return eventually(self.run, lambda findings: findings.keys() >= set(codes))
 
     def wait_until_healthy(self) -> None:
-        until(self.run, lambda findings: not findings)
+        eventually(self.run, lambda findings: not findings)
 
 
 @pytest.fixture
-def doctor(static_pod_control_plane: Callable[..., Plane], tmp_path: Path) -> Doctor:
+def doctor(static_pod_control_plane: Callable[..., RunningControlPlane], tmp_path: Path) -> Doctor:
     return Doctor(static_pod_control_plane(size=3), tmp_path)
 
 
@@ -70,7 +70,7 @@ def manifests(doctor: Doctor, name: str) -> Path:
 
 @pytest.mark.matrix
 def test_skipping_tls_verification_reaches_members_despite_a_wrong_ca(doctor: Doctor, tmp_path: Path) -> None:
-    wrong_ca = ("--cacert", authority_in(tmp_path / "other").ca)
+    wrong_ca = ("--cacert", create_authority(tmp_path / "other").ca)
 
     verified = doctor.run(*wrong_ca)
     unverified = doctor.run(*wrong_ca, "--insecure-skip-tls-verify")
@@ -98,7 +98,7 @@ def test_diagnoses_healthy_faulty_and_hanging_static_pod_nodes(doctor: Doctor) -
     assert findings["data.mode"]["next_step"].endswith(f"'chmod 700 {data_dir}'")
 
     (plane.directory / "m1" / "kubelet" / "crictl-hangs").touch()
-    plane.hosts["m3"].cut()
+    plane.hosts["m3"].power_off()
     with plane.hosts["m2"].frozen():
         started = time.monotonic()
         findings = doctor.run()
@@ -133,7 +133,7 @@ def test_diagnoses_a_moved_manifest_and_a_damaged_database(doctor: Doctor) -> No
 
 @pytest.mark.matrix
 def test_diagnoses_a_leftover_fence_and_an_unknown_flag_under_systemd(
-    systemd_control_plane: Callable[..., Plane], tmp_path: Path
+    systemd_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:
     plane = systemd_control_plane(size=3)
     doctor = Doctor(plane, tmp_path)
@@ -142,7 +142,7 @@ def test_diagnoses_a_leftover_fence_and_an_unknown_flag_under_systemd(
     plane.control.nodes[0].stop_etcd(recovery_id="r7", deadline=20)
     unit = plane.directory / "m2" / "units" / "etcd.service"
     unit.write_text(unit.read_text().replace("\nRestart", " --wrong=1\nRestart"))
-    systemctl.ask(str(plane.directory / "m2" / "manager" / "systemd.sock"), ["systemctl", "daemon-reload"])
+    systemctl.send_command(str(plane.directory / "m2" / "manager" / "systemd.sock"), ["systemctl", "daemon-reload"])
     plane.cluster.member("m2").kill()
 
     findings = doctor.wait_for_findings("recovery.fence", "log.flag_unknown", "quorum.lost")

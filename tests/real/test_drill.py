@@ -16,9 +16,9 @@ import yaml
 from builders.command_line import CommandLine
 from etcd_dr.errors import EtcdError
 from real.etcd_command_line import command_line
-from real.full_database import has_room
+from real.full_database import put_unless_full
 from real.peers.etcd_tools import StockTools
-from real.peers.local_cluster import EtcdBinaries, LocalCluster, encoded
+from real.peers.local_cluster import EtcdBinaries, LocalCluster, to_base64
 from scenarios.documented_json import differences, examples
 
 
@@ -28,9 +28,9 @@ def cluster(fresh_cluster: Callable[..., LocalCluster]) -> LocalCluster:
     cluster = fresh_cluster(size=1, quota_bytes=2 << 20)
     with cluster.gateway() as gateway:
         for number in range(90):
-            gateway.put_through(b"/registry/%d" % (number % 60), os.urandom(100))
+            gateway.put_with_retries(b"/registry/%d" % (number % 60), os.urandom(100))
         gateway.call("/v3/kv/compaction", {"revision": "45", "physical": True})
-        gateway.call("/v3/kv/deleterange", {"key": encoded(b"/registry/7")})
+        gateway.call("/v3/kv/deleterange", {"key": to_base64(b"/registry/7")})
     return cluster
 
 
@@ -90,7 +90,7 @@ def test_drill_passes_with_short_leases_a_full_database_and_authentication(
     run_passing_drill(cli)
 
     with cluster.gateway() as gateway:
-        while has_room(gateway, b"/big", os.urandom(50_000)):
+        while put_unless_full(gateway, b"/big", os.urandom(50_000)):
             pass
     stock_tools.etcdctl(cluster, "auth", "enable")
     assert cli("snapshot", "save").status == 0
@@ -101,9 +101,9 @@ def write_leased(cluster: LocalCluster, *, keys: int) -> None:
     """Write keys with a 2 s lease. If the lease expires before it is used, grant another."""
     with cluster.gateway() as gateway:
         while True:
-            leased = {"value": encoded(b"x"), "lease": gateway.call("/v3/lease/grant", {"TTL": "2"})["ID"]}
+            leased = {"value": to_base64(b"x"), "lease": gateway.call("/v3/lease/grant", {"TTL": "2"})["ID"]}
             # Use one transaction, because the lease expires soon.
-            puts = [{"requestPut": {"key": encoded(b"/leased/%d" % number), **leased}} for number in range(keys)]
+            puts = [{"requestPut": {"key": to_base64(b"/leased/%d" % number), **leased}} for number in range(keys)]
             try:
                 gateway.call("/v3/kv/txn", {"success": puts})
             except EtcdError as error:

@@ -13,7 +13,7 @@ from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector, GrpcEtcdMember
 from etcd_dr.errors import AccessDenied, MemberTimeout
 from etcd_dr.workflows.health.observe_members import read_with_quorum
-from fakes.etcd_section import connected, etcd_section
+from fakes.etcd_section import connect_to_member, etcd_section
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
@@ -27,12 +27,12 @@ FreshCluster = Callable[..., LocalCluster]
 def enable_authentication(cluster: LocalCluster, tools: StockTools, **readers: tuple[str, ...]) -> None:
     """Create root and the `readers`, which can read the specified keys, and enable authentication."""
     for user, keys in readers.items():
-        tools.change(cluster, "role", "add", user)
-        tools.change(cluster, "role", "grant-permission", user, "read", *keys)
+        tools.etcdctl_with_retries(cluster, "role", "add", user)
+        tools.etcdctl_with_retries(cluster, "role", "grant-permission", user, "read", *keys)
     for user in ("root", *readers):
-        tools.change(cluster, "user", "add", f"{user}:{PASSWORD}")
-        tools.change(cluster, "user", "grant-role", user, user)
-    tools.change(cluster, "auth", "enable")
+        tools.etcdctl_with_retries(cluster, "user", "add", f"{user}:{PASSWORD}")
+        tools.etcdctl_with_retries(cluster, "user", "grant-role", user, user)
+    tools.etcdctl_with_retries(cluster, "auth", "enable")
 
 
 @pytest.fixture(scope="module")
@@ -49,7 +49,9 @@ def connect(tmp_path: Path) -> Iterator[Connect]:
         (tmp_path / "password").write_text(settings.pop("password", PASSWORD) + "\n")
         settings |= {"password_file": tmp_path / "password"} if "username" in settings else {}
         tls = cluster.authority.issue(name, serves=False)
-        return stack.enter_context(connected(url or cluster.endpoints[0], tls, others=cluster.endpoints, **settings))
+        return stack.enter_context(
+            connect_to_member(url or cluster.endpoints[0], tls, other_endpoints=cluster.endpoints, **settings)
+        )
 
     with ExitStack() as stack:
         yield as_user

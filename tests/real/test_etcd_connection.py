@@ -14,7 +14,7 @@ import pytest
 
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.errors import MemberTimeout, MemberUnreachable, TlsRefused
-from fakes.etcd_section import HeldClock, authority_in, connected
+from fakes.etcd_section import PausedClock, connect_to_member, create_authority
 from real.peers.local_cluster import LocalCluster
 
 MEMBERS = 1
@@ -24,7 +24,7 @@ EXPIRED_CLIENT = {"serves": False, "valid_from": YESTERDAY - timedelta(days=9), 
 
 
 def member_id(cluster: LocalCluster, url: str = "", **overrides: Any) -> int:
-    with connected(url or cluster.endpoints[0], **{"tls": cluster.client_tls, **overrides}) as member:
+    with connect_to_member(url or cluster.endpoints[0], **{"tls": cluster.client_tls, **overrides}) as member:
         unpinned_id = member.status(deadline=TIMEOUT_SECONDS).member_id
         member.pin(unpinned_id)  # a pinned connection takes another route, and must accept the same certificates
         return member.status(deadline=TIMEOUT_SECONDS).member_id
@@ -40,7 +40,7 @@ def expect_tls_error(cluster: LocalCluster, url: str = "", **overrides: Any) -> 
 @pytest.mark.every_etcd
 def test_failed_handshake_is_reported_with_its_cause(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     """gRPC reports only a closed socket. The diagnosis must not depend on the TLS alerts of an etcd version."""
-    foreign = authority_in(tmp_path).issue("foreign", serves=False)
+    foreign = create_authority(tmp_path).issue("foreign", serves=False)
     old = shared_cluster.authority.issue("old", **EXPIRED_CLIENT)
     causes = {
         "authority": ({"cacert": foreign.ca}, [foreign.ca]),
@@ -55,7 +55,10 @@ def test_failed_handshake_is_reported_with_its_cause(shared_cluster: LocalCluste
         error = expect_tls_error(shared_cluster, **overrides)
         assert error.context["reason"] == reason
         assert all(str(detail) in error.message for detail in details)
-    with connected(shared_cluster.endpoints[0], cacert=old.ca) as member, pytest.raises(TlsRefused) as stream_error:
+    with (
+        connect_to_member(shared_cluster.endpoints[0], cacert=old.ca) as member,
+        pytest.raises(TlsRefused) as stream_error,
+    ):
         list(member.snapshot(stall_deadline=TIMEOUT_SECONDS, total_deadline=TIMEOUT_SECONDS))
     assert stream_error.value.context["reason"] == "client-missing"
 
@@ -96,13 +99,13 @@ def test_connects_to_plain_http_and_ipv6_listeners(fresh_cluster: Callable[..., 
 def test_snapshot_stream_handles_an_early_close_a_stall_and_a_crash(fresh_cluster: Callable[..., LocalCluster]) -> None:
     """The 80 MB database does not fit in the socket and gRPC buffers."""
     cluster = fresh_cluster(size=1)
-    clock = HeldClock()
+    clock = PausedClock()
     process = cluster.members[0]
     with cluster.gateway() as gateway:
         for number in range(80):
             gateway.put(b"/stream/%d" % number, bytes(1_000_000))
 
-    with connected(process.endpoint, cluster.client_tls, clock=clock) as member:
+    with connect_to_member(process.endpoint, cluster.client_tls, clock=clock) as member:
         with member.snapshot(stall_deadline=3600, total_deadline=3600) as stream:
             next(iter(stream))
         with process.gateway(timeout_seconds=TIMEOUT_SECONDS) as gateway:  # An open stream would block this call.
@@ -111,7 +114,7 @@ def test_snapshot_stream_handles_an_early_close_a_stall_and_a_crash(fresh_cluste
         with member.snapshot(stall_deadline=0.5, total_deadline=3600) as stream:
             next(chunks := iter(stream))
             process.pause()  # The connection stays open, and the kernel still acknowledges packets.
-            clock.runs = True
+            clock.is_running = True
             with pytest.raises(MemberTimeout) as stalled:
                 list(chunks)
         process.resume()

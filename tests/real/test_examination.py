@@ -10,34 +10,34 @@ from pathlib import Path
 
 import pytest
 
-from fakes.etcd_section import authority_in
-from real.peers.node_of_files import LISTED, NodeOfFiles
+from fakes.etcd_section import create_authority
+from real.peers.stub_node import CRICTL_PS_OUTPUT, StubNode
 
 
 @pytest.fixture(params=["sh", "busybox"])
-def node(request: pytest.FixtureRequest, tmp_path: Path, stock_program: Callable[[str], Path]) -> NodeOfFiles:
+def node(request: pytest.FixtureRequest, tmp_path: Path, stock_program: Callable[[str], Path]) -> StubNode:
     """A node with this machine's tools or only busybox, plus the stubs that a test installs."""
     if request.param == "sh":
-        return NodeOfFiles(tmp_path, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
+        return StubNode(tmp_path, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
     applets = tmp_path / "applets"
     applets.mkdir()
     busybox = stock_program("busybox")
     subprocess.run([busybox, "--install", "-s", applets], check=True)
-    return NodeOfFiles(tmp_path, "env", "-i", f"PATH=BIN:{applets}", str(busybox), "sh")
+    return StubNode(tmp_path, "env", "-i", f"PATH=BIN:{applets}", str(busybox), "sh")
 
 
-def test_collects_manifests_data_containers_and_logs_of_a_failing_node(node: NodeOfFiles) -> None:
-    node.put_etcd("--quota-backend-bytes=9", "--listen-client-urls=https://127.0.0.1:2379")
-    node.put_manifest("etcd.yaml.bak", ["etcd", "--name=old", "--data-dir=/var/lib/etcd"])
+def test_collects_manifests_data_containers_and_logs_of_a_failing_node(node: StubNode) -> None:
+    node.write_etcd_manifest("--quota-backend-bytes=9", "--listen-client-urls=https://127.0.0.1:2379")
+    node.write_manifest("etcd.yaml.bak", ["etcd", "--name=old", "--data-dir=/var/lib/etcd"])
     (node.manifests / "broken.yaml").write_text("{")
     (node.manifests / ".hidden.yaml").write_text("{")
-    node.put_data()
+    node.create_data_directory()
     (node.directory / "etcd.etcd-dr-r1").mkdir()
     fence = node.manifests.parent / "etcd-dr-r2"
     fence.mkdir()
     (fence / "kube-apiserver.yaml").write_text("kind: Pod")
     log_line = "E1222 00:11:40.123456    1842 kubelet.go:1] x: y"
-    node.answers("journalctl", f"echo '2026-12-22T01:11:40+0100 cp1 kubelet[1842]: {log_line}'")
+    node.stub_program("journalctl", f"echo '2026-12-22T01:11:40+0100 cp1 kubelet[1842]: {log_line}'")
 
     evidence = node.examine()
 
@@ -67,16 +67,16 @@ def test_collects_manifests_data_containers_and_logs_of_a_failing_node(node: Nod
     assert evidence.programs_by_port == {2379: "older-etcd"}
 
 
-def test_certificates_are_read_and_keys_are_not(node: NodeOfFiles) -> None:
+def test_certificates_are_read_and_keys_are_not(node: StubNode) -> None:
     """For a private key, only its existence and permissions are collected."""
-    pair = authority_in(node.directory / "pki").issue("server")
+    pair = create_authority(node.directory / "pki").issue("server")
     files = {"cert-file": pair.certificate, "key-file": pair.key, "trusted-ca-file": pair.ca}
-    node.put_etcd(*(f"--{flag}={path}" for flag, path in files.items()), "--peer-key-file=/nowhere/peer.key")
-    client = authority_in(node.directory / "other").issue("client")
+    node.write_etcd_manifest(*(f"--{flag}={path}" for flag, path in files.items()), "--peer-key-file=/nowhere/peer.key")
+    client = create_authority(node.directory / "other").issue("client")
     arguments = [f"--etcd-certfile={client.certificate}", f"--etcd-cafile={pair.ca}"]
-    node.put_manifest("kube-apiserver.yaml", ["kube-apiserver", *arguments], pod="kube-apiserver")
+    node.write_manifest("kube-apiserver.yaml", ["kube-apiserver", *arguments], pod="kube-apiserver")
     pair.key.chmod(0o640)
-    node.put_data()
+    node.create_data_directory()
 
     evidence = node.examine()
 
@@ -95,9 +95,9 @@ def test_certificates_are_read_and_keys_are_not(node: NodeOfFiles) -> None:
     assert not by_path["/nowhere/peer.key"].exists
 
 
-def test_finds_a_manifest_that_was_moved_to_the_parent_directory(node: NodeOfFiles) -> None:
+def test_finds_a_manifest_that_was_moved_to_the_parent_directory(node: StubNode) -> None:
     """Administrators usually move it there to stop etcd."""
-    node.put_etcd()
+    node.write_etcd_manifest()
     moved = node.manifests.parent / "etcd.yaml"
     (node.manifests / "etcd.yaml").rename(moved)
 
@@ -108,12 +108,13 @@ def test_finds_a_manifest_that_was_moved_to_the_parent_directory(node: NodeOfFil
     assert evidence.etcd is None
 
 
-def test_crictl_warning_is_not_a_failure(node: NodeOfFiles) -> None:
+def test_crictl_warning_is_not_a_failure(node: StubNode) -> None:
     """crictl prints this warning whenever /etc/crictl.yaml is missing."""
-    node.put_etcd()
+    node.write_etcd_manifest()
     warning = 'time="2026-01-01T00:00:00Z" level=warning msg="runtime connect using default endpoints: [a b]"'
-    node.answers(
-        "crictl", f"echo '{warning}' >&2; case $* in *json) echo '{LISTED}';; *logs*) echo panic >&2;; *) echo x;; esac"
+    node.stub_program(
+        "crictl",
+        f"echo '{warning}' >&2; case $* in *json) echo '{CRICTL_PS_OUTPUT}';; *logs*) echo panic >&2;; *) echo x;; esac",
     )
 
     evidence = node.examine()
@@ -123,8 +124,8 @@ def test_crictl_warning_is_not_a_failure(node: NodeOfFiles) -> None:
     assert evidence.log_tail == ("panic",)
 
 
-def test_reads_a_unit_with_an_environment_file(node: NodeOfFiles) -> None:
-    node.put_data()
+def test_reads_a_unit_with_an_environment_file(node: StubNode) -> None:
+    node.create_data_directory()
     environment = node.directory / "etcd.env"
     environment.write_text(f"ETCD_NAME=a1\nETCD_DATA_DIR={node.data}\n")
     properties = (
@@ -132,12 +133,12 @@ def test_reads_a_unit_with_an_environment_file(node: NodeOfFiles) -> None:
         "ExecStart={ path=/usr/bin/etcd ; argv[]=/usr/bin/etcd --listen-peer-urls=http://127.0.0.1:2380 ; ignore_errors=no }\n"
         f"EnvironmentFiles={environment} (ignore_errors=no)"
     )
-    node.answers("systemctl", f"cat <<'END'\n{properties}\nEND")
+    node.stub_program("systemctl", f"cat <<'END'\n{properties}\nEND")
     drop_ins = node.directory / "units" / "etcd.service.d"
     drop_ins.mkdir(parents=True)
     (drop_ins / "zz-etcd-dr-r3.conf").touch()
 
-    evidence = node.examine_unit()
+    evidence = node.examine_systemd()
 
     assert evidence.etcd.member_name == "a1"
     assert evidence.etcd.data_dir == str(node.data)
@@ -150,7 +151,7 @@ def test_reads_a_unit_with_an_environment_file(node: NodeOfFiles) -> None:
     assert evidence.data.has_wal
 
 
-def test_config_file_overrides_the_flags_of_a_unit(node: NodeOfFiles) -> None:
+def test_config_file_overrides_the_flags_of_a_unit(node: StubNode) -> None:
     """etcd ignores the other flags, so its settings are unknown if the file is missing."""
     config = node.directory / "etcd.yml"
     config.write_text(f"name: a1\ndata-dir: {node.data}\nclient-transport-security: {{cert-file: server.crt}}\n")
@@ -159,11 +160,11 @@ def test_config_file_overrides_the_flags_of_a_unit(node: NodeOfFiles) -> None:
         f"LoadState=loaded\nActiveState=active\nMainPID=7\nWorkingDirectory={node.directory}\n"
         f"ExecStart={{ path=/usr/bin/etcd ; argv[]={command} ; ignore_errors=no }}"
     )
-    node.answers("systemctl", f"cat <<'END'\n{properties}\nEND")
+    node.stub_program("systemctl", f"cat <<'END'\n{properties}\nEND")
 
-    with_file = node.examine_unit()
+    with_file = node.examine_systemd()
     config.unlink()
-    without_file = node.examine_unit()
+    without_file = node.examine_systemd()
 
     assert with_file.etcd.member_name == "a1"
     assert with_file.etcd.data_dir == str(node.data)
@@ -175,13 +176,13 @@ def test_config_file_overrides_the_flags_of_a_unit(node: NodeOfFiles) -> None:
     assert without_file.config_fault.is_missing
 
 
-def test_failing_or_hanging_runtime_does_not_block_other_checks(node: NodeOfFiles) -> None:
-    node.put_etcd()
+def test_failing_or_hanging_runtime_does_not_block_other_checks(node: StubNode) -> None:
+    node.write_etcd_manifest()
     for script, expected_message in (
         ("echo 'FATA[0000] connection refused' >&2; exit 1", "refused"),
         ("exec sleep 180", "timed out"),
     ):
-        node.answers("crictl", script)
+        node.stub_program("crictl", script)
 
         evidence = node.examine(deadline=24.0)
 
@@ -191,8 +192,8 @@ def test_failing_or_hanging_runtime_does_not_block_other_checks(node: NodeOfFile
 
 def test_keeps_the_evidence_collected_before_a_timeout(tmp_path: Path) -> None:
     """This test does not use busybox, which would run its built-in `hostname` instead of the stub."""
-    node = NodeOfFiles(tmp_path, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
-    node.answers("hostname", "exec sleep 60")
+    node = StubNode(tmp_path, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
+    node.stub_program("hostname", "exec sleep 60")
 
     evidence = node.examine(deadline=10.0)
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from builders.command_line import Done
+from builders.command_line import CommandResult
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.member_probe import HttpMemberProbe
@@ -27,14 +27,14 @@ from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOpt
 from fakes.balancer import Balancer
 from fakes.etcd_section import etcd_section
 from fakes.events import RecordingEvents
-from fakes.until import settled, until
-from real.full_database import has_room
+from fakes.polling import eventually, poll_until
+from real.full_database import put_unless_full
+from real.local_nodes import LocalNodes
 from real.member_log import REQUEST_SECONDS, start_and_expect_exit
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
-from real.peers.talos import TalosDouble
-from real.recovering_nodes import Nodes
-from real.talos_site import Site
+from real.peers.talos import TalosSimulator
+from real.talos_harness import TalosHarness
 
 FormCluster = Callable[..., LocalCluster]
 ONE_MEMBER_DOWN = {"quorum.no_tolerance", "member.unreachable"}
@@ -76,10 +76,12 @@ def test_reports_quorum_as_members_pause_fail_and_restart(fresh_cluster: FormClu
     cluster = fresh_cluster()
     _, second, third = cluster.members
 
-    healthy = until(make_monitor(cluster, cluster.endpoints[0]).run_round, lambda report: report.quorum.tolerance == 1)
+    healthy = eventually(
+        make_monitor(cluster, cluster.endpoints[0]).run_round, lambda report: report.quorum.tolerance == 1
+    )
     assert healthy.quorum.verdict == QuorumVerdict.HELD
     assert healthy.quorum.voters == 3
-    healthy = until(make_monitor(cluster).run_round, lambda report: not actionable_codes(report))
+    healthy = eventually(make_monitor(cluster).run_round, lambda report: not actionable_codes(report))
     assert sorted(member.role for member in healthy.members) == [
         MemberRole.FOLLOWER,
         MemberRole.FOLLOWER,
@@ -90,9 +92,9 @@ def test_reports_quorum_as_members_pause_fail_and_restart(fresh_cluster: FormClu
 
     # Each check of a paused member takes the full timeout. A short one is safe, because the test polls for each state.
     monitor = make_monitor(cluster, timeout_seconds=3.0)
-    until(monitor.run_round, lambda report: not actionable_codes(report))
+    eventually(monitor.run_round, lambda report: not actionable_codes(report))
     third.pause()
-    paused = until(
+    paused = eventually(
         monitor.run_round,
         lambda report: report.quorum.tolerance == 0 and len(report.by_code("member.unreachable")) == 1,
     )
@@ -101,14 +103,14 @@ def test_reports_quorum_as_members_pause_fail_and_restart(fresh_cluster: FormClu
 
     third.kill()
     second.kill()
-    lost = until(
+    lost = eventually(
         monitor.run_round,
         lambda report: actionable_codes(report) >= {"quorum.lost", "leader.none", "member.unreachable"},
     )
     assert lost.exit_status == 2
 
     second.start()
-    recovered = until(
+    recovered = eventually(
         monitor.run_round,
         lambda report: (
             actionable_codes(report) == ONE_MEMBER_DOWN and connection_errors(report) == {"etcd.unreachable"}
@@ -135,7 +137,7 @@ def test_detects_a_load_balancer_and_a_wiped_member_that_forms_a_new_cluster(fre
     lost.settings = replace(lost.settings, initial_cluster={lost.name: lost.settings.peer_url}, cluster_token="another")
     lost.start()
 
-    report = until(
+    report = eventually(
         make_monitor(cluster).run_round,
         lambda report: actionable_codes(report) >= {"cluster.several_ids", "endpoint.foreign", "quorum.no_tolerance"},
     )
@@ -149,9 +151,9 @@ def test_commands_in_the_nospace_hint_make_a_full_database_writable(
     tls = cluster.client_tls
     value = bytes(500_000)
     with cluster.members[0].gateway(timeout_seconds=REQUEST_SECONDS) as gateway:
-        while has_room(gateway, b"/same", value):
+        while put_unless_full(gateway, b"/same", value):
             pass
-        full = until(
+        full = eventually(
             make_monitor(cluster).run_round,
             lambda report: actionable_codes(report) >= {"alarm.nospace", "db.near_quota"},
         )
@@ -165,19 +167,19 @@ def test_commands_in_the_nospace_hint_make_a_full_database_writable(
 
         assert next(member for member in full.members if member.label == alarm.member).alarms == ("NOSPACE",)
         assert len(commands) == 1 + 1 + 3 + 1
-        assert all(has_room(gateway, b"/same", value) for _ in range(10))
+        assert all(put_unless_full(gateway, b"/same", value) for _ in range(10))
 
 
 def test_quorum_counts_an_unstarted_voter_but_not_a_learner(fresh_cluster: FormCluster) -> None:
     cluster = fresh_cluster(flags=("--strict-reconfig-check=false",))
     cluster.add_learner()
 
-    with_learner = until(
+    with_learner = eventually(
         make_monitor(cluster).run_round, lambda report: report.by_code("member.learner") and report.quorum.voters
     )
     with cluster.members[0].gateway(timeout_seconds=REQUEST_SECONDS) as gateway:
         gateway.call("/v3/cluster/member/add", {"peerURLs": [f"https://127.0.0.1:{free_ports(1)[0]}"]})
-    with_unstarted = until(
+    with_unstarted = eventually(
         make_monitor(cluster).run_round,
         lambda report: report.by_code("member.never_started") and report.quorum.tolerance == 0,
     )
@@ -203,7 +205,7 @@ def test_discovers_the_metrics_url_from_the_etcd_process(fresh_cluster: FormClus
     member.settings = replace(member.settings, flags=(*member.settings.flags, *urls))
     member.start()
 
-    report = until(
+    report = eventually(
         make_monitor(cluster).run_round,
         lambda report: report.members[0].is_reachable and report.quorum.verdict.has_quorum,
     )
@@ -223,7 +225,7 @@ def test_reports_expired_certificates_by_role_even_if_the_handshake_fails(
     def check_with_expiry(role: str, *, days: float, code: str = "certificate.expired") -> HealthReport:
         issue = partial(cluster.authority.issue, role, serves=role != "client")
         issue(valid_from=now - timedelta(days=300), valid_until=now + timedelta(days=days))
-        report = until(
+        report = eventually(
             make_monitor(cluster).run_round,
             lambda report: report.by_code(code) and connection_errors(report) <= {"etcd.tls"},
         )
@@ -245,26 +247,29 @@ def test_reports_expired_certificates_by_role_even_if_the_handshake_fails(
     assert expired_client.exit_status == 2
 
 
-def get_finding(result: Done, code: str = "member.unreachable") -> dict[str, Any]:
+def get_finding(result: CommandResult, code: str = "member.unreachable") -> dict[str, Any]:
     return next((finding for finding in result.document["findings"] if finding["code"] == code), {})
 
 
+@pytest.fixture
+def long_log_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Prevent `health` from skipping the logs on a busy machine. These limits are not configurable."""
+    monkeypatch.setattr("etcd_dr.cli.health._LOG_TIMEOUT_SECONDS", 60.0)
+    monkeypatch.setattr("etcd_dr.cli.health._LOG_DEADLINE_SECONDS", 120.0)
+
+
+@pytest.mark.usefixtures("long_log_timeouts")
 def test_adds_the_cause_from_the_log_to_an_unreachable_member(fresh_cluster: FormCluster, tmp_path: Path) -> None:
     """The cause explains the existing finding and does not change its severity. `doctor` reports the same cause."""
     cluster = fresh_cluster(size=3)
     start_and_expect_exit(cluster.member("m3"), flags=("--no-such-flag=1",))
-    nodes = Nodes(cluster, tmp_path)
+    nodes = LocalNodes(cluster, tmp_path)
     as_json = ("--no-snapshots", "-o", "json")
 
-    # `health` skips the logs if the check is slow. That time limit cannot be configured.
-    with_logs = get_finding(
-        settled(
-            lambda: nodes.cli("health", *as_json),
-            lambda result: result.status == 1 and "cause" in get_finding(result).get("evidence", {}),
-        )
-    )
+    # If m3 was the leader, the status is 2 until the other members have elected a new one.
+    with_logs = get_finding(poll_until(lambda: nodes.cli("health", *as_json), lambda result: result.status == 1))
     without_logs = get_finding(
-        settled(lambda: nodes.cli("health", *as_json, "--no-logs"), lambda result: result.status == 1)
+        poll_until(lambda: nodes.cli("health", *as_json, "--no-logs"), lambda result: result.status == 1)
     )
     doctor = nodes.cli("doctor", *as_json, "--timeout", "60s")
 
@@ -276,15 +281,15 @@ def test_adds_the_cause_from_the_log_to_an_unreachable_member(fresh_cluster: For
     assert get_finding(doctor, "log.flag_unknown")["member"] == get_finding(doctor, "etcd.down")["member"] == "m3"
 
 
-def test_adds_the_cause_from_the_log_on_talos(talos_double: Callable[..., TalosDouble], tmp_path: Path) -> None:
-    simulator = talos_double()
-    # Keep the default timeout of 3 s, because `health` only reads logs in its first 8 s. The test polls for the result.
-    harness = Site(simulator, tmp_path, {"health": {}})
+@pytest.mark.usefixtures("long_log_timeouts")
+def test_adds_the_cause_from_the_log_on_talos(talos_simulator: Callable[..., TalosSimulator], tmp_path: Path) -> None:
+    simulator = talos_simulator()
+    harness = TalosHarness(simulator, tmp_path)
     machine = simulator.machines[2]
     machine.faults.etcd_crashes_with = "flag provided but not defined: -wrong"
     simulator.reboot(machine)
 
-    result = settled(
+    result = poll_until(
         lambda: harness("health", "--no-snapshots", "-o", "json"),
         lambda result: "flag" in get_finding(result).get("summary", ""),
     )

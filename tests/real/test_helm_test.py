@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from fakes.balancer import Balancer
-from fakes.page_client import Answered, ask
-from real.chart_rig import KUBEADM, Chart
+from fakes.page_client import PageResponse, http_request
+from real.helm_chart import KUBEADM, Chart
 from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster
 from real.peers.s3_server import ADMIN, S3Credentials
@@ -69,8 +69,8 @@ def port_of(pod: OperatorUnderTest) -> int:
     return int(str(pod.of("operator.started")[0]["listen"]).rpartition(":")[2])
 
 
-def get(pod: OperatorUnderTest, path: str) -> Answered:
-    return ask(port_of(pod), path)
+def get(pod: OperatorUnderTest, path: str) -> PageResponse:
+    return http_request(port_of(pod), path)
 
 
 def wait_for_status(pod: OperatorUnderTest, path: str, status: int) -> None:
@@ -138,7 +138,7 @@ def test_outage_fails_the_test_and_delays_only_new_pods(
     wait_for_status(running, "/readyz", 200)
 
     proxy.refuse()
-    proxy.cut()
+    proxy.drop_connections()
     running.wait_for(lambda: "the connection to the store failed" in get(running, "/storez").body, "outage", every=0.5)
 
     assert release.run_test(running).returncode == 1

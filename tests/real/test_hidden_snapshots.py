@@ -12,20 +12,20 @@ from typing import Any
 
 import pytest
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from fakes.context import fake_context
-from fakes.signers import Person
+from fakes.signers import SigningUser
 from real.etcd_command_line import etcdctl_environment
+from real.local_nodes import LocalNodes
 from real.peers.local_cluster import LocalCluster
 from real.peers.s3_server import ADMIN, S3Server
-from real.recovering_nodes import Nodes
 from real.store_settings import key_files, open_bucket, s3_section
-from scenarios.bucket_world import saved_file
 from scenarios.documented_json import examples
+from scenarios.signed_store import write_snapshot_file
 
 LAYOUT = ClusterLayout("etcd", "prod")
 MEMBERS = 1
@@ -62,7 +62,7 @@ class Bucket:
         """Store snapshots of consecutive days and return their IDs, oldest first."""
         snapshot_ids = []
         for day in range(1, number + 1):
-            file = saved_file(self.directory / f"{day}.db", keys=20 + day)
+            file = write_snapshot_file(self.directory / f"{day}.db", keys=20 + day)
             options = ("--cluster", "prod", "--no-encryption", "--taken-at", f"2026-08-{day:02}T03:00:00Z")
             snapshot_ids.append(self.json("snapshot", "import", file, *options)["imported"][0]["snapshot"]["id"])
         return snapshot_ids
@@ -102,7 +102,7 @@ def by_code(items: list[dict[str, Any]]) -> dict[str, dict[str, Any]]:
     return {item["code"]: item for item in items}
 
 
-def output(result: Done) -> str:
+def output(result: CommandResult) -> str:
     return " ".join((result.out + result.err).split())
 
 
@@ -176,10 +176,10 @@ def test_older_snapshot_is_not_used_without_a_warning(bucket: Bucket, shared_clu
 def test_snapshots_that_etcd_dr_removed_are_neither_reported_nor_restored(bucket: Bucket, is_signed: bool) -> None:
     bucket.create_with_versioning()
     if is_signed:
-        owner = Person(bucket.directory, "owner")
+        owner = SigningUser(bucket.directory, "owner")
         bucket.cli.environment |= {
             "ETCD_DR_TRUST__SIGNING_KEY": str(owner.key_file),
-            "ETCD_DR_TRUST__SIGNERS": owner.line,
+            "ETCD_DR_TRUST__SIGNERS": owner.public_key_line,
         }
     _, kept, deleted = bucket.import_snapshots(3)
     assert bucket.cli("snapshot", "delete", deleted, "--force", "--yes").status == 0
@@ -199,14 +199,14 @@ def test_snapshots_that_etcd_dr_removed_are_neither_reported_nor_restored(bucket
 
 def test_unsigned_removal_record_does_not_count_if_signers_are_trusted(bucket: Bucket) -> None:
     bucket.create_with_versioning()
-    owner = Person(bucket.directory, "owner")
+    owner = SigningUser(bucket.directory, "owner")
     bucket.cli.environment["ETCD_DR_TRUST__SIGNING_KEY"] = str(owner.key_file)
     _, newest = bucket.import_snapshots(2)
     del bucket.cli.environment["ETCD_DR_TRUST__SIGNING_KEY"]
 
     assert bucket.cli("snapshot", "delete", newest, "--force", "--yes").status == 0
 
-    bucket.cli.environment["ETCD_DR_TRUST__SIGNERS"] = owner.line
+    bucket.cli.environment["ETCD_DR_TRUST__SIGNERS"] = owner.public_key_line
     assert bucket.hidden_ids() == [newest]
 
 
@@ -312,7 +312,7 @@ def test_hidden_companion_files_are_reported_and_restored(bucket: Bucket, shared
     bucket.create_with_object_lock()
     (bucket.directory / "ca.crt").write_text("certificate")
     recipient = bucket.cli("keygen", "--to", bucket.directory / "age.key").out.strip()
-    nodes = Nodes(shared_cluster, bucket.directory, encryption={"recipients": [recipient]})
+    nodes = LocalNodes(shared_cluster, bucket.directory, encryption={"recipients": [recipient]})
     nodes.document["stores"] = [{"name": "here", "prefix": "etcd", "s3": {"bucket": bucket.name, **bucket.settings}}]
     nodes.document["clusters"][0]["companions"] = {"files": [str(bucket.directory / "ca.crt")]}
     nodes.write()
@@ -328,7 +328,7 @@ def test_hidden_companion_files_are_reported_and_restored(bucket: Bucket, shared
 
 def test_recovery_points_to_hidden_snapshots(bucket: Bucket, fresh_cluster: Callable[..., LocalCluster]) -> None:
     bucket.create_with_object_lock()
-    nodes = Nodes(fresh_cluster(size=1), bucket.directory)
+    nodes = LocalNodes(fresh_cluster(size=1), bucket.directory)
     nodes.document["stores"] = [{"name": "here", "prefix": "etcd", "s3": {"bucket": bucket.name, **bucket.settings}}]
     nodes.write()
     nodes.fill_and_save()

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.workflows.external_backups.import_file import newest_time_in
-from real.lost_objects import administrator
+from real.lost_objects import open_admin_api
 from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
 
@@ -31,7 +31,7 @@ def test_snapshot_is_dated_by_its_newest_lease(
 ) -> None:
     spec = {"holderIdentity": "cp1", "renewTime": f"{future_time:%Y-%m-%dT%H:%M:%S}.000000Z"}
     lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "cp1"}, "spec": spec}
-    with administrator(kube_apiserver) as api:
+    with open_admin_api(kube_apiserver) as api:
         api.create(f"/apis/coordination.k8s.io/v1/namespaces/{kube_namespace}/leases", lease)
 
     assert time_of_new_snapshot(kube_apiserver, tmp_path / "saved.db") == future_time
@@ -46,7 +46,7 @@ def test_snapshot_is_dated_by_its_newest_event(
         "involvedObject": {"kind": "Pod", "name": "web", "namespace": kube_namespace},
         "lastTimestamp": f"{future_time:%Y-%m-%dT%H:%M:%S}Z",
     }
-    with administrator(kube_apiserver) as api:
+    with open_admin_api(kube_apiserver) as api:
         api.create(f"/api/v1/namespaces/{kube_namespace}/events", event)
 
     assert time_of_new_snapshot(kube_apiserver, tmp_path / "saved.db") == future_time

@@ -37,11 +37,11 @@ FreshCluster = Callable[..., LocalCluster]
 def secured_cluster(fresh_cluster: FreshCluster, stock_tools: StockTools) -> LocalCluster:
     """A cluster with the user `app`, whose role has no permissions."""
     cluster = fresh_cluster(size=1, flags=("--bcrypt-cost=4",))
-    stock_tools.change(cluster, "role", "add", "app")
+    stock_tools.etcdctl_with_retries(cluster, "role", "add", "app")
     for user in ("root", "app"):
-        stock_tools.change(cluster, "user", "add", f"{user}:secret")
-        stock_tools.change(cluster, "user", "grant-role", user, user)
-    stock_tools.change(cluster, "auth", "enable")
+        stock_tools.etcdctl_with_retries(cluster, "user", "add", f"{user}:secret")
+        stock_tools.etcdctl_with_retries(cluster, "user", "grant-role", user, user)
+    stock_tools.etcdctl_with_retries(cluster, "auth", "enable")
     return cluster
 
 
@@ -57,7 +57,7 @@ def test_the_suggested_grants_allow_every_operation(
 
     def run_hint(error: AccessDenied) -> None:
         [command] = hint_commands(error.next_step)
-        stock_tools.change(cluster, *shlex.split(command.replace("ROLE", "app"))[1:])
+        stock_tools.etcdctl_with_retries(cluster, *shlex.split(command.replace("ROLE", "app"))[1:])
 
     with open_client(cluster.endpoints, tls, username="app", password_file=password_file) as client:
         with pytest.raises(AccessDenied, match=r"no read permission for prefix /app/$") as denied:
@@ -68,9 +68,9 @@ def test_the_suggested_grants_allow_every_operation(
             create_keys(client, *keys)
         run_hint(denied.value)
         created = create_keys(client, *keys)
-        stock_tools.change(cluster, "put", "/other", "value")
-        stock_tools.change(cluster, "auth", "disable")  # This invalidates the client's token.
-        stock_tools.change(cluster, "auth", "enable")
+        stock_tools.etcdctl_with_retries(cluster, "put", "/other", "value")
+        stock_tools.etcdctl_with_retries(cluster, "auth", "disable")  # This invalidates the client's token.
+        stock_tools.etcdctl_with_retries(cluster, "auth", "enable")
 
         assert [change.key for change in client.read_changes(APP, after=0, until=created + 1)] == keys
         assert list(client.read_changes(APP, after=created, until=created + 1)) == []
@@ -108,8 +108,8 @@ def test_a_full_database_can_be_read_but_not_written(fresh_cluster: FreshCluster
 def test_continues_after_the_leader_is_killed(fresh_cluster: FreshCluster) -> None:
     cluster = fresh_cluster(size=3)
     with cluster.gateway() as gateway:
-        leader_id = gateway.call_through("/v3/maintenance/status", {}).get("leader")
-        rows = gateway.call_through("/v3/cluster/member/list", {})["members"]
+        leader_id = gateway.call_with_retries("/v3/maintenance/status", {}).get("leader")
+        rows = gateway.call_with_retries("/v3/cluster/member/list", {})["members"]
     endpoints = [row["clientURLs"][0] for row in sorted(rows, key=lambda row: row["ID"] != leader_id)]
 
     with open_client(endpoints, cluster.client_tls) as client:

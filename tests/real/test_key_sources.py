@@ -31,8 +31,8 @@ from etcd_dr.errors import (
 )
 from etcd_dr.workflows.keys.range_sources import ClusterRange
 from real.peers.etcd_tools import StockTools
-from real.peers.local_cluster import LocalCluster, encoded, revision_of
-from real.recording_rig import RecordingRig, restart_from_snapshot
+from real.peers.local_cluster import LocalCluster, revision_of, to_base64
+from real.recording_harness import LiveRecordingHarness, restart_from_snapshot
 from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
 
 APP = KeyRange(b"/app/")
@@ -61,10 +61,10 @@ class KeySourceHarness:
             return revision_of(gateway.call(f"/v3/{path}", body))
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
-        return self.call("kv/put", key=encoded(key), value=encoded(value), lease=lease)
+        return self.call("kv/put", key=to_base64(key), value=to_base64(value), lease=lease)
 
     def delete(self, prefix: bytes) -> int:
-        return self.call("kv/deleterange", key=encoded(prefix), range_end=encoded(KeyRange(prefix).end))
+        return self.call("kv/deleterange", key=to_base64(prefix), range_end=to_base64(KeyRange(prefix).end))
 
     def compact(self, revision: int) -> None:
         self.call("kv/compaction", revision=revision, physical=True)
@@ -113,11 +113,11 @@ def harness(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> KeySo
 
 
 @pytest.fixture
-def recording(harness: KeySourceHarness) -> Iterator[RecordingRig]:
+def recording(harness: KeySourceHarness) -> Iterator[LiveRecordingHarness]:
     harness.put(b"/other", b"in the base snapshot")
-    recording = RecordingRig(harness.cluster, harness.directory)
+    recording = LiveRecordingHarness(harness.cluster, harness.directory)
     harness.options = {"store": str(harness.directory / "store"), "identity": [recording.snapshots.identity_file]}
-    operator = recording.operator()
+    operator = recording.start_operator()
     try:
         recording.wait_until_recording()
         yield recording
@@ -251,7 +251,7 @@ def test_does_not_use_a_history_that_a_cluster_restore_discarded(harness: KeySou
 
 
 def test_reads_a_compacted_deletion_and_its_time_from_the_change_log(
-    harness: KeySourceHarness, recording: RecordingRig
+    harness: KeySourceHarness, recording: LiveRecordingHarness
 ) -> None:
     expected = harness.populate()
     recording.wait_until_stored(expected[-1].revision)
@@ -277,7 +277,7 @@ def test_reads_a_compacted_deletion_and_its_time_from_the_change_log(
 
 
 def test_a_damaged_change_log_is_not_reported_as_an_empty_result(
-    harness: KeySourceHarness, recording: RecordingRig
+    harness: KeySourceHarness, recording: LiveRecordingHarness
 ) -> None:
     harness.populate()
     deleted = harness.delete(b"/app/")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from builders.command_line import CommandLine
 from real.etcd_command_line import long_timeout_command_line, long_timeout_environment
-from real.peers.local_cluster import LocalCluster, encoded
+from real.peers.local_cluster import LocalCluster, to_base64
 from scenarios.documented_json import differences, examples
 
 MEMBERS = 1
@@ -16,9 +16,11 @@ MEMBERS = 1
 def test_get_returns_the_same_fields_as_etcd(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     cli = CommandLine(tmp_path, long_timeout_environment(shared_cluster))
     with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
-        revision = etcd.put_through(b"/get/\xff", bytes(range(256)))
-        etcd.put_through(b"/get/\xff", b"newer")
-        [expected] = etcd.call_through("/v3/kv/range", {"key": encoded(b"/get/\xff"), "revision": revision})["kvs"]
+        revision = etcd.put_with_retries(b"/get/\xff", bytes(range(256)))
+        etcd.put_with_retries(b"/get/\xff", b"newer")
+        [expected] = etcd.call_with_retries("/v3/kv/range", {"key": to_base64(b"/get/\xff"), "revision": revision})[
+            "kvs"
+        ]
 
     [kv] = cli("keys", "get", r"/get/\xff", "--escaped", "--at-revision", revision, "-o", "json").document["kvs"]
 
@@ -35,9 +37,9 @@ def test_diff_does_not_compare_the_cluster_with_itself(shared_cluster: LocalClus
 def test_command_printed_by_list_deleted_restores_the_keys(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     cli = long_timeout_command_line(shared_cluster, tmp_path)
     with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
-        etcd.put_through(b"/app/it's \xff/1", b"one")
-        revision = etcd.put_through(b"/app/it's \xff/2", b"two")
-        etcd.call_through("/v3/kv/deleterange", {"key": encoded(b"/app/"), "range_end": encoded(b"/app0")})
+        etcd.put_with_retries(b"/app/it's \xff/1", b"one")
+        revision = etcd.put_with_retries(b"/app/it's \xff/2", b"two")
+        etcd.call_with_retries("/v3/kv/deleterange", {"key": to_base64(b"/app/"), "range_end": to_base64(b"/app0")})
     diff = ["keys", "diff", "--prefix", "/app/", "--at-revision", revision, "-o", "json"]
     assert cli(*diff).document["counts"]["deleted"] == 2
 
@@ -52,9 +54,9 @@ def test_command_printed_by_list_deleted_restores_the_keys(shared_cluster: Local
 def test_before_deletion_skips_keys_that_a_restore_pruned(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     cli = long_timeout_command_line(shared_cluster, tmp_path)
     with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
-        revision = etcd.put_through(b"/pruned/old", b"old")
-        etcd.call_through("/v3/kv/deleterange", {"key": encoded(b"/pruned/old")})
-        etcd.put_through(b"/pruned/new", b"new")
+        revision = etcd.put_with_retries(b"/pruned/old", b"old")
+        etcd.call_with_retries("/v3/kv/deleterange", {"key": to_base64(b"/pruned/old")})
+        etcd.put_with_retries(b"/pruned/new", b"new")
     selection = ["--prefix", "/pruned/", "--before-deletion"]
     assert cli("keys", "restore", *selection, "--prune", "--yes").status == 0
 
@@ -67,9 +69,9 @@ def test_before_deletion_skips_keys_that_a_restore_pruned(shared_cluster: LocalC
 def test_json_output_of_restore_and_undo_has_the_documented_keys(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     cli = long_timeout_command_line(shared_cluster, tmp_path)
     with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
-        etcd.put_through(b"/json/1", b"old")
-        etcd.call_through("/v3/kv/deleterange", {"key": encoded(b"/json/1")})
-        etcd.put_through(b"/json/1", b"new")
+        etcd.put_with_retries(b"/json/1", b"old")
+        etcd.call_with_retries("/v3/kv/deleterange", {"key": to_base64(b"/json/1")})
+        etcd.put_with_retries(b"/json/1", b"new")
     flags = ["--overwrite", "--show-values", "--yes", "-o", "json"]
 
     restore = cli("keys", "restore", "--prefix", "/json/", "--before-deletion", *flags).document

@@ -15,7 +15,7 @@ from etcd_dr.workflows.keys.plan import open_plan
 from fakes.context import fake_context
 from fakes.etcd_section import etcd_section
 from fakes.local_files import FakeScratch
-from real.peers.local_cluster import LocalCluster, encoded
+from real.peers.local_cluster import LocalCluster, to_base64
 from real.random_keys import get_all_keys
 
 FreshCluster = Callable[..., LocalCluster]
@@ -41,7 +41,7 @@ def test_value_that_fits_only_a_plain_put_is_reported_with_a_sufficient_limit(
     values = {b"a": b"small", long_key: bytes(9700), b"c": b"small"}
     with cluster.members[0].gateway(timeout_seconds=60) as gateway:
         gateway.put(long_key, values[long_key])
-        gateway.call("/v3/kv/deleterange", {"key": encoded(long_key)})
+        gateway.call("/v3/kv/deleterange", {"key": to_base64(long_key)})
 
     [oversized] = create_keys(cluster, values, tmp_path).oversized
 

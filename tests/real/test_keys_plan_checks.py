@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from builders.command_line import CommandLine
-from real.etcd_command_line import assert_is_clear, command_line
+from real.etcd_command_line import assert_fails_with, command_line
 from real.key_application import Application, numbered_keys, printed_commands
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
@@ -137,7 +137,7 @@ def test_a_rollback_of_the_root_prefix_does_not_change_plain_data(
 
     rejected = command_line(cluster, tmp_path)(*restore, "--yes", "-o", "json")
 
-    assert_is_clear(rejected, status=64, code="keys.kubernetes_data")
+    assert_fails_with(rejected, status=64, code="keys.kubernetes_data")
     assert b"apisix/routes/1" in app.read()
 
 

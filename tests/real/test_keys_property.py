@@ -18,14 +18,14 @@ from pathlib import Path
 
 import pytest
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from etcd_dr.adapters.etcd.keys import GrpcKeyClient
 from etcd_dr.domain.keys.escaping import escape_bytes
 from etcd_dr.domain.keys.writes import ConditionalWrite
 from real.etcd_command_line import etcdctl_environment
 from real.peers.local_cluster import LocalCluster
 from real.random_keys import RandomHistory, StoredKey, get_all_keys
-from real.recording_rig import RecordingRig
+from real.recording_harness import LiveRecordingHarness
 
 KeySpace = dict[bytes, StoredKey]
 Changes = dict[bytes, bytes | None]
@@ -114,14 +114,14 @@ def test_restore_and_undo_match_etcd_at_the_source_revision(
 ) -> None:
     generator = random.Random(f"{source} {seed}")
     cluster = fresh_cluster(size=1, flags=(f"--max-txn-ops={generator.choice([4, 9])}", "--max-request-bytes=7000"))
-    harness = RecordingRig(cluster, tmp_path)
+    harness = LiveRecordingHarness(cluster, tmp_path)
     with ExitStack() as stack:
         gateway = stack.enter_context(cluster.members[0].gateway(timeout_seconds=60))
         histories = [RandomHistory(gateway, generator, prefix, end) for prefix, end in PREFIX_ENDS.items()]
         for history in histories:
             history.write(20)
         if source == "change-log":
-            stack.enter_context(harness.operator())
+            stack.enter_context(harness.start_operator())
             harness.wait_until_recording()
 
         for mode, is_concurrent in itertools.product(MODES, (False, True)):
@@ -134,7 +134,9 @@ def test_restore_and_undo_match_etcd_at_the_source_revision(
             check_restore_and_undo(harness, history, generator, case, is_concurrent=is_concurrent)
 
 
-def write_history(harness: RecordingRig, history: RandomHistory, generator: random.Random, source: str) -> RestoreCase:
+def write_history(
+    harness: LiveRecordingHarness, history: RandomHistory, generator: random.Random, source: str
+) -> RestoreCase:
     """Write before and after a target revision, and compact etcd so that the target must be read from `source`."""
     first_revision = history.write(40)
     target = history.set(history.prefix + b"last-%d" % first_revision, b"created just before the target")
@@ -159,7 +161,12 @@ def write_history(harness: RecordingRig, history: RandomHistory, generator: rand
 
 
 def check_restore_and_undo(
-    harness: RecordingRig, history: RandomHistory, generator: random.Random, case: RestoreCase, *, is_concurrent: bool
+    harness: LiveRecordingHarness,
+    history: RandomHistory,
+    generator: random.Random,
+    case: RestoreCase,
+    *,
+    is_concurrent: bool,
 ) -> None:
     before = get_all_keys(harness.cluster)
     writes = case.expected_writes(before)
@@ -198,7 +205,7 @@ def assert_only_changes(before: KeySpace, after: KeySpace, changes: Changes) -> 
     assert {key: stored for key, stored in after.items() if key not in changes} == untouched
 
 
-def run(harness: RecordingRig, *arguments: str, status: int = 0) -> Done:
+def run(harness: LiveRecordingHarness, *arguments: str, status: int = 0) -> CommandResult:
     cli = CommandLine(harness.directory, etcdctl_environment(harness.cluster))
     store = ("--store", cli.store, "--cluster", "prod")
     encryption = ("--recipient", harness.snapshots.recipient, "--identity", harness.snapshots.identity_file)

@@ -12,10 +12,10 @@ from typing import TextIO
 
 import pytest
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from etcd_dr.errors import MemberUnreachable
-from fakes.signers import Person
-from real.etcd_command_line import assert_is_clear, long_timeout_command_line, long_timeout_environment
+from fakes.signers import SigningUser
+from real.etcd_command_line import assert_fails_with, long_timeout_command_line, long_timeout_environment
 from real.key_application import DAMAGED, ORIGINAL, Application, numbered_keys, printed_commands
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
@@ -38,13 +38,13 @@ def cli_without_store(shared_cluster: LocalCluster, tmp_path: Path) -> CommandLi
     return CommandLine(tmp_path, long_timeout_environment(shared_cluster))
 
 
-def run_with_signal(cli: CommandLine, signal_name: str, *arguments: object, hangs: bool = False) -> Done:
+def run_with_signal(cli: CommandLine, signal_name: str, *arguments: object, hangs: bool = False) -> CommandResult:
     script = Path(__file__).with_name("signaled_key_writer.py")
     command = [sys.executable, str(script), signal_name, "hang" if hangs else "continue", *map(str, arguments)]
     process = subprocess.run(
         command, env=cli.environment, cwd=cli.directory, capture_output=True, text=True, timeout=300, check=False
     )
-    return Done(process.returncode, process.stdout, process.stderr)
+    return CommandResult(process.returncode, process.stdout, process.stderr)
 
 
 def write_during_prompt(monkeypatch: pytest.MonkeyPatch, app: Application, values: dict[bytes, bytes]) -> None:
@@ -182,7 +182,7 @@ def test_an_empty_source_does_not_prune_the_range(app: Application, cli: Command
 
     rejected = cli(*app.restore, "--at-revision", revision - 1, "--prune", "--yes", "-o", "json")
 
-    assert_is_clear(rejected, status=66, code="keys.not_found")
+    assert_fails_with(rejected, status=66, code="keys.not_found")
     assert app.read() == {b"a": b"1"}
 
 
@@ -286,7 +286,7 @@ def test_an_undo_can_be_undone(app: Application, cli: CommandLine) -> None:
 
 @pytest.mark.parametrize("arguments", [["--yes"], [""]])
 def test_undo_rejects_an_id_from_an_unset_variable(cli: CommandLine, arguments: list[str]) -> None:
-    assert_is_clear(cli("keys", "undo", *arguments, "-o", "json"), status=64, code="usage")
+    assert_fails_with(cli("keys", "undo", *arguments, "-o", "json"), status=64, code="usage")
 
 
 def test_json_output_links_an_undo_to_its_restore_and_has_no_values(app: Application, cli: CommandLine) -> None:
@@ -435,7 +435,7 @@ def test_a_failed_read_back_is_an_error_with_the_undo_command(
 
     failed = cli(*app.restore, "--at-revision", app.damage(), "--yes", "-o", "json")
 
-    assert_is_clear(failed, status=69, code="etcd.unreachable")
+    assert_fails_with(failed, status=69, code="etcd.unreachable")
     assert failed.error["context"]["written_keys"] == 1
     assert printed_commands(failed.error["next_step"], "undo") == [["keys", "undo", failed.error["context"]["undo_id"]]]
 
@@ -470,12 +470,12 @@ def test_requires_write_permission_only_for_the_prefix(
     app = Application(cluster)
     app.damage()
     for role in ("read", "readwrite"):
-        stock_tools.change(cluster, "role", "add", role)
-        stock_tools.change(cluster, "role", "grant-permission", role, role, app.prefix, "--prefix")
+        stock_tools.etcdctl_with_retries(cluster, "role", "add", role)
+        stock_tools.etcdctl_with_retries(cluster, "role", "grant-permission", role, role, app.prefix, "--prefix")
     for user in ("root", "read", "readwrite"):
-        stock_tools.change(cluster, "user", "add", f"{user}:password")
-        stock_tools.change(cluster, "user", "grant-role", user, user)
-    stock_tools.change(cluster, "auth", "enable")
+        stock_tools.etcdctl_with_retries(cluster, "user", "add", f"{user}:password")
+        stock_tools.etcdctl_with_retries(cluster, "user", "grant-role", user, user)
+    stock_tools.etcdctl_with_retries(cluster, "auth", "enable")
     cli = long_timeout_command_line(cluster, tmp_path)
     reader = {"ETCDCTL_USER": "read:password"}
     writer = {"ETCDCTL_USER": "readwrite:password"}
@@ -487,7 +487,7 @@ def test_requires_write_permission_only_for_the_prefix(
     assert cli(*restore, "--dry-run", environment=reader).status == 0
     denied = cli(*restore, "--yes", "-o", "json", environment=reader)
 
-    assert_is_clear(denied, status=77, code="etcd.denied")
+    assert_fails_with(denied, status=77, code="etcd.denied")
     assert app.prefix in denied.error["message"]
     assert read_values() == set(DAMAGED.values())
 
@@ -507,8 +507,8 @@ def test_the_printed_command_reverts_a_restore_in_an_encrypted_store_with_signer
     cli = cli_without_store
     identity = tmp_path / "identity"
     recipient = cli("keygen", "--to", identity, "-o", "json").document["recipient"]
-    signer = Person(tmp_path, "alice")
-    store = ["--store", cli.store, "--recipient", recipient, "--signer", signer.line]
+    signer = SigningUser(tmp_path, "alice")
+    store = ["--store", cli.store, "--recipient", recipient, "--signer", signer.public_key_line]
     if signs:
         store += ["--signing-key", signer.key_file]
     restore = (*app.restore, "--at-revision", app.damage(), "--overwrite", "--prune", "--yes")

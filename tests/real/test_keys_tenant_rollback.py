@@ -14,11 +14,11 @@ import pytest
 
 from builders.command_line import CommandLine
 from etcd_dr.adapters.kubernetes.login import open_api
-from fakes.until import until
+from fakes.polling import eventually
 from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.kube_apiserver import TenantApiserver
 from real.peers.local_cluster import LocalCluster, revision_of
-from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
+from real.slow_machine import LONG_ETCD_TIMEOUTS, LONG_HEALTH_TIMEOUTS
 
 MEMBERS = 1
 TIMEOUT_SECONDS = 60
@@ -53,7 +53,9 @@ def neighbor(shared_cluster: LocalCluster, kube_apiserver_program: Path, tmp_pat
 
 @pytest.fixture
 def operator(shared_cluster: LocalCluster, tmp_path: Path) -> Iterator[OperatorUnderTest]:
-    config = operator_settings(shared_cluster, tmp_path, changes={"enabled": True, "interval": "1s"}, health=PATIENT)
+    config = operator_settings(
+        shared_cluster, tmp_path, changes={"enabled": True, "interval": "1s"}, health=LONG_HEALTH_TIMEOUTS
+    )
     config["clusters"][0]["etcd"] |= {**LONG_ETCD_TIMEOUTS, "dial_timeout": "60s"}
     with OperatorUnderTest(tmp_path, config) as process:
         process.wait_for_event("recording.begun")
@@ -85,7 +87,7 @@ def create_shop(server: TenantApiserver) -> None:
     create(server, SERVICES, "web", spec={"ports": [{"port": 80}]})
     create(server, DEFINITIONS, "widgets.example.com", spec=WIDGET_DEFINITION)
     with closing(open_api(kubeconfig=server.admin_kubeconfig)) as api:
-        until(lambda: "example.com/v1" in api.get_text("/apis", seconds=TIMEOUT_SECONDS), every=0.2)
+        eventually(lambda: "example.com/v1" in api.get_text("/apis", seconds=TIMEOUT_SECONDS), interval_seconds=0.2)
     create(server, WIDGETS, "first", apiVersion="example.com/v1", kind="Widget")
 
 

@@ -31,8 +31,8 @@ def test_three_nodes_without_data_are_restored_from_the_snapshot(three_nodes: Pr
     cluster.wait_for_api("cp1")
     three_nodes.recover("--roll-back")
 
-    assert cluster.ask("configmap", "restored")["data"] == {"word": "before"}
-    three_nodes.wait_until_whole()
+    assert cluster.get_json("configmap", "restored")["data"] == {"word": "before"}
+    three_nodes.wait_until_healthy()
 
 
 def test_rebuilds_from_the_only_member_with_data_after_a_power_failure(three_nodes: ProtectedCluster) -> None:
@@ -46,8 +46,8 @@ def test_rebuilds_from_the_only_member_with_data_after_a_power_failure(three_nod
     cluster.wait_for_api("cp1")
     three_nodes.recover("--way", "rebuild", "--member", "cp3")
 
-    assert cluster.ask("configmap", "survived")["data"] == {"word": "last"}
-    three_nodes.wait_until_whole()
+    assert cluster.get_json("configmap", "survived")["data"] == {"word": "last"}
+    three_nodes.wait_until_healthy()
 
 
 def test_member_whose_files_were_deleted_while_it_ran_is_replaced(three_nodes: ProtectedCluster) -> None:
@@ -56,7 +56,7 @@ def test_member_whose_files_were_deleted_while_it_ran_is_replaced(three_nodes: P
 
     three_nodes.recover()
 
-    three_nodes.wait_until_whole()
+    three_nodes.wait_until_healthy()
 
 
 def test_expired_api_server_certificate_is_reported_and_needs_no_recovery(three_nodes: ProtectedCluster) -> None:
@@ -70,7 +70,7 @@ def test_expired_api_server_certificate_is_reported_and_needs_no_recovery(three_
 
     assert [finding["member"] for finding in expired] == ["cp2"]
     assert '"way": "nothing"' in assessment.stdout
-    three_nodes.wait_until_whole()
+    three_nodes.wait_until_healthy()
 
 
 def test_full_disk_is_detected_before_etcd_stops(three_nodes: ProtectedCluster) -> None:
@@ -82,7 +82,7 @@ def test_full_disk_is_detected_before_etcd_stops(three_nodes: ProtectedCluster) 
     free_disk(machine)
 
     assert [finding["member"] for finding in full] == ["cp2"]
-    three_nodes.wait_until_whole()
+    three_nodes.wait_until_healthy()
 
 
 def test_printed_instructions_replace_a_destroyed_machine(three_nodes: ProtectedCluster) -> None:
@@ -96,7 +96,7 @@ def test_printed_instructions_replace_a_destroyed_machine(three_nodes: Protected
     assert removal is not None, assessment
     assert "kubeadm join" in assessment
     cluster.machines["cp1"].run("sh", "-c", removal[0])
-    cluster.forget_node("cp3")
+    cluster.delete_node("cp3")
     cluster.join("cp3")
 
-    three_nodes.wait_until_whole()
+    three_nodes.wait_until_healthy()

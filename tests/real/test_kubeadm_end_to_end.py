@@ -41,9 +41,9 @@ def test_point_in_time_recovery_restores_deleted_namespaces(protected_cluster: C
     assert chosen["target"] == snapshot["id"]
     assert chosen["moment"]["changes"] > 2 * len(_NAMESPACES)
     for namespace in _NAMESPACES:
-        assert cluster.ask("configmap", "settings", "-n", namespace)["data"] == {"name": namespace}
-    assert cluster.ask("configmap", "later", "-n", _NAMESPACES[7]) == {}
-    cluster.wait_until_it_works()
+        assert cluster.get_json("configmap", "settings", "-n", namespace)["data"] == {"name": namespace}
+    assert cluster.get_json("configmap", "later", "-n", _NAMESPACES[7]) == {}
+    cluster.wait_until_pods_run()
     protected.wait_until_recorded(datetime.now(UTC))  # the recording resumes from a snapshot of the new cluster
 
 
@@ -66,5 +66,5 @@ def test_cluster_and_operator_work_after_a_lost_disk_is_restored(
     cluster.wait_for_api("cp1")
     protected.recover("--roll-back")
 
-    assert cluster.ask("configmap", "kept")["data"] == {"word": "before"}
-    protected.wait_until_whole()
+    assert cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
+    protected.wait_until_healthy()

@@ -54,9 +54,11 @@ class RebuiltNode:
         (self.directory / "store").mkdir(parents=True)
         image = pack_programs(self.directory / "kubectl.tar", name=_IMAGE, programs=[kit.programs / "kubectl"])
         cluster.import_image("cp1", image)
-        cluster.kubectl("apply", "-f", "-", said=json.dumps(_ROBOT))
-        wait_for("the default service account", lambda: bool(cluster.ask("serviceaccount", "default")), seconds=60)
-        wait_for("the robot's token", lambda: "token" in cluster.ask("secret", "robot").get("data", {}), seconds=60)
+        cluster.kubectl("apply", "-f", "-", stdin=json.dumps(_ROBOT))
+        wait_for("the default service account", lambda: bool(cluster.get_json("serviceaccount", "default")), seconds=60)
+        wait_for(
+            "the robot's token", lambda: "token" in cluster.get_json("secret", "robot").get("data", {}), seconds=60
+        )
         recipient = self.run("keygen", "--to", "age.key").split()[0]
         (self.directory / "etcd-dr.yaml").write_text(json.dumps(self._config(recipient)))
 
@@ -132,19 +134,19 @@ class RebuiltNode:
             "volumes": [{"name": "token", "secret": {"secretName": "robot"}}],
         }
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
-        self.cluster.kubectl("apply", "-f", "-", said=json.dumps(pod))
+        self.cluster.kubectl("apply", "-f", "-", stdin=json.dumps(pod))
 
         def has_succeeded() -> bool:
-            return self.cluster.ask("pod", name).get("status", {}).get("phase") == "Succeeded"
+            return self.cluster.get_json("pod", name).get("status", {}).get("phase") == "Succeeded"
 
         wait_for(f"pod {name} to succeed", has_succeeded, seconds=300, every=1)
         return self.cluster.kubectl("logs", name)
 
 
 def test_old_token_works_in_a_pod_after_the_service_account_key_is_restored(
-    kubeadm_cluster: Callable[[int], KubeadmCluster], kubeadm_kit: KubeadmAssets, kube_etcd: EtcdBinaries
+    kubeadm_cluster: Callable[[int], KubeadmCluster], kubeadm_assets: KubeadmAssets, kube_etcd: EtcdBinaries
 ) -> None:
-    node = RebuiltNode(kubeadm_cluster(1), kubeadm_kit, kube_etcd.etcd.parent)
+    node = RebuiltNode(kubeadm_cluster(1), kubeadm_assets, kube_etcd.etcd.parent)
     assert _ROBOT_NAME in node.whoami_in_pod("before")
     node.run("snapshot", "save")
     node.reinstall()

@@ -11,7 +11,7 @@ import pytest
 
 from real.kubeadm.protected import ProtectedCluster
 from real.peers.local_cluster import EtcdBinaries
-from real.upgrade_rig import etcd
+from real.upgrade_cluster import require_etcd
 from tools.container_image import pack_programs
 from tools.node_disk import REGISTRY
 
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
 def test_kubeadm_upgrade_matches_the_check_and_leaves_rollback_paths(
     protected_cluster: Callable[..., ProtectedCluster], kube_etcd: EtcdBinaries
 ) -> None:
-    new = etcd("3.6")
+    new = require_etcd("3.6")
     protected = protected_cluster(1, cron="@yearly")
     cluster = protected.cluster
 
@@ -34,7 +34,7 @@ def test_kubeadm_upgrade_matches_the_check_and_leaves_rollback_paths(
     assert before["members"][0]["program"].startswith(f"{REGISTRY}/etcd:3.5")
 
     upgrade_etcd(protected, new)
-    cluster.wait_until_it_works()
+    cluster.wait_until_pods_run()
     after = run_upgrade_command(protected, "status")
     rollback = run_upgrade_command(protected, "back")
 
@@ -61,10 +61,10 @@ def upgrade_etcd(protected: ProtectedCluster, new: EtcdBinaries) -> None:
     programs = [path for path in (new.etcd, new.etcdctl, new.etcdutl) if path is not None]
     archive = cluster.network.directory / "new.tar"
     cluster.import_image("cp1", pack_programs(archive, name=f"{REGISTRY}/etcd:{new.version}", programs=programs))
-    settings = cluster.ask("configmap", "kubeadm-config", "-n", "kube-system")
+    settings = cluster.get_json("configmap", "kubeadm-config", "-n", "kube-system")
     text: str = settings["data"]["ClusterConfiguration"]
     settings["data"]["ClusterConfiguration"] = re.sub(r"imageTag: 3\.5\.\S+", f"imageTag: {new.version}", text)
-    cluster.kubectl("replace", "-f", "-", said=json.dumps(settings))
+    cluster.kubectl("replace", "-f", "-", stdin=json.dumps(settings))
     [kubernetes] = re.findall(r"^kubernetesVersion: (\S+)$", text, re.MULTILINE)
     same_release = ("--force", "--ignore-preflight-errors=all", "--skip-phases=addon")
     cluster.machines["cp1"].run("kubeadm", "upgrade", "apply", kubernetes, "--yes", *same_release, seconds=900)

@@ -10,19 +10,21 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.errors import ApiDenied, ResourceInvalid
-from real.chart_rig import RIGHTS
-from real.kube_site import KubeSite, make_site
+from real.chart_namespace import ChartNamespace, apply_chart_resources
+from real.helm_chart import OPERATOR_PERMISSIONS
 from real.peers.kube_apiserver import KubeApiserver
 
 
 @pytest.fixture(scope="module")
-def chart(kube_apiserver: KubeApiserver, stock_program: Callable[[str], Path]) -> Iterator[KubeSite]:
-    chart = make_site(kube_apiserver, kube_apiserver.make_namespace("resources"), stock_program=stock_program)
+def chart(kube_apiserver: KubeApiserver, stock_program: Callable[[str], Path]) -> Iterator[ChartNamespace]:
+    chart = apply_chart_resources(
+        kube_apiserver, kube_apiserver.make_namespace("resources"), stock_program=stock_program
+    )
     with closing(chart.admin), closing(chart.account):
         yield chart
 
 
-def granted(chart: KubeSite, namespace: str) -> set[tuple[str, ...]]:
+def granted(chart: ChartNamespace, namespace: str) -> set[tuple[str, ...]]:
     """Return the service account's permissions in a namespace as (group, resource, verb)."""
     review = {
         "apiVersion": "authorization.k8s.io/v1",
@@ -35,16 +37,16 @@ def granted(chart: KubeSite, namespace: str) -> set[tuple[str, ...]]:
     return {permission for rule in rules for permission in product(rule["apiGroups"], rule["resources"], rule["verbs"])}
 
 
-def test_service_account_has_only_the_required_permissions(chart: KubeSite) -> None:
+def test_service_account_has_only_the_required_permissions(chart: ChartNamespace) -> None:
     """In other namespaces, it has only the permissions of every authenticated user."""
     own = granted(chart, chart.namespace)
     elsewhere = granted(chart, "kube-system")
 
-    assert sorted(own - elsewhere) == sorted(RIGHTS)
+    assert sorted(own - elsewhere) == sorted(OPERATOR_PERMISSIONS)
     assert not {permission for permission in elsewhere if permission[0] in ("", "etcd-dr.io", "coordination.k8s.io")}
 
 
-def test_service_account_cannot_read_secrets_or_other_namespaces(chart: KubeSite) -> None:
+def test_service_account_cannot_read_secrets_or_other_namespaces(chart: ChartNamespace) -> None:
     """This limits the damage from a compromised pod."""
     for path in (
         f"/api/v1/namespaces/{chart.namespace}/secrets",
@@ -56,7 +58,7 @@ def test_service_account_cannot_read_secrets_or_other_namespaces(chart: KubeSite
             chart.account.get(path)
 
 
-def test_namespace_editors_can_create_requests_but_not_set_their_status(chart: KubeSite) -> None:
+def test_namespace_editors_can_create_requests_but_not_set_their_status(chart: ChartNamespace) -> None:
     edit, view = (
         chart.admin.get(f"/apis/rbac.authorization.k8s.io/v1/clusterroles/{chart.namespace}-dr-etcd-dr-{role}")["rules"]
         for role in ("edit", "view")
@@ -68,7 +70,7 @@ def test_namespace_editors_can_create_requests_but_not_set_their_status(chart: K
     assert view[0]["verbs"] == ["get", "list", "watch"]
 
 
-def test_invalid_spec_is_rejected_with_the_field_name(chart: KubeSite) -> None:
+def test_invalid_spec_is_rejected_with_the_field_name(chart: ChartNamespace) -> None:
     invalid_fields = [
         ("cluster", ""),
         ("cluster", "../other"),
@@ -78,20 +80,20 @@ def test_invalid_spec_is_rejected_with_the_field_name(chart: KubeSite) -> None:
     ]
     for field, value in invalid_fields:
         with pytest.raises(ResourceInvalid, match=rf"spec\.{field}"):
-            chart.request("EtcdSnapshot", "bad", **{field: value})
+            chart.create_request("EtcdSnapshot", "bad", **{field: value})
 
 
-def test_spec_is_immutable(chart: KubeSite) -> None:
+def test_spec_is_immutable(chart: ChartNamespace) -> None:
     """Older servers accept the change, but the operator does not read the spec again."""
     if chart.server.release < (1, 25):
         pytest.skip("CEL validation rules require Kubernetes 1.25")
-    chart.request("EtcdDrill", "firm")
+    chart.create_request("EtcdDrill", "firm")
 
     with pytest.raises(ResourceInvalid, match="spec is immutable"):
         chart.admin.merge(chart.path("etcddrills", "firm"), {"spec": {"snapshot": "fresh"}})
 
 
-def test_only_the_operator_sets_the_status_that_kubectl_shows(chart: KubeSite) -> None:
+def test_only_the_operator_sets_the_status_that_kubectl_shows(chart: ChartNamespace) -> None:
     """The status is a subresource, so the server drops it from a create request."""
     status = {"phase": "Completed", "revision": 4711, "size": "12.5 MiB", "proven": "consistent", "store": "main"}
     status |= {"snapshotID": "20260820T030000Z-9f2c41d07b6a", "takenAt": "2026-08-20T03:00:00Z"}

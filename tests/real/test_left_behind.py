@@ -37,7 +37,7 @@ def test_snapshot_and_api_report_the_same_leftovers(
         path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
         api.create(path, {"metadata": {"name": "policy"}, "webhooks": webhooks})
     with server.etcd.gateway() as gateway:
-        gateway.put_through(STALE_ADDRESS_KEY, b"k8s\0")
+        gateway.put_with_retries(STALE_ADDRESS_KEY, b"k8s\0")
 
     tools = StockTools(server.etcd.binaries)
     snapshot = tools.save_snapshot(server.etcd, tmp_path / "snapshot.db")

@@ -14,7 +14,7 @@ import pytest
 
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
 from etcd_dr.errors import MemberUnreachable, TlsRefused
-from real.peers.local_cluster import EtcdBinaries, EtcdGateway, LocalCluster, encoded
+from real.peers.local_cluster import EtcdBinaries, EtcdGateway, LocalCluster, to_base64
 
 FreshCluster = Callable[..., LocalCluster]
 
@@ -25,7 +25,7 @@ def test_killed_member_rejoins_but_a_wiped_member_cannot(fresh_cluster: FreshClu
     process = psutil.Process(victim.pid)
 
     with victim.gateway() as gateway:
-        listed = gateway.call_through("/v3/cluster/member/list", {})["members"]
+        listed = gateway.call_with_retries("/v3/cluster/member/list", {})["members"]
         assert sorted(member["name"] for member in listed) == ["m1", "m2", "m3"]
         victim.kill()
         assert victim.is_running is False
@@ -34,12 +34,12 @@ def test_killed_member_rejoins_but_a_wiped_member_cannot(fresh_cluster: FreshClu
             with pytest.raises(MemberUnreachable):
                 gateway.put(b"/local/killed", b"")
     with cluster.gateway() as gateway:
-        gateway.put_through(b"/local/meanwhile", b"written")
+        gateway.put_with_retries(b"/local/meanwhile", b"written")
     victim.start()
     victim.wait_until_healthy()
     with victim.gateway() as gateway:
-        [entry] = gateway.call_through("/v3/kv/range", {"key": encoded(b"/local/meanwhile")})["kvs"]
-    assert entry["value"] == encoded(b"written")
+        [entry] = gateway.call_with_retries("/v3/kv/range", {"key": to_base64(b"/local/meanwhile")})["kvs"]
+    assert entry["value"] == to_base64(b"written")
 
     victim.wipe()
     assert not victim.data_dir.exists()
@@ -64,7 +64,7 @@ def test_rejects_foreign_and_expired_certificates(fresh_cluster: FreshCluster, t
     cluster.authority.issue("server")
 
     with member.gateway() as gateway:
-        assert gateway.put_through(b"/local/renewed", b"") > 0
+        assert gateway.put_with_retries(b"/local/renewed", b"") > 0
 
 
 def test_startup_failure_includes_the_log_tail_and_path(fresh_cluster: FreshCluster) -> None:

@@ -24,9 +24,9 @@ from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.errors import EtcdError, MemberUnreachable
-from fakes.etcd_section import authority_in
+from fakes.etcd_section import create_authority
 from fakes.loopback import server_tls
-from real.full_database import has_room
+from real.full_database import put_unless_full
 from real.member_log import (
     REQUEST_SECONDS,
     LogDiagnosis,
@@ -40,12 +40,12 @@ from real.member_log import (
     start_and_expect_exit,
     start_until_healthy,
     wait_for_log_finding,
-    wait_until_ended,
+    wait_until_exited,
     wrapped_with,
 )
 from real.peers.local_cluster import EtcdBinaries, EtcdProcess, LocalCluster, find_etcd_binaries, revision_of
-from real.peers.page_server import PageServer, response
-from real.snapshot_rig import compact_through
+from real.peers.page_server import PageServer, raw_response
+from real.snapshot_harness import compact_with_retries
 
 pytestmark = pytest.mark.every_etcd
 
@@ -152,7 +152,7 @@ def test_diagnoses_a_read_only_or_full_disk(start_cluster: StartCluster) -> None
         with member.gateway(timeout_seconds=REQUEST_SECONDS) as gateway, contextlib.suppress(EtcdError):
             while True:
                 gateway.put(b"/large", bytes(500_000))
-        wait_until_ended(member)
+        wait_until_exited(member)
         assert diagnose_log(member) == full
         disk.free_space()
         assert_starts_cleanly(member)
@@ -190,18 +190,18 @@ def test_diagnoses_an_exceeded_quota_until_the_alarm_is_disarmed(start_cluster: 
         other.gateway(timeout_seconds=REQUEST_SECONDS) as writer,
         full.gateway(timeout_seconds=REQUEST_SECONDS) as gateway,
     ):
-        while has_room(writer, b"/large", bytes(500_000)):
+        while put_unless_full(writer, b"/large", bytes(500_000)):
             pass
         wait_for_log_finding(full, "log.quota")
         diagnosis = diagnose_log(full)
 
-        compact_through(gateway, revision_of(gateway.call_through("/v3/kv/range", {"key": "AA=="})))
+        compact_with_retries(gateway, revision_of(gateway.call_with_retries("/v3/kv/range", {"key": "AA=="})))
         gateway.call("/v3/maintenance/defragment", {})
-        for alarm in gateway.call_through("/v3/maintenance/alarm", {"action": "GET"})["alarms"]:
-            gateway.call_through("/v3/maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
+        for alarm in gateway.call_with_retries("/v3/maintenance/alarm", {"action": "GET"})["alarms"]:
+            gateway.call_with_retries("/v3/maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
 
         assert diagnosis == LogDiagnosis(("log.quota",), Cause.NO_SPACE)
-        assert has_room(writer, b"/small", b"")
+        assert put_unless_full(writer, b"/small", b"")
         assert diagnose_log(full) == LogDiagnosis()
 
 
@@ -227,7 +227,7 @@ def test_diagnoses_a_member_as_it_joins_is_promoted_and_is_removed(start_cluster
     assert_starts_cleanly(member)
 
     change_member(cluster, "remove", member)
-    wait_until_ended(member)
+    wait_until_exited(member)
     assert diagnose_log(member) == LogDiagnosis(("log.removed",), is_removed=True)
     member.wipe()
     start_until_healthy(new_member(cluster, "m2"))
@@ -255,7 +255,7 @@ def test_diagnoses_a_lost_data_directory_and_a_cluster_id_mismatch(start_cluster
 def respond_with_slow_clock(path: str) -> bytes:
     """Respond to a peer probe with a clock that is one minute slow (github.com/xiang90/probing, server.go)."""
     body = {"OK": True, "Now": (datetime.now(UTC) - timedelta(minutes=1)).isoformat()}
-    return response(json.dumps(body), status=200 if path == "/raft/probing" else 404, headers="Connection: close")
+    return raw_response(json.dumps(body), status=200 if path == "/raft/probing" else 404, headers="Connection: close")
 
 
 def test_diagnoses_clock_skew(start_cluster: StartCluster) -> None:
@@ -377,7 +377,7 @@ def test_diagnoses_a_data_directory_that_was_replaced_with_an_older_copy(start_c
     def starts_with_old_data() -> bool:
         with cluster.gateway() as gateway:
             for number in range(10):
-                gateway.put_through(b"/registry/%d" % number, b"")
+                gateway.put_with_retries(b"/registry/%d" % number, b"")
         member.wait_until_healthy()
         member.wipe()
         shutil.copytree(backup, member.data_dir)
@@ -439,7 +439,7 @@ def test_diagnoses_rejected_peer_certificates(start_cluster: StartCluster, tmp_p
     cluster = start_cluster(size=2)
     m1, m2 = cluster.members
     original = cluster.members[1].settings
-    foreign_ca = authority_in(tmp_path)
+    foreign_ca = create_authority(tmp_path)
     certificates = {
         "log.certificate_expired": issue_expired(cluster, "expired"),
         "log.certificate_authority": replace(foreign_ca.issue("peer"), ca=original.peer_tls.ca),

@@ -9,10 +9,10 @@ from pathlib import Path
 from builders.command_line import CommandLine
 from etcd_dr.hints import hint_commands
 from real.operator_process import OperatorUnderTest, operator_settings
-from real.peers.local_cluster import LocalCluster, encoded
-from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
+from real.peers.local_cluster import LocalCluster, to_base64
+from real.slow_machine import LONG_ETCD_TIMEOUTS, LONG_HEALTH_TIMEOUTS
 
-ROUTES = {"key": encoded(b"/apisix/routes/"), "range_end": encoded(b"/apisix/routes0")}
+ROUTES = {"key": to_base64(b"/apisix/routes/"), "range_end": to_base64(b"/apisix/routes0")}
 
 
 def test_alert_command_restores_the_keys_after_compaction_and_retention(
@@ -27,8 +27,8 @@ def test_alert_command_restores_the_keys_after_compaction_and_retention(
     assert command("keygen", "--to", identity).status == 0
     config["encryption"] = {"recipients": [command("keygen", "--public-of", identity).out.strip()]}
     config["clusters"][0]["etcd"] |= {**LONG_ETCD_TIMEOUTS, "dial_timeout": "60s"}
-    config["clusters"][0]["health"] |= PATIENT
-    puts = [{"key": encoded(b"/apisix/routes/%d" % number), "value": encoded(b"original")} for number in range(100)]
+    config["clusters"][0]["health"] |= LONG_HEALTH_TIMEOUTS
+    puts = [{"key": to_base64(b"/apisix/routes/%d" % number), "value": to_base64(b"original")} for number in range(100)]
     with cluster.members[0].gateway(timeout_seconds=60) as gateway:
         gateway.call("/v3/kv/txn", {"success": [{"requestPut": put} for put in puts]})
         with OperatorUnderTest(tmp_path, config) as operator:

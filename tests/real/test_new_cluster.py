@@ -11,27 +11,27 @@ from pathlib import Path
 import pexpect
 import pytest
 
+from real.local_nodes import LocalNodes
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
-from real.recovering_nodes import Nodes
 
 FreshCluster = Callable[..., LocalCluster]
 
 
-def nodes_at(directory: Path, cluster: LocalCluster) -> Nodes:
+def nodes_at(directory: Path, cluster: LocalCluster) -> LocalNodes:
     """Configure a cluster with its own nodes and store."""
     directory.mkdir()
-    return Nodes(cluster, directory)
+    return LocalNodes(cluster, directory)
 
 
 @pytest.fixture
-def old(fresh_cluster: FreshCluster, tmp_path: Path) -> Nodes:
+def old(fresh_cluster: FreshCluster, tmp_path: Path) -> LocalNodes:
     nodes = nodes_at(tmp_path / "old", fresh_cluster(size=1))
     nodes.fill_and_save()
     return nodes
 
 
-def copy_of(old: Nodes, cluster: LocalCluster) -> Nodes:
+def copy_of(old: LocalNodes, cluster: LocalCluster) -> LocalNodes:
     """Return a cluster under another name, with the snapshot of the original in its store."""
     new = nodes_at(old.directory.with_name("new"), cluster)
     file = old.directory.with_name("prod.db")
@@ -42,12 +42,12 @@ def copy_of(old: Nodes, cluster: LocalCluster) -> Nodes:
     return new
 
 
-def last_value(nodes: Nodes) -> str:
+def last_value(nodes: LocalNodes) -> str:
     return StockTools(nodes.cluster.binaries).etcdctl(nodes.cluster, "get", "/registry/49", "--print-value-only")
 
 
 def test_new_machines_restore_from_the_store_of_a_lost_cluster(
-    old: Nodes, fresh_cluster: FreshCluster, tmp_path: Path
+    old: LocalNodes, fresh_cluster: FreshCluster, tmp_path: Path
 ) -> None:
     """Discarding the new, empty cluster requires --roll-back."""
     new = nodes_at(tmp_path / "new", fresh_cluster(size=1))
@@ -61,7 +61,9 @@ def test_new_machines_restore_from_the_store_of_a_lost_cluster(
     assert last_value(new) == "v" * 100 + "\n"
 
 
-def test_copy_has_the_data_and_writes_nothing_to_the_original_store(old: Nodes, fresh_cluster: FreshCluster) -> None:
+def test_copy_has_the_data_and_writes_nothing_to_the_original_store(
+    old: LocalNodes, fresh_cluster: FreshCluster
+) -> None:
     before = sorted((old.directory / "store").rglob("*"))
     new = copy_of(old, fresh_cluster(size=1))
 
@@ -71,7 +73,7 @@ def test_copy_has_the_data_and_writes_nothing_to_the_original_store(old: Nodes, 
     assert sorted((old.directory / "store").rglob("*")) == before
 
 
-def test_clone_on_empty_machines_warns_about_the_original_members(old: Nodes, fresh_cluster: FreshCluster) -> None:
+def test_clone_on_empty_machines_warns_about_the_original_members(old: LocalNodes, fresh_cluster: FreshCluster) -> None:
     """The clone cannot see the original members, so no prompt or hint may lead to the loss of their data."""
     new = copy_of(old, fresh_cluster(size=1, name_prefix="new"))
     new.wipe("new1")
@@ -94,7 +96,7 @@ def test_printed_command_restores_a_cluster_that_was_bootstrapped_empty(
 ) -> None:
     """`health` reports the data loss, and snapshots of the empty cluster are not selected."""
     cluster = fresh_cluster(size=1)
-    nodes = Nodes(cluster, tmp_path)
+    nodes = LocalNodes(cluster, tmp_path)
     [member] = cluster.members
     nodes.fill_and_save()
     good = nodes.cli("snapshot", "show", "latest", "-o", "json").document["id"]

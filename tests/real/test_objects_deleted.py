@@ -28,10 +28,18 @@ from etcd_dr.ports.kubernetes import KubernetesObject
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions
 from etcd_dr.workflows.objects.restore import ObjectRestorePorts, restore_objects
 from fakes.context import fake_context
-from fakes.objects import document, entry, read
-from real.lost_objects import ENTIRE_OBJECT, Objects, administrator, command_for, diff_objects, outcomes, run_restore
+from fakes.objects import document, etcd_entry, parse_stored_object
+from real.lost_objects import (
+    ENTIRE_OBJECT,
+    Objects,
+    diff_objects,
+    kube_command_line,
+    open_admin_api,
+    outcomes,
+    run_restore,
+)
 from real.peers.kube_apiserver import KubeApiserver
-from real.peers.kube_controllers import takes_pods
+from real.peers.kube_controllers import is_ready_for_pods
 from real.peers.kube_webhook import admission_webhook
 from real.shop import add_node, delete_shop, fill_shop, settle, shop_objects, wait_while
 from real.shop_manifests import NEW_IMAGE, definition_manifest
@@ -66,7 +74,7 @@ def test_one_command_restores_a_deleted_namespace(
     """The rollout history, addresses, PVCs, owners and field managers are kept, and nothing is garbage collected."""
     namespace = "shop-undone"
     kubectl = stock_program("kubectl")
-    restore = partial(command_for(server, tmp_path), "objects", "restore", "-n", namespace, "--before-deletion")
+    restore = partial(kube_command_line(server, tmp_path), "objects", "restore", "-n", namespace, "--before-deletion")
     fill_shop(server, namespace)
     before = shop_objects(server, namespace)
     assert len(before) >= 50
@@ -118,7 +126,7 @@ def test_restores_a_snapshot_of_an_older_release_into_a_newer_cluster(
     fill_shop(older)
     before = shop_objects(older)
     file = tmp_path / "older.db"
-    assert command_for(older, tmp_path)("snapshot", "save", file).status == 0
+    assert kube_command_line(older, tmp_path)("snapshot", "save", file).status == 0
     add_node(newer)
     cluster_scoped = ("pv/shop-media", "pv/shop-data-store-0", "priorityclass/shop", "storageclass/shop")
 
@@ -136,7 +144,7 @@ def test_restores_a_snapshot_of_an_older_release_into_a_newer_cluster(
 
 @pytest.fixture
 def api(kube_cluster: KubeApiserver) -> Iterator[KubernetesApi]:
-    with administrator(kube_cluster) as api:
+    with open_admin_api(kube_cluster) as api:
         yield api
 
 
@@ -144,7 +152,7 @@ def test_restores_a_deleted_crd_with_its_custom_resources(
     kube_cluster: KubeApiserver, api: KubernetesApi, tmp_path: Path
 ) -> None:
     """Selecting the CRD by name includes its resources and their status. Selecting it by label only prints a hint."""
-    cli = command_for(kube_cluster, tmp_path)
+    cli = kube_command_line(kube_cluster, tmp_path)
     namespace = kube_cluster.make_namespace("defined")
     group = "a.example"
     definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -242,7 +250,7 @@ def test_interrupted_restore_is_completed_by_running_it_again(
     for name, finalizers in (("held", ["shop.example/audit"]), ("one", []), ("other", [])):
         api.create(path, {"metadata": {"name": name, "finalizers": finalizers}})
         api.delete(f"{path}/{name}")
-    environment = {**os.environ, **command_for(kube_cluster, tmp_path).environment, "TMPDIR": str(tmp_path)}
+    environment = {**os.environ, **kube_command_line(kube_cluster, tmp_path).environment, "TMPDIR": str(tmp_path)}
     command = [sys.executable, "-m", "etcd_dr.cli", *arguments, "-n", namespace]
 
     with subprocess.Popen(command, env=environment, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as restore:
@@ -265,11 +273,11 @@ def test_recognizes_rejected_addresses_and_a_missing_priority_class(
     """For an existing Service, the server reports the address conflict before the name conflict."""
     namespace = kube_cluster.make_namespace("refused")
     services = f"/api/v1/namespaces/{namespace}/services"
-    wait_while(lambda: None if takes_pods(api.get, namespace, release=kube_cluster.release) else "no token yet")
+    wait_while(lambda: None if is_ready_for_pods(api.get, namespace, release=kube_cluster.release) else "no token yet")
 
     def create(reference: str, spec: KubernetesObject, *, allows_new_addresses: bool = False) -> ObjectRestoreResult:
         manifest = document(reference, namespace=namespace, uid=str(uuid4()), spec=spec)
-        stored = read(entry(reference, namespace=namespace)[0], json.dumps(manifest).encode())
+        stored = parse_stored_object(etcd_entry(reference, namespace=namespace)[0], json.dumps(manifest).encode())
         planned = PlannedObject(stored, ObjectAction.CREATE, allows_new_addresses=allows_new_addresses)
         ports = ObjectRestorePorts(KubernetesObjects(api), lambda _: None, fake_context(clock=SystemClock()))
         return restore_objects([planned], ports=ports)[0]

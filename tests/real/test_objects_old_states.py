@@ -17,7 +17,7 @@ from uuid import uuid4
 import pytest
 import yaml
 
-from builders.command_line import Done
+from builders.command_line import CommandResult
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.domain.objects.plan import ObjectOutcome
 from etcd_dr.domain.objects.rules import RestoreApproval
@@ -27,8 +27,8 @@ from etcd_dr.errors import ApiDenied, ResourceMissing
 from etcd_dr.ports.kubernetes import KubernetesObject
 from etcd_dr.wiring import load_value_decryptor
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions
-from fakes.objects import document, owner
-from real.lost_objects import administrator, command_for, outcomes, run_restore
+from fakes.objects import document, owner_reference
+from real.lost_objects import kube_command_line, open_admin_api, outcomes, run_restore
 from real.peers.kube_apiserver import KubeApiserver
 from real.shop_manifests import NEW_IMAGE
 
@@ -45,7 +45,7 @@ class ShopNamespace:
     def __init__(self, server: KubeApiserver, api: KubernetesApi, directory: Path) -> None:
         self.server = server
         self.api = api
-        self.cli = command_for(server, directory)
+        self.cli = kube_command_line(server, directory)
         self.namespace = server.make_namespace(f"old-{uuid4().hex[:8]}")
         self.file = directory / "then.db"
 
@@ -68,7 +68,7 @@ class ShopNamespace:
     def save(self) -> None:
         assert self.cli("snapshot", "save", self.file).status == 0
 
-    def run(self, *arguments: object) -> Done:
+    def run(self, *arguments: object) -> CommandResult:
         """Run an `etcd-dr objects` command for this namespace and its snapshot."""
         return self.cli("objects", *arguments, "-n", self.namespace, "--from", self.file)
 
@@ -83,7 +83,7 @@ class ShopNamespace:
 
 @pytest.fixture
 def shop(kube_apiserver: KubeApiserver, tmp_path: Path) -> Iterator[ShopNamespace]:
-    with administrator(kube_apiserver) as api:
+    with open_admin_api(kube_apiserver) as api:
         yield ShopNamespace(kube_apiserver, api, tmp_path)
 
 
@@ -118,7 +118,7 @@ def test_shows_old_states_and_differences_and_hides_secrets_by_default(changed_s
     """Status updates, objects created by controllers and different API versions do not count as differences."""
     changed_shop.create("configmaps/new")
     changed_shop.edit("deployments/web/status", status={"replicas": 77})
-    owned = {"name": "web-1-x", "ownerReferences": [owner("ReplicaSet/web-1")]}
+    owned = {"name": "web-1-x", "ownerReferences": [owner_reference("ReplicaSet/web-1")]}
     changed_shop.create("pods/web-1-x", metadata=owned, spec={"containers": [{"name": "web", "image": IMAGE}]})
     commands = [
         ["list"],
@@ -183,7 +183,7 @@ def test_restore_uses_only_the_permissions_of_the_kubeconfig(changed_shop: ShopN
     admin = content["users"][0]["user"]
     file = tmp_path / "person.kubeconfig"
 
-    def restore(user: KubernetesObject, *flags: str) -> Done:
+    def restore(user: KubernetesObject, *flags: str) -> CommandResult:
         content["users"][0]["user"] = user
         file.write_text(yaml.safe_dump(content))
         return changed_shop.run("restore", "configmap/web", "--yes", "-o", "json", *flags, "--kubeconfig", file)
@@ -363,11 +363,13 @@ def test_restores_encrypted_objects_with_the_api_servers_keys(
 ) -> None:
     """Without keys, or with KMS, objects can only be listed. With keys, they can also move to another cluster."""
     server = fresh_kube_apiserver(encryption_config=encryption_config)
-    with administrator(server) as api, server.etcd.gateway() as gateway:
+    with open_admin_api(server) as api, server.etcd.gateway() as gateway:
         source = ShopNamespace(server, api, tmp_path)
         for item in ENCRYPTED.values():
             source.create(item.path, **item.fields)
-        gateway.put_through(f"/registry/secrets/{source.namespace}/kms".encode(), b"k8s:enc:kms:v2:vault:\x0a\x05bytes")
+        gateway.put_with_retries(
+            f"/registry/secrets/{source.namespace}/kms".encode(), b"k8s:enc:kms:v2:vault:\x0a\x05bytes"
+        )
         source.save()
         for item in ENCRYPTED.values():
             source.edit(item.path, **dict.fromkeys(item.fields))

@@ -22,7 +22,7 @@ from real.operator_process import (
     operator_settings,
     start_stalling_proxy,
 )
-from real.peers.local_cluster import LocalCluster, encoded
+from real.peers.local_cluster import LocalCluster, to_base64
 from real.peers.tcp_proxy import TcpProxy
 
 MEMBERS = 1
@@ -145,14 +145,16 @@ def test_mass_deletion_pins_a_snapshot_and_alerts_until_it_is_unpinned(
     cluster = fresh_cluster(size=1)
     command = CommandLine(tmp_path)
     config = operator_settings(cluster, tmp_path, retention={"keep_last": 1}, tripwire={"interval": "1s"})
-    puts = [{"key": encoded(b"/registry/configmaps/shop/%05d" % n), "value": encoded(OBJECT % n)} for n in range(600)]
+    puts = [
+        {"key": to_base64(b"/registry/configmaps/shop/%05d" % n), "value": to_base64(OBJECT % n)} for n in range(600)
+    ]
     with cluster.gateway() as gateway:
         for first in range(0, 600, 100):
             gateway.call("/v3/kv/txn", {"success": [{"requestPut": put} for put in puts[first : first + 100]]})
     with OperatorUnderTest(tmp_path, config) as operator, cluster.gateway() as gateway:
         operator.wait_for_metrics("keys{", f"restorable_points{LABELS} 1.0")
 
-        gateway.call("/v3/kv/deleterange", {"key": encoded(b"/registry/"), "range_end": encoded(b"/registry0")})
+        gateway.call("/v3/kv/deleterange", {"key": to_base64(b"/registry/"), "range_end": to_base64(b"/registry0")})
 
         operator.wait_for_event("snapshot.committed", times=2)
         finding = 'finding{cluster="prod",code="data.mass_deletion"'

@@ -13,7 +13,7 @@ from builders.command_line import CommandLine
 from real import killed_copier
 from real.operator_process import DEADLINE_SECONDS, OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster
-from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
+from real.slow_machine import LONG_ETCD_TIMEOUTS, LONG_HEALTH_TIMEOUTS
 
 MEMBERS = 1
 KILL_POINTS = ("during data", "before verification result", "before manifest.json", "after manifest.json")
@@ -63,7 +63,7 @@ def test_hanging_and_misconfigured_copies_do_not_block_the_operator(
     copies = [{"store": name} for name in ("hanging", "misconfigured", "offsite")]
     config = operator_settings(shared_cluster, tmp_path, copies=copies, changes={"enabled": True})
     config["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
-    config["clusters"][0]["health"] |= PATIENT
+    config["clusters"][0]["health"] |= LONG_HEALTH_TIMEOUTS
     (tmp_path / "offsite").mkdir()
     (tmp_path / "hanging").write_text("test-credential")
     config["stores"].append({"name": "offsite", "directory": {"path": str(tmp_path / "offsite")}})

@@ -18,10 +18,10 @@ import pytest
 
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.snapshots.slot_claims import MAX_DECISION_BYTES, SlotDecision
-from real.kube_site import KubeSite, make_site
+from real.chart_namespace import ChartNamespace, apply_chart_resources
 from real.operator_process import STALL_AFTER_BYTES, OperatorUnderTest, operator_settings, start_stalling_proxy
 from real.peers.kube_apiserver import KubeApiserver
-from real.peers.local_cluster import LocalCluster, stand_still
+from real.peers.local_cluster import LocalCluster, suspend_process
 from real.peers.tcp_proxy import TcpProxy
 from real.peers.weed import WeedS3
 from real.store_settings import open_bucket, s3_section
@@ -43,7 +43,7 @@ LONG_LEASES = SHORT_LEASES | {"duration": "20m", "renew_deadline": "10m", "reque
 class Replicas:
     """Starts operator replicas with shared settings. They use a directory store unless `use_bucket` is called."""
 
-    def __init__(self, directory: Path, etcd: LocalCluster, chart: KubeSite, stack: ExitStack) -> None:
+    def __init__(self, directory: Path, etcd: LocalCluster, chart: ChartNamespace, stack: ExitStack) -> None:
         self.directory = directory
         self.etcd = etcd
         self.chart = chart
@@ -83,7 +83,7 @@ class Replicas:
 
 
 @contextmanager
-def open_replicas(directory: Path, etcd: LocalCluster, chart: KubeSite) -> Iterator[Replicas]:
+def open_replicas(directory: Path, etcd: LocalCluster, chart: ChartNamespace) -> Iterator[Replicas]:
     with closing(chart.admin), closing(chart.account), ExitStack() as stack:
         yield Replicas(directory, etcd, chart, stack)
 
@@ -96,7 +96,7 @@ def replicas(
     stock_program: Callable[[str], Path],
     tmp_path: Path,
 ) -> Iterator[Replicas]:
-    chart = make_site(kube_apiserver, kube_namespace, stock_program=stock_program)
+    chart = apply_chart_resources(kube_apiserver, kube_namespace, stock_program=stock_program)
     with open_replicas(tmp_path, fresh_cluster(size=1), chart) as replicas:
         yield replicas
 
@@ -109,7 +109,7 @@ def isolated_replicas(
     tmp_path: Path,
 ) -> Iterator[Replicas]:
     """Replicas with their own API server, which the test can pause or kill."""
-    chart = make_site(fresh_kube_apiserver(), "default", stock_program=stock_program)
+    chart = apply_chart_resources(fresh_kube_apiserver(), "default", stock_program=stock_program)
     with open_replicas(tmp_path, fresh_cluster(size=1), chart) as replicas:
         yield replicas
 
@@ -150,7 +150,7 @@ def test_standby_reports_the_leaders_snapshot_before_its_next_catalog_refresh(re
     standby = replicas.start("b")
     standby.wait_for_metrics('restorable_points{cluster="prod",store="main"} 1.0', "next_run_timestamp_seconds{")
 
-    replicas.chart.request("EtcdSnapshot", "second")
+    replicas.chart.create_request("EtcdSnapshot", "second")
 
     standby.wait_for_metrics('restorable_points{cluster="prod",store="main"} 2.0')
     assert count_led_clusters(leader) == 1
@@ -171,7 +171,7 @@ def test_leader_paused_during_an_upload_commits_no_second_snapshot(
     first.wait_for(lambda: proxy.bytes_to_client >= STALL_AFTER_BYTES, "the stalled stream")
     second.wait_for_event("operator.started")
 
-    stand_still(first.process)
+    suspend_process(first.process)
     second.wait_for_event("snapshot.committed")
     proxy.heal()
     first.process.send_signal(signal.SIGCONT)
@@ -255,7 +255,7 @@ def check_snapshot_request(replicas: Replicas, operator: OperatorUnderTest) -> s
         events = chart.admin.get(f"/api/v1/namespaces/{chart.namespace}/events")["items"]
         return sorted(event["reason"] for event in events if event["involvedObject"]["name"] == "before-upgrade")
 
-    chart.request("EtcdSnapshot", "before-upgrade", note="1.34 to 1.35", pin=True)
+    chart.create_request("EtcdSnapshot", "before-upgrade", note="1.34 to 1.35", pin=True)
     status = replicas.wait_for_request("before-upgrade")["status"]
 
     assert {condition["type"]: (condition["status"], condition["reason"]) for condition in status["conditions"]} == {
@@ -281,7 +281,7 @@ def check_snapshot_request(replicas: Replicas, operator: OperatorUnderTest) -> s
 def check_records_are_recreated(replicas: Replicas, operator: OperatorUnderTest) -> None:
     """Check that an expired request is replaced by a record, and that a deleted record is recreated."""
     chart = replicas.chart
-    chart.request("EtcdSnapshot", "short", ttlSecondsAfterFinished=1)
+    chart.create_request("EtcdSnapshot", "short", ttlSecondsAfterFinished=1)
     operator.wait_for(lambda: chart.names("etcdsnapshots")[-1].startswith("prod-"), "record", every=0.5)
     [_, record] = chart.names("etcdsnapshots")
     original = replicas.wait_for_request(record)
@@ -341,11 +341,11 @@ def check_handover_during_requests(replicas: Replicas, first: OperatorUnderTest)
     before = len(first.of("snapshot.committed"))
     second.wait_for_event("operator.started")
     for name in ("one", "two", "three"):
-        replicas.chart.request("EtcdSnapshot", name)
+        replicas.chart.create_request("EtcdSnapshot", name)
     replicas.wait_for_request("one", "Running")
 
     assert first.stop() == 0
-    replicas.chart.request("EtcdSnapshot", "four")
+    replicas.chart.create_request("EtcdSnapshot", "four")
 
     statuses = [replicas.wait_for_request(name)["status"] for name in ("one", "two", "three", "four")]
     committed = [*first.of("snapshot.committed")[before:], *second.of("snapshot.committed")]
@@ -363,7 +363,7 @@ def test_request_status_is_written_after_an_api_server_outage(
     replicas.prod["health"] = {"interval": "1h"}  # Health checks must not add to the proxy's byte count.
     proxy = start_stalling_proxy(replicas.etcd, tcp_proxy)
     operator = replicas.start("a", endpoint=proxy.endpoint)
-    replicas.chart.request("EtcdSnapshot", "now")
+    replicas.chart.create_request("EtcdSnapshot", "now")
     operator.wait_for(lambda: proxy.bytes_to_client >= STALL_AFTER_BYTES, "the stalled stream")
 
     replicas.chart.server.kill()

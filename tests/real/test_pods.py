@@ -25,12 +25,12 @@ from cloud_environment import NO_CLOUD_ACCESS
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.wiring import open_store
-from real.chart_rig import CHART, PODS
+from real.helm_chart import CHART, PODS
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.emulators import azure_container_for, gcs_bucket_for
 from real.kubeadm.machines import CommandFailed, wait_for
-from real.kubeadm.pods import UTILITY_IMAGE, EtcdSet, pause_dns
-from real.kubeadm.store import WeedBeside
+from real.kubeadm.pods import UTILITY_IMAGE, EtcdStatefulSet, pause_dns
+from real.kubeadm.store import ExternalS3Server
 from real.recovery_parts import CRASHING_CLI
 from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
 from real.store_settings import system_context
@@ -54,7 +54,7 @@ class StatefulSetState:
 class Scenario:
     """Saves a snapshot of a StatefulSet, causes failures, and tracks the keys that must survive the recovery."""
 
-    def __init__(self, etcd: EtcdSet) -> None:
+    def __init__(self, etcd: EtcdStatefulSet) -> None:
         self.etcd = etcd
         self.client = etcd.client
         self.required_keys: list[str] | None = None  # None requires every acknowledged key
@@ -227,7 +227,7 @@ class Scenario:
                 assert datetime.fromisoformat(pod["creationTimestamp"]) < datetime.fromisoformat(finished_at)
 
 
-def test_reattaches_the_retained_volume_of_a_deleted_pvc(pods_set: Callable[..., EtcdSet]) -> None:
+def test_reattaches_the_retained_volume_of_a_deleted_pvc(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Retain"))
     scenario.lose_follower_pvc("etcd-1")
 
@@ -238,7 +238,7 @@ def test_reattaches_the_retained_volume_of_a_deleted_pvc(pods_set: Callable[...,
 
 
 @pytest.mark.matrix
-def test_replaces_a_member_whose_volume_was_deleted(pods_set: Callable[..., EtcdSet]) -> None:
+def test_replaces_a_member_whose_volume_was_deleted(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Delete"))
     scenario.lose_follower_pvc("etcd-1")
 
@@ -250,7 +250,7 @@ def test_replaces_a_member_whose_volume_was_deleted(pods_set: Callable[..., Etcd
 
 @pytest.mark.matrix
 def test_empty_member_that_rejoined_with_its_old_id_has_all_data_after_a_restart(
-    pods_set: Callable[..., EtcdSet],
+    pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:
     etcd = pods_set(reclaim="Delete")
     scenario = Scenario(etcd)
@@ -275,7 +275,9 @@ def test_empty_member_that_rejoined_with_its_old_id_has_all_data_after_a_restart
     scenario.assert_recovered(outcome)
 
 
-def test_rebuilds_from_the_survivor_after_two_pods_bootstrap_an_empty_cluster(pods_set: Callable[..., EtcdSet]) -> None:
+def test_rebuilds_from_the_survivor_after_two_pods_bootstrap_an_empty_cluster(
+    pods_set: Callable[..., EtcdStatefulSet],
+) -> None:
     scenario = Scenario(pods_set(reclaim="Delete"))
     survivor_term = scenario.stop_survivor_first()
     scenario.etcd.delete_pvcs("etcd-0", "etcd-1")
@@ -288,7 +290,7 @@ def test_rebuilds_from_the_survivor_after_two_pods_bootstrap_an_empty_cluster(po
     scenario.assert_recovered(outcome)
 
 
-def test_restores_the_snapshot_after_all_volumes_are_deleted(pods_set: Callable[..., EtcdSet]) -> None:
+def test_restores_the_snapshot_after_all_volumes_are_deleted(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Delete"))
     scenario.lose_all_pvcs()
     scenario.allow_loss_since_snapshot()
@@ -300,7 +302,7 @@ def test_restores_the_snapshot_after_all_volumes_are_deleted(pods_set: Callable[
 
 
 @pytest.mark.matrix
-def test_reattaches_the_retained_volumes_after_all_pvcs_are_deleted(pods_set: Callable[..., EtcdSet]) -> None:
+def test_reattaches_the_retained_volumes_after_all_pvcs_are_deleted(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Retain"))
     scenario.lose_all_pvcs()
 
@@ -311,7 +313,7 @@ def test_reattaches_the_retained_volumes_after_all_pvcs_are_deleted(pods_set: Ca
 
 
 @pytest.mark.matrix
-def test_replaces_a_removed_member_that_still_has_its_data(pods_set: Callable[..., EtcdSet]) -> None:
+def test_replaces_a_removed_member_that_still_has_its_data(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set())
     scenario.remove_member("etcd-1")
     scenario.wait_for_log("etcd-1", "permanently removed")
@@ -323,7 +325,7 @@ def test_replaces_a_removed_member_that_still_has_its_data(pods_set: Callable[..
 
 
 @pytest.mark.matrix
-def test_starts_a_statefulset_that_was_scaled_to_zero(pods_set: Callable[..., EtcdSet]) -> None:
+def test_starts_a_statefulset_that_was_scaled_to_zero(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set())
     scenario.etcd.scale(0)
 
@@ -338,7 +340,7 @@ def test_starts_a_statefulset_that_was_scaled_to_zero(pods_set: Callable[..., Et
     ("reclaim", "method"), [("Retain", RecoveryMethod.RESERVE), ("Delete", RecoveryMethod.REPLACE)]
 )
 def test_recovers_an_empty_member_that_started_during_a_dns_outage(
-    pods_set: Callable[..., EtcdSet], reclaim: str, method: RecoveryMethod
+    pods_set: Callable[..., EtcdStatefulSet], reclaim: str, method: RecoveryMethod
 ) -> None:
     etcd = pods_set(reclaim=reclaim)
     scenario = Scenario(etcd)
@@ -356,7 +358,9 @@ def test_recovers_an_empty_member_that_started_during_a_dns_outage(
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("command", ["restore", "recover run"])
-def test_restores_without_a_configuration_or_a_recipient(pods_set: Callable[..., EtcdSet], command: str) -> None:
+def test_restores_without_a_configuration_or_a_recipient(
+    pods_set: Callable[..., EtcdStatefulSet], command: str
+) -> None:
     scenario = Scenario(pods_set())
     etcd = scenario.etcd
     recipient = etcd.run("keygen", "--to", "key").stdout.strip()
@@ -383,7 +387,9 @@ def test_restores_without_a_configuration_or_a_recipient(pods_set: Callable[...,
 
 
 @pytest.mark.matrix
-def test_restore_without_permission_to_port_forward_fails_in_the_preflight(pods_set: Callable[..., EtcdSet]) -> None:
+def test_restore_without_permission_to_port_forward_fails_in_the_preflight(
+    pods_set: Callable[..., EtcdStatefulSet],
+) -> None:
     """No member runs, so the assessment opens no port-forward. Only the verification at the end would need one.
 
     The resumed restore also has to scale up the StatefulSet, because its PVCs no longer exist.
@@ -410,7 +416,9 @@ def test_restore_without_permission_to_port_forward_fails_in_the_preflight(pods_
 
 
 @pytest.mark.matrix
-def test_deleted_pods_need_no_recovery_and_an_aborted_restore_loses_no_data(pods_set: Callable[..., EtcdSet]) -> None:
+def test_deleted_pods_need_no_recovery_and_an_aborted_restore_loses_no_data(
+    pods_set: Callable[..., EtcdStatefulSet],
+) -> None:
     scenario = Scenario(pods_set())
     scenario.etcd.kubectl("delete", "pods", "--all", "--grace-period=1")
     scenario.etcd.wait_until_ready()
@@ -426,7 +434,9 @@ def test_deleted_pods_need_no_recovery_and_an_aborted_restore_loses_no_data(pods
 
 
 @pytest.mark.matrix
-def test_resumes_a_killed_restore_after_scaling_to_zero_deleted_the_pvcs(pods_set: Callable[..., EtcdSet]) -> None:
+def test_resumes_a_killed_restore_after_scaling_to_zero_deleted_the_pvcs(
+    pods_set: Callable[..., EtcdStatefulSet],
+) -> None:
     etcd = pods_set(reclaim="Delete", when_scaled="Delete")
     scenario = Scenario(etcd)
     scenario.stop()
@@ -443,7 +453,7 @@ def test_resumes_a_killed_restore_after_scaling_to_zero_deleted_the_pvcs(pods_se
 
 
 @pytest.mark.matrix
-def test_starts_pods_that_are_deadlocked_by_the_ordered_ready_policy(pods_set: Callable[..., EtcdSet]) -> None:
+def test_starts_pods_that_are_deadlocked_by_the_ordered_ready_policy(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     """Pod 0 is not ready without quorum, and pod 1 is not created until pod 0 is ready."""
     scenario = Scenario(pods_set(policy="OrderedReady"))
     scenario.etcd.scale(0)
@@ -457,7 +467,7 @@ def test_starts_pods_that_are_deadlocked_by_the_ordered_ready_policy(pods_set: C
 
 
 @pytest.mark.matrix
-def test_recovers_a_deleted_namespace_from_its_retained_volumes(pods_set: Callable[..., EtcdSet]) -> None:
+def test_recovers_a_deleted_namespace_from_its_retained_volumes(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     """The volumes are reserved before etcd is reinstalled with a new CA, so that no empty cluster is bootstrapped."""
     etcd = pods_set()
     scenario = Scenario(etcd)
@@ -478,7 +488,7 @@ class Operator:
         self._cluster = cluster
 
     def kubectl(self, *args: str, stdin: str | None = None) -> str:
-        return self._cluster.kubectl("--namespace=kube-system", *args, said=stdin, seconds=900)
+        return self._cluster.kubectl("--namespace=kube-system", *args, stdin=stdin, seconds=900)
 
     def request_rollback(self, name: str) -> None:
         resource = {
@@ -508,7 +518,9 @@ class Operator:
 
 
 @contextlib.contextmanager
-def operator_for(etcd: EtcdSet, helm: Path, *, edit_values: Callable[[Any], None] | None = None) -> Iterator[Operator]:
+def operator_for(
+    etcd: EtcdStatefulSet, helm: Path, *, edit_values: Callable[[Any], None] | None = None
+) -> Iterator[Operator]:
     """Install the chart with the example values for pods, adapted to this StatefulSet and the CLI's bucket."""
     cluster = etcd.cluster
     image = "rig.invalid/etcd-dr"
@@ -545,14 +557,14 @@ def operator_for(etcd: EtcdSet, helm: Path, *, edit_values: Callable[[Any], None
 
 @pytest.mark.matrix
 def test_operator_finishes_an_approved_restore_after_its_pod_is_deleted(
-    pods_set: Callable[..., EtcdSet], stock_program: Callable[[str], Path]
+    pods_set: Callable[..., EtcdStatefulSet], stock_program: Callable[[str], Path]
 ) -> None:
     """The operator has only the chart's permissions and connects directly to the members.
 
     The utility pods and Jobs use its image.
     """
     etcd = pods_set(reclaim="Delete")
-    with WeedBeside(etcd.directory / "weed", etcd.cluster.network) as store:
+    with ExternalS3Server(etcd.directory / "weed", etcd.cluster.network) as store:
         etcd.use_bucket(store)
         scenario = Scenario(etcd)
         with operator_for(etcd, stock_program("helm")) as operator:
@@ -574,7 +586,7 @@ def test_operator_finishes_an_approved_restore_after_its_pod_is_deleted(
             scenario.assert_recovered()
 
 
-def configure_copy(etcd: EtcdSet, main: WeedBeside, **copy_settings: Any) -> None:
+def configure_copy(etcd: EtcdStatefulSet, main: ExternalS3Server, **copy_settings: Any) -> None:
     config = etcd.use_bucket(main)
     config["stores"].append({"name": "offsite", **copy_settings})
     config["clusters"][0]["copies"] = [{"store": "offsite"}]
@@ -595,12 +607,12 @@ def assert_restored_by_jobs(scenario: Scenario) -> None:
 
 @pytest.mark.matrix
 def test_etcdrecovery_restores_from_an_azure_copy_after_the_main_store_is_lost(
-    pods_set: Callable[..., EtcdSet], stock_program: Callable[[str], Path]
+    pods_set: Callable[..., EtcdStatefulSet], stock_program: Callable[[str], Path]
 ) -> None:
     etcd = pods_set(reclaim="Delete")
     network = etcd.cluster.network
     with (
-        WeedBeside(etcd.directory / "weed", network) as main,
+        ExternalS3Server(etcd.directory / "weed", network) as main,
         azure_container_for(network, stock_program("azurite-blob"), etcd.directory / "azure") as container,
     ):
         configure_copy(etcd, main, azure=container)
@@ -627,7 +639,7 @@ def test_etcdrecovery_restores_from_an_azure_copy_after_the_main_store_is_lost(
 
 @pytest.mark.matrix
 def test_jobs_fetch_from_a_gcs_copy_after_the_main_store_is_lost(
-    pods_set: Callable[..., EtcdSet], stock_program: Callable[[str], Path]
+    pods_set: Callable[..., EtcdStatefulSet], stock_program: Callable[[str], Path]
 ) -> None:
     etcd = pods_set(reclaim="Delete")
     network = etcd.cluster.network
@@ -636,7 +648,7 @@ def test_jobs_fetch_from_a_gcs_copy_after_the_main_store_is_lost(
     )
     etcd.cluster.import_image("cp1", image)
     with gcs_bucket_for(network, stock_program("fake-gcs-server"), etcd.directory / "gcs") as bucket:
-        with WeedBeside(etcd.directory / "weed", network) as main:
+        with ExternalS3Server(etcd.directory / "weed", network) as main:
             configure_copy(etcd, main, gcs=bucket)
             scenario = Scenario(etcd)
         scenario.lose_all_pvcs()
@@ -649,12 +661,12 @@ def test_jobs_fetch_from_a_gcs_copy_after_the_main_store_is_lost(
 
 @pytest.mark.matrix
 def test_restores_from_the_url_of_a_copy_without_a_configuration(
-    pods_set: Callable[..., EtcdSet], stock_program: Callable[[str], Path]
+    pods_set: Callable[..., EtcdStatefulSet], stock_program: Callable[[str], Path]
 ) -> None:
     etcd = pods_set(reclaim="Delete")
     network = etcd.cluster.network
     with azure_container_for(network, stock_program("azurite-blob"), etcd.directory / "azure") as container:
-        with WeedBeside(etcd.directory / "weed", network) as main:
+        with ExternalS3Server(etcd.directory / "weed", network) as main:
             configure_copy(etcd, main, azure=container)
             scenario = Scenario(etcd)
         scenario.lose_all_pvcs()
@@ -671,7 +683,9 @@ def test_restores_from_the_url_of_a_copy_without_a_configuration(
         scenario.assert_recovered()
 
 
-def test_deleted_prefix_is_restored_and_the_printed_command_reverts_it(pods_set: Callable[..., EtcdSet]) -> None:
+def test_deleted_prefix_is_restored_and_the_printed_command_reverts_it(
+    pods_set: Callable[..., EtcdStatefulSet],
+) -> None:
     etcd = pods_set(size=1)
     etcd.etcdctl("etcd-0", "put", "/routes/1", "upstream")
     etcd.etcdctl("etcd-0", "del", "--prefix", "/routes/")

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.errors import MemberUnreachable
 from fakes.balancer import Balancer
-from fakes.etcd_section import connected, etcd_section
-from fakes.until import settled
+from fakes.etcd_section import connect_to_member, etcd_section
+from fakes.polling import poll_until
 from real.etcd_command_line import command_line
 from real.peers.etcd_proxy import GrpcProxy, TcpGateway
 from real.peers.local_cluster import EtcdBinaries, LocalCluster
@@ -26,7 +26,7 @@ DEFRAGMENT = ("members", "defragment", "--yes", "-o", "json")
 def member_ids(cluster: LocalCluster) -> list[int]:
     ids = []
     for endpoint in cluster.endpoints:
-        with connected(endpoint, cluster.client_tls) as member:
+        with connect_to_member(endpoint, cluster.client_tls) as member:
             ids.append(member.status(deadline=TIMEOUT_SECONDS).member_id)
     return ids
 
@@ -39,7 +39,7 @@ def defragmentations_since(cluster: LocalCluster, before: list[int]) -> list[int
     return [now - earlier for now, earlier in zip(count_defragmentations(cluster), before, strict=True)]
 
 
-def passed_levels(saved: Done) -> list[str]:
+def passed_levels(saved: CommandResult) -> list[str]:
     return [verification["level"] for verification in saved.document["proofs"] if verification["result"] == "passed"]
 
 
@@ -77,7 +77,7 @@ def test_reconnection_does_not_send_the_request_to_another_member(shared_cluster
         with closing(connector_for(url, shared_cluster).connect_admin(url)) as admin:
             admin.pin(member_ids(shared_cluster)[0])
             admin.count_keys(deadline=TIMEOUT_SECONDS)
-            balancer.cut()
+            balancer.drop_connections()
             with pytest.raises(MemberUnreachable):
                 admin.defragment(deadline=TIMEOUT_SECONDS)
             with pytest.raises(MemberUnreachable) as retried:
@@ -88,7 +88,7 @@ def test_reconnection_does_not_send_the_request_to_another_member(shared_cluster
 
 
 def test_pinned_snapshot_is_not_taken_from_another_member(shared_cluster: LocalCluster) -> None:
-    with connected(shared_cluster.endpoints[0], shared_cluster.client_tls) as member:
+    with connect_to_member(shared_cluster.endpoints[0], shared_cluster.client_tls) as member:
         member.pin(member_ids(shared_cluster)[1])
         with (
             member.snapshot(stall_deadline=TIMEOUT_SECONDS, total_deadline=TIMEOUT_SECONDS) as stream,
@@ -108,7 +108,7 @@ def test_commands_work_through_the_gateway(
     with TcpGateway(tmp_path / "gateway", etcd_binaries, shared_cluster) as gateway:
         cli = command_line_for(gateway.url, shared_cluster, tmp_path)
         saved = cli("snapshot", "save", "-o", "json")
-        defragmented = settled(lambda: cli(*DEFRAGMENT), lambda result: result.document["defragmented"])
+        defragmented = poll_until(lambda: cli(*DEFRAGMENT), lambda result: result.document["defragmented"])
 
     assert saved.status == 0
     assert passed_levels(saved) == ["stored", "intact", "consistent"]
@@ -123,7 +123,7 @@ def test_member_list_of_a_grpc_proxy_is_ignored(
 ) -> None:
     with GrpcProxy(tmp_path / "proxy", etcd_binaries, shared_cluster, resolver_prefix=resolver_prefix) as proxy:
         cli = command_line_for(proxy.url, shared_cluster, tmp_path)
-        health = settled(lambda: cli("health", "-o", "json"), lambda result: result.status == 1).document
+        health = poll_until(lambda: cli("health", "-o", "json"), lambda result: result.status == 1).document
         upgrade = cli("upgrade", "check", "--to", "3.7")
         saved = cli("snapshot", "save", "-o", "json")
         defragmented = cli(*DEFRAGMENT)
@@ -153,7 +153,7 @@ def test_members_are_used_directly_if_the_grpc_proxy_forwards_their_list(
 
     with GrpcProxy(tmp_path / "proxy", etcd_binaries, shared_cluster, advertises=False) as proxy:
         cli = command_line_for(proxy.url, shared_cluster, tmp_path)
-        defragmented = settled(lambda: cli(*DEFRAGMENT), lambda result: result.document["defragmented"])
+        defragmented = poll_until(lambda: cli(*DEFRAGMENT), lambda result: result.document["defragmented"])
         health = cli("health", "-o", "json").document
         saved = cli("snapshot", "save", "-o", "json")
 

@@ -19,20 +19,20 @@ from real.operator_process import OperatorUnderTest
 from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.load_writer import LoadWriter
-from real.peers.local_cluster import LocalCluster, encoded
+from real.peers.local_cluster import LocalCluster, to_base64
 from real.peers.weed import WeedS3
-from real.recording_rig import RecordingRig, restart_from_snapshot
-from real.snapshot_rig import compact_through
+from real.recording_harness import LiveRecordingHarness, restart_from_snapshot
+from real.snapshot_harness import compact_with_retries
 from real.store_settings import s3_section
 
 FreshCluster = Callable[..., LocalCluster]
 BUCKET_MOVE_GUIDE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "move-to-another-bucket.md"
 
 
-def stop_and_assert_no_gap(harness: RecordingRig, operator: OperatorUnderTest) -> None:
+def stop_and_assert_no_gap(harness: LiveRecordingHarness, operator: OperatorUnderTest) -> None:
     """Assert that one continuous recording covers every sampled revision."""
     assert operator.stop() == 0
-    assert all(harness.check().values())
+    assert all(harness.verify_samples().values())
     assert len(harness.log.spans) == 1
     assert not operator.of("recording.gap")
 
@@ -41,14 +41,14 @@ def test_recording_resumes_after_the_operator_and_a_member_are_killed(
     fresh_cluster: FreshCluster, tmp_path: Path
 ) -> None:
     cluster = fresh_cluster(size=3)
-    harness = RecordingRig(cluster, tmp_path)
-    first = harness.operator()
+    harness = LiveRecordingHarness(cluster, tmp_path)
+    first = harness.start_operator()
     with LoadWriter(cluster, seed=1) as load:
         harness.wait_until_recording()
         harness.record_more_writes(load)
         first.process.kill()
         load.wait_for(50)
-        second = harness.operator()
+        second = harness.start_operator()
         harness.record_more_writes(load)
         watched = second.of("recording.begun")[-1]["endpoint"]
         next(member for member in cluster.members if member.endpoint == watched).kill()
@@ -63,7 +63,7 @@ def test_recording_continues_in_a_copied_bucket(
     """Run the manual's copy commands as written, and check that the change log has no gap afterward."""
     cluster = fresh_cluster(size=1)
     new_bucket = s3_server.make_bucket(f"{s3_bucket}-2")
-    harness = RecordingRig(cluster, tmp_path, bucket=s3_section(s3_server, s3_bucket, tmp_path / "keys"))
+    harness = LiveRecordingHarness(cluster, tmp_path, bucket=s3_section(s3_server, s3_bucket, tmp_path / "keys"))
     early, late, last = (block for block in code_blocks(BUCKET_MOVE_GUIDE) if "snapshot copy --store old" in block)
     fields = {"bucket", "endpoint", "access_key_file", "secret_key_file"}
     stores = [
@@ -84,7 +84,7 @@ def test_recording_continues_in_a_copied_bucket(
         result = cli(*command.split()[1:])
         assert result.status == 0, result.err
 
-    first = harness.operator()
+    first = harness.start_operator()
     with LoadWriter(cluster, seed=3) as load:
         harness.wait_until_recording()
         for command in (early, late):
@@ -93,12 +93,12 @@ def test_recording_continues_in_a_copied_bucket(
         load.wait_for(50)
         assert first.stop() == 0
         harness.move_to(s3_section(s3_server, new_bucket, tmp_path / "keys"))
-        second = harness.operator()
+        second = harness.start_operator()
         harness.record_more_writes(load)
         copy(last, main_store="new")
 
     assert second.stop() == 0
-    assert [*harness.check().values()] == [True] * 3
+    assert [*harness.verify_samples().values()] == [True] * 3
     assert second.of("recording.gap") == []
 
 
@@ -115,22 +115,24 @@ def test_records_a_large_deletion_and_recovers_from_a_clock_jump(fresh_cluster: 
     After the clock was four minutes ahead, later changes must not keep that future timestamp.
     """
     cluster = fresh_cluster(size=1)
-    harness = RecordingRig(cluster, tmp_path)
+    harness = LiveRecordingHarness(cluster, tmp_path)
     clock = tmp_path / "seconds-ahead"
     clock.write_text("0")
-    operator = harness.operator(through=[sys.executable, str(Path(__file__).with_name("wrong_clock.py")), str(clock)])
+    operator = harness.start_operator(
+        through=[sys.executable, str(Path(__file__).with_name("wrong_clock.py")), str(clock)]
+    )
     harness.wait_until_recording()
     with cluster.gateway() as gateway:
         for batch in range(24):
             keys = [b"/registry/%d/%d/%s" % (batch, number, b"x" * 1000) for number in range(128)]
-            puts = [{"requestPut": {"key": encoded(key), "value": encoded(b"1")}} for key in keys]
+            puts = [{"requestPut": {"key": to_base64(key), "value": to_base64(b"1")}} for key in keys]
             gateway.call("/v3/kv/txn", {"success": puts})
-        harness.wait_until_stored(harness.witness())
+        harness.wait_until_stored(harness.sample_hash())
         before = count_watch_responses(cluster)
-        gateway.call("/v3/kv/deleterange", {"key": encoded(b"/registry/"), "range_end": encoded(b"/registry0")})
-        harness.wait_until_stored(harness.witness())
+        gateway.call("/v3/kv/deleterange", {"key": to_base64(b"/registry/"), "range_end": to_base64(b"/registry0")})
+        harness.wait_until_stored(harness.sample_hash())
         assert count_watch_responses(cluster) == before + 1
-        assert all(harness.check().values())
+        assert all(harness.verify_samples().values())
 
         clock.write_text("240")
         harness.wait_until_stored(gateway.put(b"key", b"while it is ahead"))
@@ -147,25 +149,25 @@ def test_compaction_and_restore_each_start_a_new_recording(fresh_cluster: FreshC
     """A restore keeps the IDs and reuses revisions, so the two histories must not be mixed."""
     cluster = fresh_cluster(size=1)
     copy = tmp_path / "copy.db"
-    harness = RecordingRig(cluster, tmp_path)
-    first = harness.operator()
+    harness = LiveRecordingHarness(cluster, tmp_path)
+    first = harness.start_operator()
     with LoadWriter(cluster, seed=3) as load, cluster.gateway() as gateway:
         harness.wait_until_recording()
         before = harness.record_more_writes(load)
         first.process.kill()
         load.wait_for(20)
-        lost = harness.witness()
-        compact_through(gateway, load.wait_for(20))
-        second = harness.operator()
+        lost = harness.sample_hash()
+        compact_with_retries(gateway, load.wait_for(20))
+        second = harness.start_operator()
         second.wait_for(lambda: second.of("recording.gap_ended"), "end of the gap")
         StockTools(cluster.binaries).save_snapshot(cluster, copy)
         load.wait_for(50)
         after = harness.record_more_writes(load)
-    assert harness.check() == {before: True, lost: False, after: True}
+    assert harness.verify_samples() == {before: True, lost: False, after: True}
     assert ["compacted" in str(gap["reason"]) for gap in second.of("recording.gap")] == [True]
     second.stop()
 
-    third = harness.operator()
+    third = harness.start_operator()
     third.wait_for(lambda: third.of("recording.begun"), "recording")
     restart_from_snapshot(copy, cluster)
     harness.sampled_hashes.clear()
@@ -174,7 +176,7 @@ def test_compaction_and_restore_each_start_a_new_recording(fresh_cluster: FreshC
         revision = harness.record_more_writes(load)
     third.stop()
 
-    assert harness.check() == {revision: True}
+    assert harness.verify_samples() == {revision: True}
     assert "restored" in str(third.of("recording.gap")[0]["reason"])
 
 
@@ -182,11 +184,11 @@ def test_compaction_and_restore_each_start_a_new_recording(fresh_cluster: FreshC
 def test_concurrent_operators_and_an_election_cause_no_gap(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     """The operators write overlapping segments. Pausing etcd's leader forces the election."""
     cluster = fresh_cluster(size=3)
-    harness = RecordingRig(cluster, tmp_path)
-    first = harness.operator()
+    harness = LiveRecordingHarness(cluster, tmp_path)
+    first = harness.start_operator()
     with LoadWriter(cluster, seed=4) as load:
         harness.wait_until_recording()
-        second = harness.operator()
+        second = harness.start_operator()
         second.wait_for(lambda: second.of("recording.begun"), "recording")
         for _ in range(3):
             harness.record_more_writes(load)
@@ -210,11 +212,11 @@ def test_only_the_leading_replica_records_and_its_successor_continues(
     kubeconfig = str(fresh_kube_apiserver().admin_kubeconfig)
     leases = {"duration": "15s", "renew_deadline": "8s", "retry_period": "1s", "request_timeout": "3s"}
     kubernetes = {"kubeconfig": kubeconfig, "namespace": "default", "requests": False, "records": 0, "leases": leases}
-    harness = RecordingRig(cluster, tmp_path)
-    first = harness.operator(kubernetes=kubernetes)
+    harness = LiveRecordingHarness(cluster, tmp_path)
+    first = harness.start_operator(kubernetes=kubernetes)
     with LoadWriter(cluster, seed=8) as load:
         harness.wait_until_recording()
-        second = harness.operator(kubernetes=kubernetes)
+        second = harness.start_operator(kubernetes=kubernetes)
         second.wait_for(lambda: second.of("operator.started"), "second replica")
         harness.record_more_writes(load)
         assert not second.of("recording.begun")

@@ -23,13 +23,13 @@ from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import HandsNeeded, NothingPossible
 from etcd_dr.hints import hint
-from real.full_database import has_room
-from real.member_log import change_member, wait_until_ended
+from real.full_database import put_unless_full
+from real.member_log import change_member, wait_until_exited
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
-from real.recovery_rig import RecoveryRig
+from real.recovery_driver import RecoveryDriver
 
-MakeDriver = Callable[..., RecoveryRig]
+MakeDriver = Callable[..., RecoveryDriver]
 
 # In these tests, a plan whose loss label has one of these prefixes must not lose any key.
 LOSSLESS_LABELS = (
@@ -44,10 +44,10 @@ LOSSLESS_LABELS = (
 def make_driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[MakeDriver]:
     """Return a function that starts a cluster. It takes the same arguments as `fresh_cluster`."""
     with ExitStack() as stack:
-        yield lambda **settings: stack.enter_context(RecoveryRig(fresh_cluster(**settings), tmp_path))
+        yield lambda **settings: stack.enter_context(RecoveryDriver(fresh_cluster(**settings), tmp_path))
 
 
-def recover_and_check_loss(driver: RecoveryRig) -> Plan:
+def recover_and_check_loss(driver: RecoveryDriver) -> Plan:
     """Plan and run a recovery, assert that the plan predicted the data loss, and return the plan."""
     plan = driver.recommended_plan()
     assert driver.run(plan).state is RecoveryState.FINISHED
@@ -64,37 +64,37 @@ def recover_and_check_loss(driver: RecoveryRig) -> Plan:
     return plan
 
 
-def assert_healthy(driver: RecoveryRig) -> None:
+def assert_healthy(driver: RecoveryDriver) -> None:
     assert not driver.wait_for_healthy_assessment().alarms
 
 
-def assert_planning_fails(driver: RecoveryRig) -> str:
+def assert_planning_fails(driver: RecoveryDriver) -> str:
     """Assert that the planner selects no method, and return its error message and hint."""
     with pytest.raises(NothingPossible) as raised:
         driver.recommended_plan()
     return hint(raised.value.message, raised.value.next_step)
 
 
-def write_keys_before_and_after_a_snapshot(driver: RecoveryRig) -> None:
+def write_keys_before_and_after_a_snapshot(driver: RecoveryDriver) -> None:
     driver.fill(10)
     driver.take_snapshot()
     driver.fill(30)
 
 
-def start_without_peers(driver: RecoveryRig, name: str) -> None:
+def start_without_peers(driver: RecoveryDriver, name: str) -> None:
     """Start a wiped member, and wait until it has created its WAL directory."""
     driver.start(name)
     driver.cluster.member(name).wait_until((driver.data_dir(name) / "member" / "wal").is_dir, deadline_seconds=30)
 
 
-def add_member(driver: RecoveryRig, name: str, *, is_learner: bool = False) -> None:
+def add_member(driver: RecoveryDriver, name: str, *, is_learner: bool = False) -> None:
     member = driver.cluster.add_learner(name)
     if not is_learner:
         change_member(driver.cluster, "promote", member)
     driver.cluster.write_node_files(driver.directory / "nodes")
 
 
-def delete_files(driver: RecoveryRig, pattern: str, *names: str) -> None:
+def delete_files(driver: RecoveryDriver, pattern: str, *names: str) -> None:
     """Delete these members' matching files. Directories are kept, because etcd exits within 30 s without them."""
     for name in names:
         for path in list(driver.data_dir(name).glob(pattern)):
@@ -102,7 +102,7 @@ def delete_files(driver: RecoveryRig, pattern: str, *names: str) -> None:
                 path.unlink()
 
 
-def database_path(driver: RecoveryRig, name: str) -> Path:
+def database_path(driver: RecoveryDriver, name: str) -> Path:
     return driver.data_dir(name) / "member" / "snap" / "db"
 
 
@@ -402,7 +402,7 @@ def test_rebuilds_a_member_with_a_corrupt_wal(make_driver: MakeDriver) -> None:
     wal = max(driver.data_dir("m1").glob("member/wal/*.wal"))
     wal.write_bytes(wal.read_bytes().replace(b"value-15", b"corrupt!"))
     driver.start("m1")
-    wait_until_ended(driver.cluster.member("m1"))
+    wait_until_exited(driver.cluster.member("m1"))
 
     plan = recover_and_check_loss(driver)
 
@@ -417,7 +417,7 @@ def test_rebuilds_from_a_removed_member_that_has_the_only_data(make_driver: Make
     driver = make_driver(size=3)
     write_keys_before_and_after_a_snapshot(driver)
     change_member(driver.cluster, "remove", driver.cluster.member("m3"))
-    wait_until_ended(driver.cluster.member("m3"))
+    wait_until_exited(driver.cluster.member("m3"))
     driver.wipe("m1", "m2")
 
     plan = recover_and_check_loss(driver)
@@ -520,7 +520,7 @@ def test_nospace_is_repaired_without_losing_a_key(make_driver: MakeDriver) -> No
     driver.fill(20)
     # Fill the quota with the history of one key, which compaction can free.
     with driver.cluster.gateway() as gateway:
-        while has_room(gateway, b"/registry/large", b"x" * 500_000):
+        while put_unless_full(gateway, b"/registry/large", b"x" * 500_000):
             pass
 
     plan = recover_and_check_loss(driver)

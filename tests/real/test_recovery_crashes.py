@@ -17,14 +17,14 @@ from pathlib import Path
 
 import pytest
 
-from builders.recovery import entry_count
+from builders.recovery import expected_entry_count
 from etcd_dr import boltdb
 from etcd_dr.domain.recovery.journal import RecoveryState, plan_document
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.workflows.journal.lock import read_lock
 from real.peers.local_cluster import LocalCluster
+from real.recovery_driver import RecoveryDriver
 from real.recovery_parts import CRASHING_CLI
-from real.recovery_rig import RecoveryRig
 
 once_or_after_every_entry = pytest.mark.parametrize(
     "every_entry",
@@ -36,9 +36,9 @@ once_or_after_every_entry = pytest.mark.parametrize(
 
 
 @pytest.fixture
-def driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
+def driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryDriver]:
     """A stopped cluster with a snapshot. `original` has copies of the directories that `reset_and_plan` resets."""
-    with RecoveryRig(fresh_cluster(), tmp_path) as driver:
+    with RecoveryDriver(fresh_cluster(), tmp_path) as driver:
         driver.fill(30)
         driver.take_snapshot()
         driver.stop("m1", "m2", "m3")
@@ -47,13 +47,13 @@ def driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterat
         yield driver
 
 
-def surviving_directories(driver: RecoveryRig) -> dict[str, Path]:
+def surviving_directories(driver: RecoveryDriver) -> dict[str, Path]:
     return {"m1": driver.data_dir("m1"), "m2": driver.data_dir("m2"), "store": driver.directory / "store"}
 
 
-def reset_and_plan(driver: RecoveryRig) -> Plan:
+def reset_and_plan(driver: RecoveryDriver) -> Plan:
     """Recreate the failure and plan a restore. m1 runs without quorum, m2 is stopped, and m3 has lost its data."""
-    driver.end_all()
+    driver.stop_all()
     for member in driver.cluster.members:
         for directory in (member.data_dir, *driver.set_aside_directories(member.name)):
             shutil.rmtree(directory, ignore_errors=True)
@@ -66,7 +66,7 @@ def reset_and_plan(driver: RecoveryRig) -> Plan:
     return plan
 
 
-def run_until_killed(driver: RecoveryRig, *args: str, after_entry: int) -> bool:
+def run_until_killed(driver: RecoveryDriver, *args: str, after_entry: int) -> bool:
     """Run a `recover` command and delete its local state. Return False if it finished before it could be killed."""
     command = [sys.executable, "-c", CRASHING_CLI, str(after_entry), "recover", *args, "--yes"]
     result = subprocess.run(command, cwd=driver.directory, capture_output=True, text=True, timeout=240, check=False)
@@ -75,11 +75,11 @@ def run_until_killed(driver: RecoveryRig, *args: str, after_entry: int) -> bool:
     return result.returncode != 0
 
 
-def killed_recoveries(driver: RecoveryRig, *, every_entry: bool, include_finished: bool) -> Iterator[Plan]:
+def killed_recoveries(driver: RecoveryDriver, *, every_entry: bool, include_finished: bool) -> Iterator[Plan]:
     """Yield the plan of each killed recovery. Without `every_entry`, one recovery is killed as its members start."""
     plan = reset_and_plan(driver)
     start_entry = 2 * [step.kind for step in plan.steps].index("start-etcd") + 3
-    last_entry = entry_count(plan) if include_finished else entry_count(plan) - 1
+    last_entry = expected_entry_count(plan) if include_finished else expected_entry_count(plan) - 1
     entries = range(1, last_entry + 1) if every_entry else [start_entry]
     for entry in entries:
         if entry != entries[0]:
@@ -88,7 +88,7 @@ def killed_recoveries(driver: RecoveryRig, *, every_entry: bool, include_finishe
         yield plan
 
 
-def take_over(driver: RecoveryRig, *args: str) -> None:
+def take_over(driver: RecoveryDriver, *args: str) -> None:
     """Run a `recover` command with --take-over, and assert that it succeeds and releases the lock."""
     result = driver.cli("recover", *args, "--take-over")
     assert result.status == 0, result.err
@@ -96,7 +96,7 @@ def take_over(driver: RecoveryRig, *args: str) -> None:
     driver.delete_local_state()
 
 
-def assert_aborted_with_original_data(driver: RecoveryRig, plan: Plan) -> None:
+def assert_aborted_with_original_data(driver: RecoveryDriver, plan: Plan) -> None:
     original = driver.directory / "original"
     assert driver.progress(plan).state is RecoveryState.ABORTED
     assert file_digests(driver.data_dir("m2")) == file_digests(original / "m2")
@@ -113,7 +113,7 @@ def file_digests(directory: Path) -> dict[Path, bytes]:
 
 
 @once_or_after_every_entry
-def test_killed_recovery_is_resumed(driver: RecoveryRig, every_entry: bool) -> None:
+def test_killed_recovery_is_resumed(driver: RecoveryDriver, every_entry: bool) -> None:
     for plan in killed_recoveries(driver, every_entry=every_entry, include_finished=True):
         take_over(driver, "resume", plan.recovery_id)
 
@@ -125,7 +125,7 @@ def test_killed_recovery_is_resumed(driver: RecoveryRig, every_entry: bool) -> N
 
 
 @once_or_after_every_entry
-def test_killed_recovery_is_aborted(driver: RecoveryRig, every_entry: bool) -> None:
+def test_killed_recovery_is_aborted(driver: RecoveryDriver, every_entry: bool) -> None:
     # A finished recovery cannot be aborted.
     for plan in killed_recoveries(driver, every_entry=every_entry, include_finished=False):
         take_over(driver, "abort", plan.recovery_id, "--yes")
@@ -135,8 +135,8 @@ def test_killed_recovery_is_aborted(driver: RecoveryRig, every_entry: bool) -> N
 
 @pytest.mark.matrix
 @pytest.mark.timeout(3600)
-def test_killed_abort_is_finished_by_a_second_abort(driver: RecoveryRig) -> None:
-    run_entry = entry_count(reset_and_plan(driver)) * 3 // 4
+def test_killed_abort_is_finished_by_a_second_abort(driver: RecoveryDriver) -> None:
+    run_entry = expected_entry_count(reset_and_plan(driver)) * 3 // 4
     for abort_entry in range(run_entry, 2 * run_entry):
         plan = reset_and_plan(driver)
         assert run_until_killed(driver, "run", "--plan", "plan.json", after_entry=run_entry)

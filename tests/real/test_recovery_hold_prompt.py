@@ -10,7 +10,7 @@ from kubernetes.client import AppsV1Api
 
 from builders.command_line import CommandLine
 from etcd_dr.cli.recovery.wizard import plan_interactively
-from fakes.statefulset import SetDocuments
+from fakes.statefulset import StatefulSetDocuments
 from real.peers.kube_apiserver import KubeApiserver
 
 
@@ -24,9 +24,9 @@ def test_prompt_appears_only_if_scheduling_is_not_already_blocked(
 ) -> None:
     server = fresh_kube_cluster(newer_kube_programs)  # Kubernetes 1.20 has no scheduling gates
     namespace = server.make_namespace("shop")
-    documents = SetDocuments(namespace)
+    documents = StatefulSetDocuments(namespace)
     if is_blocked:
-        documents.hold()
+        documents.block_scheduling()
     pvc_spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     documents.spec["volumeClaimTemplates"][0]["spec"] = pvc_spec
     statefulset = {"metadata": {"name": "etcd"}, "spec": documents.spec}

@@ -10,31 +10,31 @@ from pathlib import Path
 
 import pytest
 
-from fakes.until import until
+from fakes.polling import eventually
+from real.local_nodes import LocalNodes
 from real.peers.local_cluster import LocalCluster
-from real.recovering_nodes import Nodes
 
 
 @pytest.fixture
-def nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Nodes:
+def nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> LocalNodes:
     """One member with 50 keys, and a snapshot of them."""
-    nodes = Nodes(fresh_cluster(size=1), tmp_path)
+    nodes = LocalNodes(fresh_cluster(size=1), tmp_path)
     nodes.fill_and_save()
     return nodes
 
 
-def write(nodes: Nodes, revisions: int) -> None:
+def write(nodes: LocalNodes, revisions: int) -> None:
     with nodes.cluster.gateway() as gateway:
         for number in range(revisions):
-            gateway.put_through(b"/registry/later/%d" % number, b"later")
+            gateway.put_with_retries(b"/registry/later/%d" % number, b"later")
 
 
-def bootstrap_again(nodes: Nodes) -> None:
+def bootstrap_again(nodes: LocalNodes) -> None:
     nodes.wipe("m1")
     nodes.cluster.member("m1").start()
 
 
-def test_restore_of_an_emptied_cluster_points_to_the_discarded_writes(nodes: Nodes, tmp_path: Path) -> None:
+def test_restore_of_an_emptied_cluster_points_to_the_discarded_writes(nodes: LocalNodes, tmp_path: Path) -> None:
     bootstrap_again(nodes)
     write(nodes, 20)
     plan = nodes.plan("--roll-back")
@@ -49,7 +49,7 @@ def test_restore_of_an_emptied_cluster_points_to_the_discarded_writes(nodes: Nod
     assert b"/registry/later/19" in (tmp_path / "discarded.db").read_bytes()
 
 
-def test_emptied_cluster_that_passed_the_snapshot_revision_has_an_unknown_loss(nodes: Nodes) -> None:
+def test_emptied_cluster_that_passed_the_snapshot_revision_has_an_unknown_loss(nodes: LocalNodes) -> None:
     bootstrap_again(nodes)
     write(nodes, 70)
 
@@ -59,10 +59,10 @@ def test_emptied_cluster_that_passed_the_snapshot_revision_has_an_unknown_loss(n
     assert result["report"]["real_loss_revisions"] is None
 
 
-def test_report_counts_the_writes_after_the_plan_was_created(nodes: Nodes) -> None:
+def test_report_counts_the_writes_after_the_plan_was_created(nodes: LocalNodes) -> None:
     # File times have a resolution of one second, and the data directory must be known to predate the snapshot.
     created_at = int(time.time())
-    until(lambda: time.time() >= created_at + 1)
+    eventually(lambda: time.time() >= created_at + 1)
     assert nodes.cli("snapshot", "save").status == 0
     write(nodes, 5)
     plan = nodes.plan("--roll-back")

@@ -9,8 +9,8 @@ import pytest
 
 from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.errors import StepFailed
-from real.peers.control_planes import Plane
-from real.recovery_rig import RecoveryRig, expecting_another_cluster
+from real.peers.control_planes import RunningControlPlane
+from real.recovery_driver import RecoveryDriver, expecting_another_cluster
 
 pytestmark = pytest.mark.matrix
 
@@ -18,23 +18,25 @@ pytestmark = pytest.mark.matrix
 @pytest.fixture(params=["static-pod", "systemd"])
 def plane(
     request: pytest.FixtureRequest,
-    static_pod_control_plane: Callable[..., Plane],
-    systemd_control_plane: Callable[..., Plane],
-) -> Plane:
+    static_pod_control_plane: Callable[..., RunningControlPlane],
+    systemd_control_plane: Callable[..., RunningControlPlane],
+) -> RunningControlPlane:
     return (static_pod_control_plane if request.param == "static-pod" else systemd_control_plane)(size=3)
 
 
 @pytest.fixture
-def driver(plane: Plane, tmp_path: Path) -> Iterator[RecoveryRig]:
-    with RecoveryRig(plane.cluster, tmp_path, control=plane.control) as driver:
+def driver(plane: RunningControlPlane, tmp_path: Path) -> Iterator[RecoveryDriver]:
+    with RecoveryDriver(plane.cluster, tmp_path, control=plane.control) as driver:
         yield driver
 
 
-def writers_run(plane: Plane) -> bool:
-    return all(plane.writer_runs(name) for name in ("m1", "m2", "m3"))
+def writers_run(plane: RunningControlPlane) -> bool:
+    return all(plane.is_writer_running(name) for name in ("m1", "m2", "m3"))
 
 
-def test_restores_a_snapshot_after_two_of_three_members_are_corrupted(driver: RecoveryRig, plane: Plane) -> None:
+def test_restores_a_snapshot_after_two_of_three_members_are_corrupted(
+    driver: RecoveryDriver, plane: RunningControlPlane
+) -> None:
     driver.fill(20)
     driver.take_snapshot()
     for member in driver.cluster.members[1:]:
@@ -51,7 +53,7 @@ def test_restores_a_snapshot_after_two_of_three_members_are_corrupted(driver: Re
     assert all(len(driver.set_aside_directories(name)) == 1 for name in ("m1", "m2", "m3"))
 
 
-def test_abort_reverts_a_failed_recovery_on_every_node(driver: RecoveryRig, plane: Plane) -> None:
+def test_abort_reverts_a_failed_recovery_on_every_node(driver: RecoveryDriver, plane: RunningControlPlane) -> None:
     driver.fill(20)
     driver.take_snapshot()
     original_ids = driver.ids()

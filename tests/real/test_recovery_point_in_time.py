@@ -12,25 +12,25 @@ import pytest
 
 from etcd_dr.domain.recovery.journal import parse_plan_file
 from etcd_dr.workflows.changes.read import read_change_log
-from fakes.until import until
+from fakes.polling import eventually
 from real.operator_process import OperatorUnderTest
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
-from real.recovery_rig import RecoveryRig
+from real.recovery_driver import RecoveryDriver
 
 _PREFIX = "/registry/configmaps/shop/"
 
 
 @pytest.fixture
-def driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
+def driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryDriver]:
     """One member, and a snapshot."""
-    with RecoveryRig(fresh_cluster(size=1), tmp_path) as driver:
+    with RecoveryDriver(fresh_cluster(size=1), tmp_path) as driver:
         driver.fill_and_save()
         yield driver
 
 
 @pytest.fixture
-def recorder(driver: RecoveryRig, tmp_path: Path) -> Iterator[OperatorUnderTest]:
+def recorder(driver: RecoveryDriver, tmp_path: Path) -> Iterator[OperatorUnderTest]:
     """An operator process that records all changes since the snapshot."""
     directory = tmp_path / "operator"
     directory.mkdir()
@@ -41,10 +41,10 @@ def recorder(driver: RecoveryRig, tmp_path: Path) -> Iterator[OperatorUnderTest]
     recorder.stop()
 
 
-def write_and_record(driver: RecoveryRig, recorder: OperatorUnderTest, *names: str) -> int:
+def write_and_record(driver: RecoveryDriver, recorder: OperatorUnderTest, *names: str) -> int:
     """Write these keys, wait until the stored change log contains them, and return the last revision."""
     with driver.cluster.gateway() as gateway:
-        revision = max(gateway.put_through((_PREFIX + name).encode(), name.encode()) for name in names)
+        revision = max(gateway.put_with_retries((_PREFIX + name).encode(), name.encode()) for name in names)
 
     def is_recorded() -> bool:
         return any(span.last >= revision for span in read_change_log(driver.snapshots.archive).spans)
@@ -56,24 +56,24 @@ def write_and_record(driver: RecoveryRig, recorder: OperatorUnderTest, *names: s
 def wait_for_next_second() -> datetime:
     """Wait until the next second starts, and return that time. --at has a resolution of one second."""
     next_second = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=1)
-    until(lambda: datetime.now(UTC) >= next_second)
+    eventually(lambda: datetime.now(UTC) >= next_second)
     return next_second
 
 
-def read_hash(driver: RecoveryRig, revision: int) -> int:
+def read_hash(driver: RecoveryDriver, revision: int) -> int:
     return driver.query(
         driver.cluster.endpoints[0], lambda member: member.hash_kv(revision=revision, deadline=20.0).hash
     )
 
 
-def read_value(driver: RecoveryRig, name: str) -> str:
+def read_value(driver: RecoveryDriver, name: str) -> str:
     tools = StockTools(driver.cluster.binaries)
     return tools.etcdctl(driver.cluster, "get", _PREFIX + name, "--print-value-only").strip()
 
 
 @pytest.mark.quick
 def test_change_log_recovers_the_latest_writes_and_then_reverts_a_mistake(
-    driver: RecoveryRig, recorder: OperatorUnderTest
+    driver: RecoveryDriver, recorder: OperatorUnderTest
 ) -> None:
     last_revision = write_and_record(driver, recorder, "settings", "prices")
     original_hash = read_hash(driver, last_revision)
@@ -108,7 +108,7 @@ def test_change_log_recovers_the_latest_writes_and_then_reverts_a_mistake(
     assert read_value(driver, "mistake") == ""
 
 
-def test_restore_command_uses_the_change_log(driver: RecoveryRig, recorder: OperatorUnderTest) -> None:
+def test_restore_command_uses_the_change_log(driver: RecoveryDriver, recorder: OperatorUnderTest) -> None:
     write_and_record(driver, recorder, "right")
     before_mistake = wait_for_next_second()
     wait_for_next_second()

@@ -14,8 +14,8 @@ from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi, require_r
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.domain.operator.requests import RequestPhase, RequestResource, RequestStatus
 from etcd_dr.errors import ApiDenied
-from fakes.until import until
-from real.kube_site import KubeSite, make_site
+from fakes.polling import eventually
+from real.chart_namespace import ChartNamespace, apply_chart_resources
 from real.peers.kube_apiserver import KubeApiserver
 from scenarios.recovery_controller import ControllerDriver, spec_patches
 
@@ -23,21 +23,23 @@ PODS = 'config.clusters[0].control_plane={"platform": "pods", "pods": {"stateful
 
 
 @pytest.fixture(scope="module")
-def site(kube_apiserver: KubeApiserver, stock_program: Callable[[str], Path]) -> Iterator[KubeSite]:
+def site(kube_apiserver: KubeApiserver, stock_program: Callable[[str], Path]) -> Iterator[ChartNamespace]:
     namespace = kube_apiserver.make_namespace("recovery")
     values = ("--set-json", PODS, "--set=recovery.enabled=true")
-    site = make_site(kube_apiserver, namespace, *values, stock_program=stock_program)
+    site = apply_chart_resources(kube_apiserver, namespace, *values, stock_program=stock_program)
     site.kubectl("wait", "--for=condition=Established", "crd/etcdrecoveries.etcd-dr.io")
-    until(lambda: "etcdrecoveries" in str(site.admin.get("/apis/etcd-dr.io/v1alpha1")))
+    eventually(lambda: "etcdrecoveries" in str(site.admin.get("/apis/etcd-dr.io/v1alpha1")))
     with closing(site.admin), closing(site.account):
         yield site
 
 
-def patch_spec(site: KubeSite, spec: dict[str, object]) -> None:
+def patch_spec(site: ChartNamespace, spec: dict[str, object]) -> None:
     site.kubectl("patch", "etcdrecovery", "night", "--type", "merge", "-p", json.dumps({"spec": spec}))
 
 
-def test_user_corrects_approves_and_retries_a_recovery_with_kubectl(site: KubeSite, recovery: RecoveryHarness) -> None:
+def test_user_corrects_approves_and_retries_a_recovery_with_kubectl(
+    site: ChartNamespace, recovery: RecoveryHarness
+) -> None:
     """The API server prunes fields that the CRD lacks, so every status must read back exactly as it was written."""
     api = KubernetesRequestApi(site.account, now=recovery.clock.now, holder="pod")
     driver = ControllerDriver(recovery, api)
@@ -68,7 +70,7 @@ def test_user_corrects_approves_and_retries_a_recovery_with_kubectl(site: KubeSi
 
     # A plan option that changes during the run has no effect.
     driver.on_next_etcd_start(lambda: patch_spec(site, {"noBump": True}))
-    recovery.plane.node("cp2").vanish("place_data")
+    recovery.control_plane.node("cp2").drop_connection("place_data")
     approval = spec_patches(driver.details.next_step)[0]
     patch_spec(site, approval)
     driver.reconcile()
@@ -86,7 +88,7 @@ def test_user_corrects_approves_and_retries_a_recovery_with_kubectl(site: KubeSi
     assert {"AwaitingApproval", "StepFailed", "Completed"} <= set(site.kubectl("get", "events").split())
 
 
-def test_permission_error_explains_how_to_bind_the_recovery_role(site: KubeSite) -> None:
+def test_permission_error_explains_how_to_bind_the_recovery_role(site: ChartNamespace) -> None:
     with pytest.raises(ApiDenied) as denied:
         require_recovery_permissions(StatefulSetApi(site.account, "etcd"))
 

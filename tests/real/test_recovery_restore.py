@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from builders.recovery import when_done
+from builders.recovery import after_step
 from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
@@ -17,24 +17,24 @@ from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.errors import EtcdError, StepFailed
 from real.peers.local_cluster import EtcdProcess, LocalCluster
-from real.recovery_rig import RecoveryRig, expecting_another_cluster
+from real.recovery_driver import RecoveryDriver, expecting_another_cluster
 
 
 @pytest.fixture
-def driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
-    with RecoveryRig(fresh_cluster(), tmp_path) as driver:
+def driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryDriver]:
+    with RecoveryDriver(fresh_cluster(), tmp_path) as driver:
         yield driver
 
 
 @pytest.fixture
-def single_node(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
-    with RecoveryRig(fresh_cluster(size=1), tmp_path) as driver:
+def single_node(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryDriver]:
+    with RecoveryDriver(fresh_cluster(size=1), tmp_path) as driver:
         yield driver
 
 
 @pytest.mark.every_etcd
 def test_restore_bumps_the_revision_and_saves_a_snapshot_for_the_next_restore(
-    driver: RecoveryRig, tmp_path: Path
+    driver: RecoveryDriver, tmp_path: Path
 ) -> None:
     """A watch that resumes from an old revision must fail instead of silently missing events (etcd #16028)."""
     if driver.cluster.binaries.release < (3, 4, 27):
@@ -60,7 +60,7 @@ def test_restore_bumps_the_revision_and_saves_a_snapshot_for_the_next_restore(
         assert int(response["compact_revision"]) > last_revision
         assert response["canceled"] is True
 
-    driver.end_all()
+    driver.stop_all()
     driver.wipe("m1", "m2", "m3")
     second_plan = driver.recommended_plan()
     assert second_plan.method is RecoveryMethod.RESTORE
@@ -70,7 +70,7 @@ def test_restore_bumps_the_revision_and_saves_a_snapshot_for_the_next_restore(
 
 
 @pytest.mark.every_etcd
-def test_restore_without_a_revision_bump_keeps_the_snapshot_hash(single_node: RecoveryRig) -> None:
+def test_restore_without_a_revision_bump_keeps_the_snapshot_hash(single_node: RecoveryDriver) -> None:
     revision = single_node.fill(20)
     snapshot_hash = single_node.take_snapshot().manifest.database.hash_kv
     single_node.wipe("m1")
@@ -84,7 +84,7 @@ def test_restore_without_a_revision_bump_keeps_the_snapshot_hash(single_node: Re
     assert verified["is_as_predicted"] is True
 
 
-def test_config_file_in_the_data_directory_survives_an_abort_and_a_restore(single_node: RecoveryRig) -> None:
+def test_config_file_in_the_data_directory_survives_an_abort_and_a_restore(single_node: RecoveryDriver) -> None:
     single_node.fill(20)
     single_node.take_snapshot()
     config = single_node.data_dir("m1") / "etcd.yaml"
@@ -102,7 +102,7 @@ def test_config_file_in_the_data_directory_survives_an_abort_and_a_restore(singl
     assert config.exists()
 
 
-def test_rebuild_from_a_running_survivor_keeps_all_applied_writes(driver: RecoveryRig) -> None:
+def test_rebuild_from_a_running_survivor_keeps_all_applied_writes(driver: RecoveryDriver) -> None:
     driver.fill(10)
     driver.take_snapshot()
     driver.fill(30)
@@ -121,7 +121,7 @@ def test_rebuild_from_a_running_survivor_keeps_all_applied_writes(driver: Recove
     assert Path(report.safety_copies["m1"]).stat().st_size > 0
 
 
-def test_rebuild_resumed_on_another_machine_fetches_the_stopped_survivor_again(driver: RecoveryRig) -> None:
+def test_rebuild_resumed_on_another_machine_fetches_the_stopped_survivor_again(driver: RecoveryDriver) -> None:
     """The survivor's data has already been replaced, so the recovery temporarily moves the old data back to read it."""
     driver.fill(10)
     driver.take_snapshot()
@@ -136,7 +136,7 @@ def test_rebuild_resumed_on_another_machine_fetches_the_stopped_survivor_again(d
         conflicting_file.touch()
 
     with pytest.raises(StepFailed, match="other etcd data already exists"):
-        driver.run(plan, on_entry=when_done("set-data-aside-m3", create_conflict))
+        driver.run(plan, on_entry=after_step("set-data-aside-m3", create_conflict))
     conflicting_file.unlink()
     driver.delete_local_state()
     driver.resume(plan)
@@ -158,7 +158,7 @@ def applied_revision(member: EtcdProcess) -> int:
 
 @pytest.mark.parametrize("has_caught_up", [False, pytest.param(True, marks=pytest.mark.matrix)])
 def test_wiped_member_is_replaced_while_the_others_serve(
-    driver: RecoveryRig, tmp_path: Path, has_caught_up: bool
+    driver: RecoveryDriver, tmp_path: Path, has_caught_up: bool
 ) -> None:
     """The member's configuration still has a discovery URL, which etcd rejects together with `initial-cluster`.
 
@@ -184,7 +184,7 @@ def test_wiped_member_is_replaced_while_the_others_serve(
                     time.sleep(0.02)
                 process.terminate(until=time.monotonic() + 20, check=lambda: None)
 
-    outcome = driver.run(plan, on_entry=when_done("start-etcd", stop_joining_member))
+    outcome = driver.run(plan, on_entry=after_step("start-etcd", stop_joining_member))
 
     assert plan.method is RecoveryMethod.REPLACE
     assert plan.chosen.target == "m2"

@@ -19,10 +19,10 @@ from etcd_dr.adapters.processes import find_process
 from fakes.node_keys import NodeKey
 from real.etcd_command_line import etcdctl_environment
 from real.kubeadm.machines import wait_for
+from real.local_nodes import LocalNodes
 from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.local_cluster import LocalCluster
-from real.recovering_nodes import Nodes
 
 
 class NodeWithTokens:
@@ -30,7 +30,7 @@ class NodeWithTokens:
 
     def __init__(self, server: KubeApiserver, directory: Path) -> None:
         self.server = server
-        self.nodes = Nodes(server.etcd, directory)
+        self.nodes = LocalNodes(server.etcd, directory)
         node_file = next((directory / "nodes").glob("*/node.json"))
         writer = {"name": "kube-apiserver", "command": server.command}
         node_file.write_text(json.dumps({**json.loads(node_file.read_text()), "writers": [writer]}))
@@ -105,12 +105,12 @@ def test_current_password_works_after_restoring_a_snapshot_with_the_old_password
     """The drill and the plan report the change, and the recovery sets the current password in the new cluster."""
     cluster = fresh_cluster(size=1)
     password = tmp_path / "password"
-    stock_tools.change(cluster, "put", "/registry/1", "v")
-    stock_tools.change(cluster, "user", "add", "root:before")
-    stock_tools.change(cluster, "user", "grant-role", "root", "root")
-    stock_tools.change(cluster, "user", "add", "bob:before")
-    stock_tools.change(cluster, "auth", "enable")
-    nodes = Nodes(cluster, tmp_path)
+    stock_tools.etcdctl_with_retries(cluster, "put", "/registry/1", "v")
+    stock_tools.etcdctl_with_retries(cluster, "user", "add", "root:before")
+    stock_tools.etcdctl_with_retries(cluster, "user", "grant-role", "root", "root")
+    stock_tools.etcdctl_with_retries(cluster, "user", "add", "bob:before")
+    stock_tools.etcdctl_with_retries(cluster, "auth", "enable")
+    nodes = LocalNodes(cluster, tmp_path)
     unprivileged = cluster.authority.issue("nobody", serves=False)
     login = {"cert": unprivileged.certificate, "key": unprivileged.key, "username": "root", "password_file": password}
     nodes.document["clusters"][0]["etcd"] |= {key: str(value) for key, value in login.items()}

@@ -31,7 +31,7 @@ def test_auditor_checks_the_signature_with_the_command_on_the_page(tmp_path: Pat
     cli = CommandLine(tmp_path, {"ETCD_DR_ENCRYPTION__ENABLED": "false"})
     key = tmp_path / "report.key"
     reports = tmp_path / "reports"
-    database = EtcdDatabase.of_keys(30).to_bytes()
+    database = EtcdDatabase.with_keys(30).to_bytes()
     (tmp_path / "etcd.db").write_bytes(database + hashlib.sha256(database).digest())
     assert cli("keygen", "--signing", "--to", key).status == 0
     assert cli("snapshot", "import", tmp_path / "etcd.db", "--store", cli.store, "--signing-key", key).status == 0

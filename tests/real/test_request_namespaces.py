@@ -11,22 +11,22 @@ import pytest
 from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
 from etcd_dr.domain.operator.requests import snapshot_record_status
 from fakes.catalog import snapshot
-from real.kube_site import KubeSite, make_site
+from real.chart_namespace import ChartNamespace, apply_chart_resources
 from real.peers.kube_apiserver import KubeApiserver
 
 
 @pytest.fixture
 def chart(
     kube_apiserver: KubeApiserver, kube_namespace: str, stock_program: Callable[[str], Path]
-) -> Iterator[KubeSite]:
-    chart = make_site(kube_apiserver, kube_namespace, stock_program=stock_program)
+) -> Iterator[ChartNamespace]:
+    chart = apply_chart_resources(kube_apiserver, kube_namespace, stock_program=stock_program)
     with closing(chart.admin), closing(chart.account):
         yield chart
 
 
 @pytest.mark.parametrize(("kind", "plural"), [("EtcdSnapshot", "etcdsnapshots"), ("EtcdDrill", "etcddrills")])
-def test_request_without_an_operator_is_pending_and_explains_why(chart: KubeSite, kind: str, plural: str) -> None:
-    chart.request(kind, "elsewhere")
+def test_request_without_an_operator_is_pending_and_explains_why(chart: ChartNamespace, kind: str, plural: str) -> None:
+    chart.create_request(kind, "elsewhere")
 
     status = chart.admin.get(chart.path(plural, "elsewhere"))["status"]
 
@@ -37,7 +37,7 @@ def test_request_without_an_operator_is_pending_and_explains_why(chart: KubeSite
     assert "namespace" in condition["message"]
 
 
-def test_record_of_a_stored_snapshot_does_not_keep_the_default_status(chart: KubeSite) -> None:
+def test_record_of_a_stored_snapshot_does_not_keep_the_default_status(chart: ChartNamespace) -> None:
     stored = snapshot("2026-08-20 03:00")
     requests = KubernetesRequestApi(chart.account, now=lambda: stored.taken_at, holder="test")
 

@@ -21,12 +21,12 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.context import fake_context
+from real.local_nodes import LocalNodes
 from real.operator_process import OperatorUnderTest
 from real.peers.azurite import Azurite
-from real.peers.local_cluster import LocalCluster, encoded
+from real.peers.local_cluster import LocalCluster, to_base64
 from real.peers.weed import WeedS3
 from real.quiet_cron import cron_of_half_a_day_ago
-from real.recovering_nodes import Nodes
 from real.slow_machine import LONG_ETCD_TIMEOUTS
 from real.store_settings import s3_section
 
@@ -34,11 +34,11 @@ from real.store_settings import s3_section
 def read_all_keys(cluster: LocalCluster) -> list[dict[str, str]]:
     """Return each key under /registry with its value and revisions."""
     with cluster.gateway() as gateway:
-        everything = {"key": encoded(b"/registry/"), "range_end": encoded(b"/registry0")}
-        return gateway.call_through("/v3/kv/range", everything)["kvs"]
+        everything = {"key": to_base64(b"/registry/"), "range_end": to_base64(b"/registry0")}
+        return gateway.call_with_retries("/v3/kv/range", everything)["kvs"]
 
 
-def configure_stores(nodes: Nodes, *, main, offsite) -> None:
+def configure_stores(nodes: LocalNodes, *, main, offsite) -> None:
     nodes.document["stores"] = [{"name": "main", **main}, {"name": "offsite", "prefix": "copies", **offsite}]
     nodes.document["clusters"][0].update(store="main", copies=[{"store": "offsite"}])
     nodes.document["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
@@ -51,7 +51,7 @@ def test_restores_to_the_last_recorded_second_from_azure_after_losing_s3_and_all
     identity = pyrage.x25519.Identity.generate()
     (tmp_path / "age.key").touch(mode=0o600)
     (tmp_path / "age.key").write_text(str(identity))
-    nodes = Nodes(fresh_cluster(size=3), tmp_path, encryption={"recipients": [str(identity.to_public())]})
+    nodes = LocalNodes(fresh_cluster(size=3), tmp_path, encryption={"recipients": [str(identity.to_public())]})
     s3 = fresh_s3()
     bucket = s3_section(s3, s3.make_bucket("backups"), tmp_path / "keys")
     container = azurite.settings(azurite.make_container(f"copy-{uuid.uuid4().hex}"), tmp_path / "keys")
@@ -60,7 +60,7 @@ def test_restores_to_the_last_recorded_second_from_azure_after_losing_s3_and_all
     )
     with nodes.cluster.gateway() as gateway:
         for number in range(20):
-            gateway.put_through(b"/registry/%d" % number, b"in the snapshot")
+            gateway.put_with_retries(b"/registry/%d" % number, b"in the snapshot")
 
     directory = tmp_path / "operator"
     directory.mkdir()
@@ -74,9 +74,9 @@ def test_restores_to_the_last_recorded_second_from_azure_after_losing_s3_and_all
     with OperatorUnderTest(directory, config) as operator:
         operator.wait_for_event("snapshot.committed")
         with nodes.cluster.gateway() as gateway:
-            gateway.call_through("/v3/kv/deleterange", {"key": encoded(b"/registry/0")})
-            gateway.put_through(b"/registry/1", b"updated after the snapshot")
-            revision = gateway.put_through(b"/registry/last", b"created after the snapshot")
+            gateway.call_with_retries("/v3/kv/deleterange", {"key": to_base64(b"/registry/0")})
+            gateway.put_with_retries(b"/registry/1", b"updated after the snapshot")
+            revision = gateway.put_with_retries(b"/registry/last", b"created after the snapshot")
         expected = read_all_keys(nodes.cluster)
         operator.wait_for(
             lambda: can_restore(nodes.document["stores"][1], revision), "last write in the copy", every=0.5
@@ -103,9 +103,9 @@ def can_restore(store_settings: dict[str, Any], revision: int) -> bool:
 
 
 @pytest.fixture
-def nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Nodes:
+def nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> LocalNodes:
     """A single member with one snapshot in each of two directory stores."""
-    nodes = Nodes(fresh_cluster(size=1), tmp_path)
+    nodes = LocalNodes(fresh_cluster(size=1), tmp_path)
     nodes.document["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
     nodes.write()
     nodes.fill_and_save()
@@ -119,7 +119,7 @@ def nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Nodes:
 
 
 def test_rolls_back_with_a_safety_snapshot_in_the_copy_if_the_main_store_lacks_credentials(
-    nodes: Nodes, tmp_path: Path
+    nodes: LocalNodes, tmp_path: Path
 ) -> None:
     bucket = {"bucket": "backups", "endpoint": "http://127.0.0.1:1", "credentials_file": str(tmp_path / "lost")}
     nodes.document["stores"][0] = {"name": "main", "s3": bucket}
@@ -136,10 +136,10 @@ def test_rolls_back_with_a_safety_snapshot_in_the_copy_if_the_main_store_lacks_c
     assert len(list(tmp_path.glob("offsite/copies/v1/prod/snapshots/*/manifest.json"))) == 3
 
 
-def test_restore_from_a_selected_copy_is_journaled_in_both_stores(nodes: Nodes, tmp_path: Path) -> None:
+def test_restore_from_a_selected_copy_is_journaled_in_both_stores(nodes: LocalNodes, tmp_path: Path) -> None:
     expected = read_all_keys(nodes.cluster)
     with nodes.cluster.gateway() as gateway:
-        gateway.put_through(b"/registry/unwanted", b"only in the main store")
+        gateway.put_with_retries(b"/registry/unwanted", b"only in the main store")
     assert nodes.cli("snapshot", "save", "--store", "main").status == 0
     nodes.wipe("m1")
 
@@ -153,7 +153,7 @@ def test_restore_from_a_selected_copy_is_journaled_in_both_stores(nodes: Nodes, 
         assert [recovery["state"] for recovery in status.document["recoveries"]] == ["finished"]
 
 
-def test_lock_in_a_copy_blocks_restores_and_defragmentation(nodes: Nodes, tmp_path: Path) -> None:
+def test_lock_in_a_copy_blocks_restores_and_defragmentation(nodes: LocalNodes, tmp_path: Path) -> None:
     lock = RecoveryLock(recovery_id="other", by="bob@office", place="/state", since=datetime.now(UTC))
     recoveries = tmp_path / "offsite/copies/v1/prod/recoveries"
     recoveries.mkdir()

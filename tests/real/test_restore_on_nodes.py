@@ -53,8 +53,8 @@ def test_kubeadm_cluster_is_restored_with_one_command(
     assert result.status == 0, result.output
     assert len(result.prompts) <= 3
     assert "a test pod ran on" in result.output
-    assert site.cluster.ask("configmap", "kept")["data"] == {"word": "before"}
-    site.cluster.wait_until_it_works()
+    assert site.cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
+    site.cluster.wait_until_pods_run()
 
 
 @pytest.mark.matrix
@@ -67,7 +67,7 @@ def test_kubeadm_tutorial(make_site: Callable[..., KubeadmSite], stock_program: 
     result = root.run_in_terminal(f"{CREDENTIALS}\n{KUBEADM.real_restore()}")
 
     assert result.status == 0, result.output
-    assert site.cluster.ask("configmap", "kept")["data"] == {"word": "before"}
+    assert site.cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
 
 
 @pytest.mark.matrix
@@ -81,7 +81,7 @@ def test_systemd_tutorial_with_real_systemd(make_site: Callable[..., KubeadmSite
     result = root.run_in_terminal(SYSTEMD.real_restore())
 
     assert result.status == 0, result.output
-    assert site.cluster.ask("configmap", "kept")["data"] == {"word": "before"}
+    assert site.cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
     root.succeed("systemctl is-active etcd-dr")
 
 
@@ -107,7 +107,7 @@ def test_commands_on_a_kubeadm_node_need_no_flags(
 
         assert result.returncode in ((0, 1) if command in ("health", "doctor") else (0,)), result.stdout + result.stderr
         assert result.stderr.count("detected etcd as a static pod") == 1
-    assert site.cluster.ask("configmap", "prices", "-n", "shop")["data"] == {"tea": "3"}
+    assert site.cluster.get_json("configmap", "prices", "-n", "shop")["data"] == {"tea": "3"}
 
     with_values = user.succeed("sudo etcd-dr members --config /root/values.yaml -o json")
     assert [member["label"] for member in json.loads(with_values.stdout)["members"]] == ["cp1"]

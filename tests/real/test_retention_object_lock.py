@@ -12,7 +12,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import commit_snapshot
 from etcd_dr.workflows.snapshots.retention import apply_retention
-from fakes.catalog import moment, snapshot
+from fakes.catalog import snapshot, utc_time
 from fakes.context import fake_context
 from real.peers.weed import WeedS3
 from real.store_settings import open_bucket, s3_section
@@ -51,7 +51,7 @@ def test_keeps_locked_snapshots_intact_and_deletes_all_versions_of_others(
         assert {entry.key: entry.size_bytes for entry in store.list(LAYOUT.snapshots)} == expected_sizes
     assert [entry.manifest for entry in catalog.snapshots] == [locked.manifest, on_hold.manifest, newest.manifest]
     assert [skipped.snapshot_id for skipped in outcome.locked] == [locked.id, on_hold.id]
-    assert outcome.locked[0].lock.until > moment("2026-08-20")
+    assert outcome.locked[0].lock.until > utc_time("2026-08-20")
     assert [decision.id for decision in outcome.removed] == [unlocked.id]
     assert outcome.freed_bytes >= len(BODY)
     assert not client.list_object_versions(Bucket=bucket, Prefix=LAYOUT.folder(unlocked.id)).get("Versions")

@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from builders.recovery import when_done
+from builders.recovery import after_step
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from real.peers.local_cluster import LocalCluster
-from real.recovery_rig import RecoveryRig
+from real.recovery_driver import RecoveryDriver
 
 
 @pytest.fixture
-def emptied(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
+def emptied(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryDriver]:
     """A cluster that had 200 keys in its snapshot, lost its disk, and has accepted 5 writes since."""
-    with RecoveryRig(fresh_cluster(size=1), tmp_path) as driver:
+    with RecoveryDriver(fresh_cluster(size=1), tmp_path) as driver:
         driver.fill(200)
         driver.take_snapshot()
         driver.wipe("m1")
@@ -25,7 +25,7 @@ def emptied(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Itera
         yield driver
 
 
-def test_safety_snapshot_is_marked_and_at_warns_before_it_selects_it(emptied: RecoveryRig, tmp_path: Path) -> None:
+def test_safety_snapshot_is_marked_and_at_warns_before_it_selects_it(emptied: RecoveryDriver, tmp_path: Path) -> None:
     good = emptied.snapshots.catalog.newest
     default_sources = []
 
@@ -33,7 +33,7 @@ def test_safety_snapshot_is_marked_and_at_warns_before_it_selects_it(emptied: Re
         default_sources.append(emptied.snapshots.catalog.newest_verified)
         time.sleep(1)  # --at has a resolution of one second, and must distinguish the snapshots
 
-    emptied.run(emptied.recommended_plan(), on_entry=when_done("take-snapshot", after_snapshot))
+    emptied.run(emptied.recommended_plan(), on_entry=after_step("take-snapshot", after_snapshot))
 
     _, safety, _ = emptied.snapshots.catalog.snapshots
     assert default_sources[0].id == good.id  # a recovery that is interrupted here must not prefer the empty data

@@ -58,7 +58,7 @@ def test_members_restored_from_one_database_form_a_working_cluster(
     cluster = fresh_cluster()
     with cluster.gateway() as gateway:
         for number in range(30):
-            gateway.put_through(b"key-%d" % number, b"before")
+            gateway.put_with_retries(b"key-%d" % number, b"before")
     snapshot = stock_tools.save_snapshot(cluster, tmp_path / "saved.db")
     first, *others = cluster.members
     for member in cluster.members:
@@ -81,14 +81,14 @@ def test_members_restored_from_one_database_form_a_working_cluster(
 
     assert len(hashes(cluster, stock_tools)) == 1
     assert stock_tools.etcdctl(cluster, "get", "key-29", "--print-value-only") == "before\n"
-    stock_tools.change(cluster, "put", "key-29", "after")
+    stock_tools.etcdctl_with_retries(cluster, "put", "key-29", "after")
     revision = json.loads(stock_tools.etcdctl(cluster, "get", "key-29", "-w", "json"))["header"]["revision"]
-    stock_tools.change(cluster, "compact", str(revision))
+    stock_tools.etcdctl_with_retries(cluster, "compact", str(revision))
     for member in cluster.members:
         stock_tools.etcdctl(cluster, "defrag", endpoints=(member.endpoint,))
         member.restart()
     cluster.wait_until_healthy()
-    stock_tools.change(cluster, "put", "key-30", "after")
+    stock_tools.etcdctl_with_retries(cluster, "put", "key-30", "after")
     assert len(hashes(cluster, stock_tools)) == 1
     for number, _ in enumerate(cluster.members):
         again = stock_tools.save_snapshot(cluster, tmp_path / f"again-{number}.db", member=number)

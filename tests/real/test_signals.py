@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 
-from real.peers.silent_server import silent_port
+from real.peers.unresponsive_server import unresponsive_port
 
 WAITS_FOR_A_LOCK = """
 import signal, subprocess, threading
@@ -75,5 +75,5 @@ except grpc.RpcError as error:
 
 def test_main_thread_handles_a_signal_while_waiting_for_a_grpc_stream() -> None:
     """gRPC restarts its wait after each interruption, so too frequent wake-ups would keep the thread blocked."""
-    with silent_port() as port:
+    with unresponsive_port() as port:
         assert run_with_signals(WAITS_FOR_A_MEMBER, port) == ["ready\n", "CANCELLED\n"]

@@ -40,7 +40,7 @@ from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import EtcdBinaries, LocalCluster
 from real.peers.tcp_proxy import TcpProxy
 from real.peers.weed import READER, WeedS3
-from real.snapshot_rig import SnapshotRig, TriggeredProgress, fill, open_directory, wait_until_applied
+from real.snapshot_harness import LiveSnapshotHarness, TriggeredProgress, fill, open_directory, wait_until_applied
 from real.store_settings import open_bucket, s3_section
 
 PASSED = dict.fromkeys(
@@ -62,7 +62,7 @@ def test_snapshot_is_verified_and_readable_with_standard_tools(
     """In a disaster, age, zstd and etcdutl are enough to restore the database."""
     load_writer(shared_cluster, seed=1).wait_for(100)
     with closing(open_bucket(s3_section(s3_server, s3_bucket, tmp_path / "keys"))) as store:
-        harness = SnapshotRig(shared_cluster, store, tmp_path)
+        harness = LiveSnapshotHarness(shared_cluster, store, tmp_path)
 
         outcome = harness.take()
         fetched = harness.fetch(outcome.snapshot, tmp_path / "fetched.db").path
@@ -89,11 +89,11 @@ def test_snapshot_that_races_compactions_is_still_consistent(
     shared_cluster: LocalCluster, load_writer: Callable[..., LoadWriter], tmp_path: Path
 ) -> None:
     """The compactions keep 1,000 revisions, which is a second or two of writes."""
-    load = load_writer(shared_cluster, seed=2, keeps=1000)
+    load = load_writer(shared_cluster, seed=2, retained_revisions=1000)
     load.wait_until_compacted()
     compactions_before = load.compactions
     verifications = []
-    harness = SnapshotRig(shared_cluster, open_directory(tmp_path / "store"), tmp_path)
+    harness = LiveSnapshotHarness(shared_cluster, open_directory(tmp_path / "store"), tmp_path)
 
     while len(verifications) < 3 or load.compactions == compactions_before:
         verifications.append(harness.take().snapshot.newest_verifications[VerificationLevel.CONSISTENT])
@@ -110,7 +110,7 @@ def test_snapshot_of_a_learner_is_checked_against_the_voter(
         revision = gateway.put(b"/key", b"value")
     learner = cluster.add_learner()
     wait_until_applied(learner, revision)
-    harness = SnapshotRig(cluster, open_directory(tmp_path / "store"), tmp_path)
+    harness = LiveSnapshotHarness(cluster, open_directory(tmp_path / "store"), tmp_path)
 
     outcome = harness.take()
     reverified = harness.verify(outcome.snapshot, up_to=VerificationLevel.CONSISTENT)
@@ -138,14 +138,16 @@ REOPENS_BY_PATH = (3, 5, 22)
 
 
 @pytest.fixture
-def harness(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> SnapshotRig:
+def harness(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> LiveSnapshotHarness:
     """A directory store and one member with enough data to inject a fault in mid-stream."""
     cluster = fresh_cluster(size=1)
     fill(cluster, megabytes=MEGABYTES)
-    return SnapshotRig(cluster, open_directory(tmp_path / "store"), tmp_path)
+    return LiveSnapshotHarness(cluster, open_directory(tmp_path / "store"), tmp_path)
 
 
-def fail_snapshot(harness: SnapshotRig, fault: Callable[[], object], *, after_bytes: int = 2 * MIB) -> EtcdDrError:
+def fail_snapshot(
+    harness: LiveSnapshotHarness, fault: Callable[[], object], *, after_bytes: int = 2 * MIB
+) -> EtcdDrError:
     """Inject a fault in the middle of a snapshot stream, and return the resulting error."""
     harness.progress = TriggeredProgress(fault, after_bytes=after_bytes)
     with pytest.raises(EtcdDrError) as raised:
@@ -153,7 +155,7 @@ def fail_snapshot(harness: SnapshotRig, fault: Callable[[], object], *, after_by
     return raised.value
 
 
-def test_cleans_up_after_a_stall_a_cancellation_and_a_member_crash(harness: SnapshotRig) -> None:
+def test_cleans_up_after_a_stall_a_cancellation_and_a_member_crash(harness: LiveSnapshotHarness) -> None:
     """A paused member keeps its connection open without responding. Cancellation must not wait for it."""
     [member] = harness.cluster.members
     long_limits = replace(harness.limits, stall_deadline=3600)
@@ -191,7 +193,7 @@ def test_fails_if_the_member_cannot_read_its_database(
     cluster = fresh_cluster(size=1)
     fill(cluster, megabytes=2)
     database = cluster.members[0].data_dir / "member" / "snap" / "db"
-    harness = SnapshotRig(cluster, open_directory(tmp_path / "store"), tmp_path)
+    harness = LiveSnapshotHarness(cluster, open_directory(tmp_path / "store"), tmp_path)
     database.rename(database.with_name("moved-away"))
 
     with pytest.raises((StreamBroken, MemberUnreachable)) as raised:
@@ -204,7 +206,7 @@ def test_fails_if_the_member_cannot_read_its_database(
 
 
 def test_cleans_up_after_a_denied_write_a_full_disk_and_a_store_crash(
-    harness: SnapshotRig, fresh_s3: Callable[..., WeedS3], tmp_path: Path
+    harness: LiveSnapshotHarness, fresh_s3: Callable[..., WeedS3], tmp_path: Path
 ) -> None:
     """A store crash leaves at most an unfinished upload, which a later sweep removes."""
     server = fresh_s3()
@@ -212,11 +214,11 @@ def test_cleans_up_after_a_denied_write_a_full_disk_and_a_store_crash(
     with closing(open_bucket(s3_section(server, bucket, tmp_path / "reader", identity=READER))) as harness.store:
         with pytest.raises(StoreDenied):
             harness.take()
-        assert harness.events.of("snapshot.member_chosen") == []
+        assert harness.events.named("snapshot.member_chosen") == []
         harness.assert_no_leftovers()
 
     def kill_store_during_upload() -> None:
-        harness.cluster.members[0].wait_until(lambda: bool(harness.unfinished), deadline_seconds=120)
+        harness.cluster.members[0].wait_until(lambda: bool(harness.unfinished_uploads), deadline_seconds=120)
         server.kill()
 
     with closing(open_bucket(s3_section(server, bucket, tmp_path / "keys", attempts=2))) as harness.store:
@@ -228,13 +230,13 @@ def test_cleans_up_after_a_denied_write_a_full_disk_and_a_store_crash(
 
         assert isinstance(fail_snapshot(harness, kill_store_during_upload, after_bytes=12 * MIB), StoreUnreachable)
         server.start()
-        assert harness.visible == []
+        assert harness.stored_keys == []
         assert harness.scratch_files == []
         assert len(sweep_tomorrow(harness).removed) == 1
         harness.assert_no_leftovers()
 
 
-def sweep_tomorrow(harness: SnapshotRig) -> SweepOutcome:
+def sweep_tomorrow(harness: LiveSnapshotHarness) -> SweepOutcome:
     later = fake_context(clock=FakeClock(harness.clock.now() + timedelta(hours=25)))
     return sweep_uploads(harness.archive.with_context(later), grace=timedelta(hours=24))
 
@@ -250,7 +252,7 @@ def limit_file_size() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
-def wait_for_scratch(harness: SnapshotRig, process: subprocess.Popen[bytes]) -> None:
+def wait_for_scratch(harness: LiveSnapshotHarness, process: subprocess.Popen[bytes]) -> None:
     """Return when the process has written some of its scratch file."""
     while process.poll() is None:
         with contextlib.suppress(FileNotFoundError):  # A listed file was deleted.
@@ -261,7 +263,7 @@ def wait_for_scratch(harness: SnapshotRig, process: subprocess.Popen[bytes]) -> 
 
 
 def test_sigterm_cleans_up_and_the_next_run_cleans_up_after_sigkill(
-    harness: SnapshotRig, tcp_proxy: Callable[[int], TcpProxy], tmp_path: Path
+    harness: LiveSnapshotHarness, tcp_proxy: Callable[[int], TcpProxy], tmp_path: Path
 ) -> None:
     """The proxy stalls the stream, so the snapshot cannot finish before the signal arrives."""
     proxy = tcp_proxy(harness.cluster.members[0].settings.client_port)
@@ -286,7 +288,7 @@ def test_sigterm_cleans_up_and_the_next_run_cleans_up_after_sigkill(
     harness.assert_no_leftovers()
 
     assert interrupt_save(signal.SIGKILL) == -signal.SIGKILL
-    assert harness.visible == []
+    assert harness.stored_keys == []
     assert len(harness.scratch_files) == 1
 
     stdout, stderr = start().communicate()
@@ -295,4 +297,4 @@ def test_sigterm_cleans_up_and_the_next_run_cleans_up_after_sigkill(
     assert stdout, stderr
     assert [str(snapshot.id) for snapshot in harness.catalog.snapshots] == [json.loads(stdout)["snapshot"]["id"]]
     assert harness.scratch_files == []
-    assert harness.unfinished == []
+    assert harness.unfinished_uploads == []

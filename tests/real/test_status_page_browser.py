@@ -16,10 +16,10 @@ from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import Failure
 from etcd_dr.web.monthly_report import render_report
 from fakes.catalog import catalog_of, snapshot
-from fakes.objectives import drilled
-from fakes.observations import healthy, silent, without_quorum
-from fakes.page_client import TOKEN, PageClient, served
-from fakes.status_board import kept, report_of
+from fakes.objectives import with_passed_drill
+from fakes.observations import healthy, with_unreachable, without_quorum
+from fakes.page_client import TOKEN, PageClient, serve_status_page
+from fakes.status_board import example_catalog, recent_health_report
 from real.peers.chromium import Chromium, Tab, find_chromium
 from tools.page_pictures import MAX_BYTES, SCREENSHOTS, take_screenshots
 
@@ -40,14 +40,14 @@ def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Chromium]:
 def browser(chromium: Chromium) -> Iterator[Chromium]:
     """Close the tabs after each test, because they would keep refreshing."""
     yield chromium
-    for target in chromium.ask("Target.getTargets")["targetInfos"]:
+    for target in chromium.send("Target.getTargets")["targetInfos"]:
         if target["type"] == "page" and target["url"] != "about:blank":
-            chromium.ask("Target.closeTarget", targetId=target["targetId"])
+            chromium.send("Target.closeTarget", targetId=target["targetId"])
 
 
 @pytest.fixture
 def client() -> Iterator[PageClient]:
-    with served() as client:
+    with serve_status_page() as client:
         yield client
 
 
@@ -57,7 +57,7 @@ def address(client: PageClient, path: str = "/") -> str:
 
 def refresh(tab: Tab) -> Tab:
     """Trigger a refresh with a visibility change, and wait until it completes."""
-    tab.value(
+    tab.evaluate(
         "document.getElementById('live').className = 'live'; document.dispatchEvent(new Event('visibilitychange'))"
     )
     tab.wait_for("document.getElementById('live').classList.contains('renewed')")
@@ -99,12 +99,12 @@ def test_page_refreshes_without_errors_and_is_legible_on_a_phone(
     """The page fits in 360 pixels. Text has a contrast of 4.5:1 (WCAG 2.2 AA) in light and dark mode."""
     tab = refresh(browser.open(address(client, path), width=360, height=740))
 
-    assert tab.complaints == []
-    assert tab.value("getComputedStyle(document.querySelector('main')).maxWidth") != "none"
-    assert tab.value("document.documentElement.scrollWidth") <= 360
-    assert tab.value(_FIND_LOW_CONTRAST_TEXT) == []
-    tab.ask("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": "dark"}])
-    assert tab.value(_FIND_LOW_CONTRAST_TEXT) == []
+    assert tab.console_errors == []
+    assert tab.evaluate("getComputedStyle(document.querySelector('main')).maxWidth") != "none"
+    assert tab.evaluate("document.documentElement.scrollWidth") <= 360
+    assert tab.evaluate(_FIND_LOW_CONTRAST_TEXT) == []
+    tab.send("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": "dark"}])
+    assert tab.evaluate(_FIND_LOW_CONTRAST_TEXT) == []
 
 
 _START_DELAYED_REFRESH = """
@@ -120,44 +120,46 @@ _START_DELAYED_REFRESH = """
 
 def test_page_shows_changes_and_a_lost_connection_without_reloading(browser: Chromium) -> None:
     """Changes are announced to screen readers, and a late response does not overwrite newer data."""
-    with served() as client:
+    with serve_status_page() as client:
         tab = refresh(browser.open(address(client, "/clusters/prod")))
-        tab.value(_START_DELAYED_REFRESH)
+        tab.evaluate(_START_DELAYED_REFRESH)
 
-        client.board.update("prod", catalog=kept(newest="stored"))
+        client.board.update("prod", catalog=example_catalog(newest="stored"))
         refresh(tab).wait_for("document.querySelector('#verdict.yes-but') !== null")
-        tab.value("window.releaseResponse(), new Promise((resolve) => setTimeout(resolve, 100))")
-        assert tab.value("document.querySelector('#verdict.yes-but') && document.title").startswith(
+        tab.evaluate("window.releaseResponse(), new Promise((resolve) => setTimeout(resolve, 100))")
+        assert tab.evaluate("document.querySelector('#verdict.yes-but') && document.title").startswith(
             "yes, with warnings: prod"
         )
 
-        client.board.update("prod", report=report_of(without_quorum(silent(healthy(3), "m2", "m3")), "prod"))
+        client.board.update(
+            "prod", report=recent_health_report(without_quorum(with_unreachable(healthy(3), "m2", "m3")), "prod")
+        )
         refresh(tab).wait_for("document.querySelector('#verdict .quorum.no') !== null")
-        assert tab.value("typeof window.releaseResponse") == "function", "the page was reloaded"
+        assert tab.evaluate("typeof window.releaseResponse") == "function", "the page was reloaded"
         assert (
-            tab.value("document.getElementById('said').textContent")
+            tab.evaluate("document.getElementById('said').textContent")
             == "prod, recoverable now: yes, with warnings; quorum: lost"
         )
-        assert "etcd-dr recover assess --cluster prod" in tab.value("document.querySelector('#verdict').innerText")
+        assert "etcd-dr recover assess --cluster prod" in tab.evaluate("document.querySelector('#verdict').innerText")
 
     for _ in range(2):
-        tab.value("document.dispatchEvent(new Event('visibilitychange'))")
+        tab.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
     tab.wait_for("!document.getElementById('lost').hidden && document.body.classList.contains('stopped')")
-    assert "Connection lost. This page was last updated at 03:12:40 UTC" in tab.value(
+    assert "Connection lost. This page was last updated at 03:12:40 UTC" in tab.evaluate(
         "document.getElementById('lost').innerText"
     )
 
 
 def test_page_works_without_javascript(browser: Chromium, client: PageClient) -> None:
     tab = browser.open("about:blank")
-    tab.without_scripts()
-    tab.go(address(client, "/clusters/staging"))
+    tab.disable_scripts()
+    tab.navigate(address(client, "/clusters/staging"))
 
     text = " ".join(name for _, name in tab.roles())
 
     assert "yes, with warnings" in text
     assert "etcd-dr drill run --cluster staging" in text
-    assert tab.complaints == []
+    assert tab.console_errors == []
 
 
 def test_page_has_landmarks_headings_and_labels_for_screen_readers(browser: Chromium, client: PageClient) -> None:
@@ -180,18 +182,18 @@ def test_keyboard_navigation_keeps_the_focus_across_a_refresh(browser: Chromium,
     tab = refresh(browser.open(address(client)))
 
     tab.press("Tab")
-    first = tab.value("document.activeElement.textContent")
-    copy_buttons = tab.value("document.querySelectorAll('#tally .copy').length")
+    first = tab.evaluate("document.activeElement.textContent")
+    copy_buttons = tab.evaluate("document.querySelectorAll('#tally .copy').length")
     for _ in range(copy_buttons + 2):  # The link in the header, each command of the alarm, and the first cluster.
         tab.press("Tab")
-    focused_id = tab.value("document.activeElement.id")
+    focused_id = tab.evaluate("document.activeElement.id")
     client.board.update("prod", store_failure=Failure("store.unreachable", "connection refused"))
     refresh(tab)
     tab.wait_for("document.querySelector('#to-prod').closest('tr').classList.contains('unknown')")
 
     assert first == "Skip to main content"
     assert focused_id == "to-edge-berlin"
-    assert tab.value("document.activeElement.id") == focused_id
+    assert tab.evaluate("document.activeElement.id") == focused_id
     tab.press("Enter")
     tab.wait_for("location.pathname === '/clusters/edge-berlin'")
 
@@ -200,8 +202,8 @@ def test_a_command_can_be_copied(browser: Chromium, client: PageClient) -> None:
     """The button copies only the command, without the surrounding sentence."""
     tab = refresh(browser.open(address(client, "/clusters/staging")))
 
-    label = tab.value("document.querySelector('#verdict .copy').getAttribute('aria-label')")
-    tab.value("document.querySelector('#verdict .copy').click()")
+    label = tab.evaluate("document.querySelector('#verdict .copy').getAttribute('aria-label')")
+    tab.evaluate("document.querySelector('#verdict .copy').click()")
 
     assert label == "Copy etcd-dr drill run --cluster staging"
     tab.wait_for("/copied|selected/.test(document.querySelector('#verdict .copy').textContent)")
@@ -211,16 +213,16 @@ def test_user_signs_in_and_out(browser: Chromium, tmp_path: Path) -> None:
     """Scripts cannot read the session cookie, but live refresh works with it."""
     token_file = tmp_path / "token"
     token_file.write_text(TOKEN)
-    with served(token_file=token_file) as client:
+    with serve_status_page(token_file=token_file) as client:
         tab = browser.open(address(client, "/clusters/prod"))
-        assert tab.value("document.querySelector('h1').textContent") == "Sign in to etcd-dr"
+        assert tab.evaluate("document.querySelector('h1').textContent") == "Sign in to etcd-dr"
 
-        tab.value(f"document.getElementById('token').value = {TOKEN!r}; document.forms[0].submit()")
+        tab.evaluate(f"document.getElementById('token').value = {TOKEN!r}; document.forms[0].submit()")
         tab.wait_for("document.getElementById('clusters') !== null")
         refresh(tab)
 
-        assert tab.value("document.cookie") == ""
-        tab.value("document.querySelector('footer form').submit()")
+        assert tab.evaluate("document.cookie") == ""
+        tab.evaluate("document.querySelector('footer form').submit()")
         tab.wait_for("document.getElementById('token') !== null")
 
 
@@ -237,8 +239,8 @@ def test_report_with_many_failures_fits_a_phone_and_two_printed_pages(browser: C
     hour = timedelta(hours=1)
     page = tmp_path / "etcd-backups-2026-10-prod.html"
     hours = [n for n in range(745) if n % 48 not in range(5, 12)]
-    snapshots = [snapshot(month.start + n * hour, state="damaged" if n % 48 == 30 else "proven") for n in hours]
-    passed = drilled(snapshots[0], seconds=1000).verifications[-1]
+    snapshots = [snapshot(month.start + n * hour, state="damaged" if n % 48 == 30 else "verified") for n in hours]
+    passed = with_passed_drill(snapshots[0], seconds=1000).verifications[-1]
     failed = passed.replace(
         result=VerificationResult.FAILED, detail="etcd 3.5.30 does not run on it: panic: freepages " * 5
     )
@@ -254,7 +256,7 @@ def test_report_with_many_failures_fits_a_phone_and_two_printed_pages(browser: C
 
     phone = browser.open(page.as_uri(), width=390, height=844)
 
-    pdf = phone.ask("Page.printToPDF", preferCSSPageSize=True)["data"]
-    assert phone.value("document.documentElement.scrollWidth") == 390
-    assert phone.complaints == []
+    pdf = phone.send("Page.printToPDF", preferCSSPageSize=True)["data"]
+    assert phone.evaluate("document.documentElement.scrollWidth") == 390
+    assert phone.console_errors == []
     assert base64.b64decode(pdf).count(b"/Type /Page\n") == 2

@@ -139,7 +139,7 @@ def test_read_only_sas_token_cannot_write_until_it_is_replaced(
 def test_connection_string_is_the_only_required_setting(
     azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    azurite.plant(container, "data", b"x")
+    azurite.add_object(container, "data", b"x")
     monkeypatch.setenv("AZURE_STORAGE_CONNECTION_STRING", azurite.connection_string)
 
     assert read(open_store(account=None, endpoint=None, account_key_file=None), "data") == b"x"
@@ -194,7 +194,7 @@ def test_abort_keeps_a_blob_that_is_committed_just_before_the_deletion(
 def test_empty_blob_is_not_an_unfinished_upload(
     azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
 ) -> None:
-    azurite.plant(container, "empty", b"")
+    azurite.add_object(container, "empty", b"")
 
     assert list(open_store().unfinished_uploads("")) == []
 
@@ -202,7 +202,7 @@ def test_empty_blob_is_not_an_unfinished_upload(
 def test_read_resumes_after_a_truncated_response(
     azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
 ) -> None:
-    azurite.plant(container, "data", BODY)
+    azurite.add_object(container, "data", BODY)
 
     def is_second_range(request):
         return request.headers["x-ms-range"].startswith(f"bytes={BLOCK_BYTES}-")
@@ -214,11 +214,11 @@ def test_read_resumes_after_a_truncated_response(
 def test_read_fails_if_the_blob_is_replaced(
     azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
 ) -> None:
-    azurite.plant(container, "data", BODY)
+    azurite.add_object(container, "data", BODY)
 
     with open_store().read("data") as chunks:
         next(chunks)
-        azurite.plant(container, "data", BODY[::-1])
+        azurite.add_object(container, "data", BODY[::-1])
         with pytest.raises(StoreError, match="replaced"):
             next(chunks)
 
@@ -227,7 +227,7 @@ def test_read_returns_the_stored_bytes_of_a_blob_with_a_content_encoding(
     azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
 ) -> None:
     compressed = gzip.compress(BODY)
-    azurite.plant(container, "etcd.db.gz", compressed, content_settings=ContentSettings(content_encoding="gzip"))
+    azurite.add_object(container, "etcd.db.gz", compressed, content_settings=ContentSettings(content_encoding="gzip"))
 
     assert read(open_store(), "etcd.db.gz") == compressed
 
@@ -255,8 +255,8 @@ def test_transfers_use_bounded_memory(
 def test_presigned_url_can_only_read_one_blob(
     azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
 ) -> None:
-    azurite.plant(container, "on demand+1/first", b"x")
-    azurite.plant(container, "on demand+1/second", b"y")
+    azurite.add_object(container, "on demand+1/first", b"x")
+    azurite.add_object(container, "on demand+1/second", b"y")
 
     url = open_store().presign("on demand+1/first", seconds=600).url
 
@@ -269,8 +269,8 @@ def test_directory_entries_are_not_objects(
     azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
 ) -> None:
     for name in ("v1", "v1/empty", "v1/empty/snapshots", "v1/prod"):
-        azurite.plant(container, name, b"", metadata={"hdi_isfolder": "true"})
-    azurite.plant(container, "v1/prod/data", b"x")
+        azurite.add_object(container, name, b"", metadata={"hdi_isfolder": "true"})
+    azurite.add_object(container, "v1/prod/data", b"x")
     store = open_store()
 
     assert [entry.key for entry in store.list("")] == ["v1/prod/data"]
@@ -284,7 +284,7 @@ def test_directory_entries_are_not_objects(
 def test_keys_with_empty_segments_are_visible_only_if_allowed(
     azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
 ) -> None:
-    azurite.plant(container, "prod//etcd.db", b"x")
+    azurite.add_object(container, "prod//etcd.db", b"x")
     store = open_store(allow_empty_segments=True)
 
     assert list(open_store().list("prod/")) == []
@@ -299,7 +299,7 @@ def test_blob_with_a_lease_or_snapshot_is_locked(
     open_store: Callable[..., AzureObjectStore],
     protect: Callable[[BlobClient], object],
 ) -> None:
-    azurite.plant(container, "data", b"x")
+    azurite.add_object(container, "data", b"x")
     with azurite.client() as client:
         protect(client.get_blob_client(container, "data"))
 

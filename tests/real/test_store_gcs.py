@@ -298,7 +298,7 @@ def test_download_does_not_mix_two_generations(
     gateway.script = [partial(relay, truncate_at=1000)]
 
     with store.read("data") as chunks:
-        gcs_server.plant(bucket, "data", bytes(len(BODY)))
+        gcs_server.add_object(bucket, "data", bytes(len(BODY)))
         with pytest.raises(StoreError, match="replaced"):
             list(chunks)
 
@@ -322,7 +322,7 @@ def test_presigned_url_downloads_the_object(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("STORAGE_EMULATOR_HOST", gcs_server.endpoint)
-    gcs_server.plant(bucket, "k3s/on demand", b"snapshot")
+    gcs_server.add_object(bucket, "k3s/on demand", b"snapshot")
 
     with open_store(settings, endpoint=gcs_server.endpoint, **overrides) as store:
         url = store.presign("k3s/on demand", seconds=60).url
@@ -333,7 +333,7 @@ def test_presigned_url_downloads_the_object(
 def test_keys_with_empty_segments_are_available_only_on_request(
     store: GcsObjectStore, settings: dict[str, Any], gcs_server: GcsServer, bucket: str
 ) -> None:
-    gcs_server.plant(bucket, "prod//etcd.db", b"snapshot")
+    gcs_server.add_object(bucket, "prod//etcd.db", b"snapshot")
 
     with open_store(settings, allow_empty_segments=True) as external:
         assert [entry.key for entry in external.list("prod/")] == ["prod//etcd.db"]

@@ -27,7 +27,7 @@ from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring import open_store
 from fakes.clock import FakeClock
 from fakes.context import fake_context
-from fakes.etcd_section import authority_in
+from fakes.etcd_section import create_authority
 from fakes.loopback import closed_port
 from real.peers.s3_server import ADMIN, S3Credentials, S3Server
 from real.peers.tcp_proxy import TcpProxy
@@ -157,7 +157,7 @@ def test_applies_tags_encryption_storage_class_and_checksums(
 @pytest.fixture(scope="module")
 def tls_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WeedS3]:
     """A dedicated server that also serves HTTPS. Tests may kill it."""
-    tls = authority_in(tmp_path_factory.mktemp("authority")).issue("s3")
+    tls = create_authority(tmp_path_factory.mktemp("authority")).issue("s3")
     with WeedS3(tmp_path_factory.mktemp("server"), tls=tls) as server:
         yield server
 
@@ -336,10 +336,10 @@ def test_resumes_an_interrupted_download(
         for chunk in chunks:
             received += chunk
             if len(received) in {MIB, 24 * MIB}:
-                proxy.cut()
+                proxy.drop_connections()
 
     assert received == body
-    assert proxy.connections_made > 1
+    assert proxy.connection_count > 1
 
 
 def test_download_fails_if_it_cannot_be_resumed(
@@ -360,7 +360,7 @@ def test_download_fails_if_it_cannot_be_resumed(
     with store.read("v1/data") as chunks:
         next(chunks)
         writer.put("v1/data", b"\1" * LARGER_THAN_BUFFERS, if_absent=False)
-        proxy.cut()
+        proxy.drop_connections()
         with pytest.raises(StoreError, match="replaced during the download") as raised:
             list(chunks)
 

@@ -6,11 +6,11 @@ from datetime import timedelta
 from pathlib import Path
 
 from etcd_dr.adapters.talos.proto import machine_pb2
-from fakes.until import settled
-from real.peers.talos import TalosDouble
+from fakes.polling import poll_until
+from real.peers.talos import TalosSimulator
 from real.peers.talos.pki import Authority
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, READER
-from real.talos_site import LONG_TIMEOUT_FLAG, Site, StartSimulator
+from real.talos_harness import LONG_TIMEOUT_FLAG, StartSimulator, TalosHarness
 from scenarios.documented_json import differences, examples
 
 CONTROLLER_ERRORS = {
@@ -25,25 +25,29 @@ CONTROLLER_ERRORS = {
 """Maps a finding code to the Talos controller and the log message that cause it."""
 
 
-def test_healthy_control_plane_has_no_false_findings_with_any_role(shared_talos: TalosDouble, tmp_path: Path) -> None:
+def test_healthy_control_plane_has_no_false_findings_with_any_role(
+    shared_talos: TalosSimulator, tmp_path: Path
+) -> None:
     """If no nodes are specified, they are discovered from the member list. A limited role gets only `talos.role`."""
-    harness = Site(shared_talos, tmp_path)
+    harness = TalosHarness(shared_talos, tmp_path)
 
-    assert settled(lambda: harness.doctor(role=ADMIN), lambda findings: not findings) == {}
-    assert settled(lambda: harness.doctor(nodes=()), lambda findings: not findings) == {}
+    assert poll_until(lambda: harness.doctor(role=ADMIN), lambda findings: not findings) == {}
+    assert poll_until(lambda: harness.doctor(nodes=()), lambda findings: not findings) == {}
     assert len(harness.diagnosis["nodes"]) == 3
     assert list(differences(examples()["doctor"], harness.diagnosis)) == []
-    assert set(settled(lambda: harness.doctor(role=ETCD_BACKUP), lambda findings: len(findings) == 1)) == {"talos.role"}
+    assert set(poll_until(lambda: harness.doctor(role=ETCD_BACKUP), lambda findings: len(findings) == 1)) == {
+        "talos.role"
+    }
     assert any("services" in line for line in harness.diagnosis["not_looked_at"])
     assert "backup.none" in harness.doctor("--store", harness.cli.store)
-    assert "talos.tls" in harness.doctor("--nodes", shared_talos.addresses[0], authority=Authority.of_ten_years())
+    assert "talos.tls" in harness.doctor("--nodes", shared_talos.addresses[0], authority=Authority.generate())
     assert harness.diagnosis["exit_status"] == 2
 
 
-def test_reports_each_stage_of_a_worsening_outage(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_reports_each_stage_of_a_worsening_outage(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """First a clock and a disk fail, then one node, then quorum is lost, and finally no node responds."""
-    simulator = talos_double()
-    harness = Site(simulator, tmp_path)
+    simulator = talos_simulator()
+    harness = TalosHarness(simulator, tmp_path)
     first, second, third = simulator.machines
 
     second.faults.clock_is_unsynced = True
@@ -54,14 +58,14 @@ def test_reports_each_stage_of_a_worsening_outage(talos_double: StartSimulator, 
     assert not any("clock" in line for line in harness.diagnosis["not_looked_at"])
     assert "TimeService" not in second.node.machined_log.read_text(), "this call would contact a public time server"
 
-    simulator.switch_off(third)
+    simulator.power_off(third)
     assert harness.wait_for_finding("quorum.no_tolerance")["severity"] == "warning"
     # The powered-off node is listed once, whether it is specified or discovered.
     for nodes in (simulator.addresses, [first.address]):
         health = harness.run_with_flags("health", "--nodes", ",".join(nodes), LONG_TIMEOUT_FLAG, role=READER).document
         assert sorted(member["label"] for member in health["members"]) == ["talos-1", "talos-2", "talos-3"]
 
-    simulator.switch_off(second)
+    simulator.power_off(second)
     assert harness.wait_for_finding("quorum.lost", "talos.unreachable")["severity"] == "critical"
     assert harness.diagnosis["severity"] == "critical"
     assert harness.diagnosis["has_quorum"] is False
@@ -70,22 +74,22 @@ def test_reports_each_stage_of_a_worsening_outage(talos_double: StartSimulator, 
     assert "talos.unreachable" in harness.doctor(timeout="2s")
 
 
-def test_reports_why_etcd_does_not_start(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_reports_why_etcd_does_not_start(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """Each Bootstrap call succeeds and clears the service history, so the node appears never to have been
     bootstrapped.
     """
-    simulator = talos_double(nodes=1, start="unbootstrapped")
-    harness = Site(simulator, tmp_path)
+    simulator = talos_simulator(nodes=1, start="unbootstrapped")
+    harness = TalosHarness(simulator, tmp_path)
     [machine] = simulator.machines
     simulator.wait_for_state(machine, "Preparing")
     assert harness.wait_for_finding("etcd.not_bootstrapped")["severity"] == "critical"
 
-    simulator.caller(machine).call("Bootstrap", machine_pb2.BootstrapRequest(recover_etcd=True))
+    simulator.client(machine).call("Bootstrap", machine_pb2.BootstrapRequest(recover_etcd=True))
     simulator.wait_for_state(machine, "Failed")
     assert "no such file or directory" in harness.wait_for_finding("etcd.restore_failed")["summary"]
 
     machine.faults.image_pull_fails_with = "dial tcp: lookup registry.k8s.io: no such host"
-    simulator.caller(machine).call("Bootstrap")
+    simulator.client(machine).call("Bootstrap")
     simulator.wait_for_event(machine, "Running pre state")
     simulator.advance_time(timedelta(minutes=5))  # The console dashboard floods the log during this time.
     assert "no such host" in harness.wait_for_finding("etcd.image")["evidence"]["line"]
@@ -99,15 +103,15 @@ def test_reports_why_etcd_does_not_start(talos_double: StartSimulator, tmp_path:
     assert harness.wait_for_finding("etcd.removed", hint="EPHEMERAL")
 
 
-def test_reports_why_a_node_does_not_join(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_reports_why_a_node_does_not_join(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """The node first finds no control-plane endpoint, and is then blocked by a learner that is never promoted."""
-    simulator = talos_double(start="unbootstrapped")
-    harness = Site(simulator, tmp_path)
+    simulator = talos_simulator(start="unbootstrapped")
+    harness = TalosHarness(simulator, tmp_path)
     first, stuck, last = simulator.machines
     stuck.faults.is_never_promoted = stuck.faults.never_joins = last.faults.never_joins = True
     simulator.wait_for_state(first, "Preparing")
 
-    simulator.caller(first).call("Bootstrap")
+    simulator.client(first).call("Bootstrap")
     assert harness.wait_for_finding("etcd.not_joined", hint="cannot find an existing member")["member"]
 
     stuck.faults.never_joins = False
@@ -116,10 +120,10 @@ def test_reports_why_a_node_does_not_join(talos_double: StartSimulator, tmp_path
     assert harness.wait_for_finding("etcd.not_joined", "etcd.learner", hint="one at a time")["member"]
 
 
-def test_reports_machine_types_and_closed_ports(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_reports_machine_types_and_closed_ports(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """A worker's API only starts after trustd has issued its certificate."""
-    simulator = talos_double(nodes=2, machine_types={0: "init", 1: "worker"})
-    harness = Site(simulator, tmp_path)
+    simulator = talos_simulator(nodes=2, machine_types={0: "init", 1: "worker"})
+    harness = TalosHarness(simulator, tmp_path)
     machine, worker = simulator.machines
     assert {"node.init", "node.worker"} <= set(harness.doctor())
     assert "node.worker_silent" not in harness.doctor("--node", machine.address, nodes=())
@@ -136,11 +140,11 @@ def test_reports_machine_types_and_closed_ports(talos_double: StartSimulator, tm
 
 
 def test_reports_kubernetes_problems_while_the_services_are_healthy(
-    talos_double: StartSimulator, tmp_path: Path
+    talos_simulator: StartSimulator, tmp_path: Path
 ) -> None:
     """Logged errors are ignored shortly after boot, when they are normal, and after they stop recurring."""
-    simulator = talos_double(nodes=1)
-    harness = Site(simulator, tmp_path)
+    simulator = talos_simulator(nodes=1)
+    harness = TalosHarness(simulator, tmp_path)
     [machine] = simulator.machines
     codes = {*CONTROLLER_ERRORS, "kubelet.manifest"}
 

@@ -46,8 +46,8 @@ from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import CommandFailed, wait_for
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.talos.roles import ADMIN, READER
-from real.programs import printed
-from real.talos_site import Site, StartSimulator
+from real.programs import run_checked
+from real.talos_harness import StartSimulator, TalosHarness
 from tools.node_disk import PAUSE_IMAGE
 
 SERVING_SIGNER = "kubernetes.io/kubelet-serving"
@@ -97,18 +97,18 @@ def kubectl(kube_apiserver: KubeApiserver, stock_program: Callable[[str], Path])
 
     def run(line: str, stdin: str | None = None) -> str:
         command = [str(stock_program("kubectl")), f"--kubeconfig={kube_apiserver.admin_kubeconfig}", *line.split()[1:]]
-        return printed(*command, input=stdin, timeout=60)
+        return run_checked(*command, input=stdin, timeout=60)
 
     yield run
     run("kubectl delete nodes,csr --all")
 
 
 def test_hints_resolve_findings_from_a_real_api_server(
-    talos_double: StartSimulator, kube_apiserver: KubeApiserver, kubectl: Callable[..., str], tmp_path: Path
+    talos_simulator: StartSimulator, kube_apiserver: KubeApiserver, kubectl: Callable[..., str], tmp_path: Path
 ) -> None:
     """Covers pending CSRs, a deleted node and a node that is not ready."""
-    simulator = talos_double(nodes=1)
-    harness = Site(simulator, tmp_path)
+    simulator = talos_simulator(nodes=1)
+    harness = TalosHarness(simulator, tmp_path)
     [machine] = simulator.machines
     simulator.forward_to_kubernetes(kube_apiserver.url, kube_apiserver.admin_tls)
 
@@ -170,7 +170,7 @@ class KubeletNode:
     def settle(self) -> None:
         """Ignore the existing log, and wait until the kubelet can start a new pod."""
         self._since = time.time()
-        self.cluster.wait_until_it_works()
+        self.cluster.wait_until_pods_run()
 
     def finding(self, code: str, **evidence: str) -> Finding | None:
         """Return the finding with this evidence, if there is one."""
@@ -192,7 +192,7 @@ class KubeletNode:
         wait_for(f"{code} to clear", lambda: self.finding(code) is None, seconds=120, every=1)
 
     def pods(self) -> list[str]:
-        pods = self.cluster.ask("pods", "-A").get("items", ())
+        pods = self.cluster.get_json("pods", "-A").get("items", ())
         return [pod["metadata"]["name"].removesuffix("-cp1") for pod in pods]
 
     def _observe(self) -> TalosObservation:
@@ -270,7 +270,7 @@ def test_hints_resolve_findings_from_a_real_kubelet(kubeadm_cluster: Callable[[i
     moved = manifest.rename(node.machine.disk / "etc/kubernetes/kube-controller-manager.yaml")
     wait_for("no controllers", lambda: "kube-controller-manager" not in node.pods(), seconds=120, every=1)
     request = json.dumps(signing_request(CLIENT_SIGNER, node="cp2"))
-    cluster.kubectl("create", *impersonation_flags(CLIENT_SIGNER, node="cp2"), "-f", "-", said=request)
+    cluster.kubectl("create", *impersonation_flags(CLIENT_SIGNER, node="cp2"), "-f", "-", stdin=request)
     node.wait_for("kubernetes.request_waits", signer=CLIENT_SIGNER)
     moved.rename(manifest)
     node.wait_until_gone("kubernetes.request_waits")

@@ -18,12 +18,12 @@ from etcd_dr.domain.nodes.talos import (
     BOOT_ID_FILE,
 )
 from etcd_dr.errors import AccessDenied, EtcdError, MemberTimeout, TlsRefused
-from real.peers.talos import TalosDouble
+from real.peers.talos import TalosSimulator
 from real.peers.talos.pki import Authority
 from real.peers.talos.roles import ADMIN, READER
 from real.peers.talos.talosconfig import write_talosconfig
 
-StartSimulator = Callable[..., TalosDouble]
+StartSimulator = Callable[..., TalosSimulator]
 TIMEOUT_SECONDS = 30.0
 
 
@@ -36,9 +36,11 @@ def first_node(config: Path) -> closing[GrpclibTalosNode]:
     "settings",
     [pytest.param({"release": "1.4.6"}, id="Talos 1.4"), pytest.param({"mode": "container"}, id="container mode")],
 )
-def test_reads_the_clock_offset_from_every_log_format(talos_double: StartSimulator, settings: dict[str, str]) -> None:
+def test_reads_the_clock_offset_from_every_log_format(
+    talos_simulator: StartSimulator, settings: dict[str, str]
+) -> None:
     """Lines in machined's log have no timestamp before Talos 1.5, and two timestamps in container mode."""
-    simulator = talos_double(nodes=1, **settings)
+    simulator = talos_simulator(nodes=1, **settings)
     simulator.machines[0].faults.clock_skew = -30.0
 
     with first_node(simulator.talosconfig(roles=(READER,))) as node:
@@ -53,9 +55,9 @@ def test_reads_the_clock_offset_from_every_log_format(talos_double: StartSimulat
     assert len(log.splitlines()) == 20
 
 
-def test_hanging_call_does_not_block_other_calls_and_fails_on_close(talos_double: StartSimulator) -> None:
+def test_hanging_call_does_not_block_other_calls_and_fails_on_close(talos_simulator: StartSimulator) -> None:
     """Also checks that a stream's total deadline applies independently of its stall deadline."""
-    simulator = talos_double(nodes=1)
+    simulator = talos_simulator(nodes=1)
     faults = simulator.machines[0].faults
     with ThreadPoolExecutor(1) as executor, first_node(simulator.talosconfig()) as node:
         faults.hanging_calls = {"EtcdStatus"}
@@ -81,9 +83,9 @@ def test_hanging_call_does_not_block_other_calls_and_fails_on_close(talos_double
     assert closed.value.context["reason"] == "closed"
 
 
-def test_talosconfig_is_read_for_each_connection(talos_double: StartSimulator) -> None:
+def test_talosconfig_is_read_for_each_connection(talos_simulator: StartSimulator) -> None:
     """A pod's talosconfig is rotated every few hours. An untrusted client certificate is not a retryable error."""
-    simulator = talos_double(nodes=1, start="unbootstrapped")
+    simulator = talos_simulator(nodes=1, start="unbootstrapped")
     config = simulator.talosconfig("renewed", roles=(READER,))
     nodes = TalosNodes(TalosSection(config_file=config), clock=SystemClock())
 
@@ -95,7 +97,7 @@ def test_talosconfig_is_read_for_each_connection(talos_double: StartSimulator) -
         read()
     simulator.talosconfig("renewed", roles=(ADMIN,))
     assert read()
-    foreign = Authority.of_ten_years().issue("", organizations=(ADMIN,))
+    foreign = Authority.generate().issue("", organizations=(ADMIN,))
     write_talosconfig(config, context="x", ca=simulator.authority.certificate, pair=foreign, endpoints=(), nodes=())
     with pytest.raises(TlsRefused) as raised:
         read()

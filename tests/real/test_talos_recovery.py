@@ -18,16 +18,16 @@ import pytest
 from grpclib.exceptions import GRPCError
 
 from etcd_dr.adapters.programs import start_child
-from fakes.until import settled
+from fakes.polling import poll_until
 from real.peers.local_cluster import EtcdBinaries
 from real.peers.talos import Machine
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, OPERATOR, READER
-from real.talos_site import SAVED_VALUE, Site, StartSimulator, step_kinds, verification
+from real.talos_harness import SAVED_VALUE, StartSimulator, TalosHarness, step_kinds, verification
 
 MIN_REVISION_BUMP = 1_000_000
 
 
-def candidates(harness: Site, *arguments: object) -> dict[str, dict[str, Any]]:
+def candidates(harness: TalosHarness, *arguments: object) -> dict[str, dict[str, Any]]:
     """Return the recovery candidates by method. If a method has several candidates, the last one is used."""
     result = harness("recover", "assess", "-o", "json", *arguments)
     assert result.status == 0, result.err
@@ -39,31 +39,31 @@ def step_values(plan: dict[str, Any], kind: str, field: str) -> list[Any]:
 
 
 @pytest.mark.quick
-def test_restores_a_single_node_from_a_snapshot(talos_double: StartSimulator, tmp_path: Path) -> None:
-    harness = Site(talos_double(nodes=1), tmp_path)
-    harness.save()
-    harness.lose()
+def test_restores_a_single_node_from_a_snapshot(talos_simulator: StartSimulator, tmp_path: Path) -> None:
+    harness = TalosHarness(talos_simulator(nodes=1), tmp_path)
+    harness.save_snapshot()
+    harness.wipe()
 
     plan = harness.plan()
-    result = harness.run()
+    result = harness.run_plan()
 
     assert plan["chosen"]["way"] == "restore"
     assert result.status == 0, result.err
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
     verified = verification(result)
     assert verified["is_as_predicted"] is True
     assert verified["current_revision"] > MIN_REVISION_BUMP
 
 
 def test_restores_three_nodes_from_a_snapshot(
-    talos_double: StartSimulator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    talos_simulator: StartSimulator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A powered-off node blocks the restore. `--lost` is not suggested if a missing etcdutl would block it anyway."""
-    simulator = talos_double()
-    harness = Site(simulator, tmp_path)
-    harness.save()
-    simulator.switch_off(simulator.machines[2])
-    harness.lose(*simulator.machines[:2])
+    simulator = talos_simulator()
+    harness = TalosHarness(simulator, tmp_path)
+    harness.save_snapshot()
+    simulator.power_off(simulator.machines[2])
+    harness.wipe(*simulator.machines[:2])
 
     assert "--lost talos-3" in candidates(harness)["restore"]["obstacle"]
     assert candidates(harness, "--lost", "talos-3")["restore"]["obstacle"] == ""
@@ -77,68 +77,68 @@ def test_restores_three_nodes_from_a_snapshot(
             assert "https://github.com/etcd-io/etcd/releases" in rejected.err
             assert "--lost" not in rejected.err
 
-    harness.lose(simulator.machines[2])
+    harness.wipe(simulator.machines[2])
     plan = harness.plan()
-    result = harness.run()
+    result = harness.run_plan()
 
     assert "talos-wipe" not in step_kinds(plan)  # All nodes are already empty.
     assert step_kinds(plan)[-1] == "take-snapshot"
     assert result.status == 0, result.err
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
     assert verification(result)["members"] == 3
     assert verification(result)["is_as_predicted"] is True
 
 
-def test_restores_to_a_point_in_time_with_direct_etcd_access(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_restores_to_a_point_in_time_with_direct_etcd_access(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """Direct access enables the change log, revision prediction, and a test write and read after the restore.
 
     The restore is rejected while the cluster has quorum, because it would wipe running nodes.
     """
-    harness = Site(talos_double(nodes=1), tmp_path)
+    harness = TalosHarness(talos_simulator(nodes=1), tmp_path)
     harness.add_etcd()
-    harness.save()
+    harness.save_snapshot()
     with harness.operator(changes={"enabled": True, "interval": "1s"}):
         before = write_and_record(harness, b"initial value")
         target = write_and_record(harness, SAVED_VALUE, after=before)
         write_and_record(harness, b"a mistake", after=target)
         rejected = harness("recover", "plan", "--revision", target, "--roll-back")
-    harness.lose()
+    harness.wipe()
 
     plan = harness.plan("--revision", target)
-    result = harness.run()
+    result = harness.run_plan()
 
     assert "does not wipe the nodes of a running Talos cluster" in rejected.err
     assert plan["chosen"]["moment"]["revision"] == target
     assert result.status == 0, result.err
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
     verified = verification(result)
     assert verified["not_compared"] == ""
     assert verified["is_as_predicted"] is True
     assert verified["written_at_revision"] > MIN_REVISION_BUMP
 
 
-def write_and_record(harness: Site, value: bytes, *, after: int = 0) -> int:
+def write_and_record(harness: TalosHarness, value: bytes, *, after: int = 0) -> int:
     """Write the key, wait until the change log advances past `after`, and return its last revision."""
-    harness.double.put(b"/kept", value)
+    harness.simulator.put(b"/kept", value)
 
     def last_revision() -> int:
         change_log = harness("snapshot", "list", "-o", "json").document["changes"]  # None until the change log exists.
         return max((int(window["last_revision"]) for window in change_log["covered"]), default=0) if change_log else 0
 
-    revision = settled(last_revision, lambda current: current > after)
+    revision = poll_until(last_revision, lambda current: current > after)
     assert revision > after
     return revision
 
 
 def test_restore_rejects_a_healthy_cluster_and_can_continue_after_failures(
-    talos_double: StartSimulator, tmp_path: Path
+    talos_simulator: StartSimulator, tmp_path: Path
 ) -> None:
     """Covers an expired certificate, an insufficient role, a failed upload, a full disk and the loss of local state."""
     # On 1.12, Bootstrap first puts the service in the Failed state.
-    simulator = talos_double(nodes=1, release="1.12.0")
-    harness = Site(simulator, tmp_path)
+    simulator = talos_simulator(nodes=1, release="1.12.0")
+    harness = TalosHarness(simulator, tmp_path)
     [machine] = simulator.machines
-    harness.save()
+    harness.save_snapshot()
     rollback = harness("recover", "plan", "--way", "restore", "--roll-back")
     assert rollback.status != 0
     assert "a wipe cannot be undone" in rollback.err
@@ -150,11 +150,11 @@ def test_restore_rejects_a_healthy_cluster_and_can_continue_after_failures(
     assert "expired" in expired.out + expired.err
     assert expired.status != 0 or not any(candidate["is_recommended"] for candidate in expired.document["candidates"])
 
-    harness.lose()
+    harness.wipe()
     boot_id = machine.boot_id
     harness.use_roles(READER)
     harness.plan()
-    denied = harness.run()
+    denied = harness.run_plan()
     assert denied.error["context"]["error_code"] == "etcd.denied"
     assert machine.boot_id == boot_id
     assert "os:admin" in denied.err
@@ -169,7 +169,7 @@ def test_restore_rejects_a_healthy_cluster_and_can_continue_after_failures(
     machine.faults.recover_breaks_at = None
     machine.faults.restore_fails_with = "no space left on device"
     harness.plan()
-    failed = harness.run()
+    failed = harness.run_plan()
     assert failed.error["code"] == "recovery.step_failed"
     assert "no space left on device" in failed.err
     assert harness.wait_for_finding("etcd.restore_failed")["evidence"]["has_left_over_data"] is True
@@ -179,20 +179,20 @@ def test_restore_rejects_a_healthy_cluster_and_can_continue_after_failures(
     result = harness.resume("--take-over")
     assert result.status == 0, result.err
     assert machine.boot_id != boot_id, "the data from the failed restore must be wiped"
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
 
 
-def test_rebuilds_from_a_copy_of_the_surviving_member(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_rebuilds_from_a_copy_of_the_surviving_member(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """Writes after the last snapshot are kept. Since Talos 1.14, etcd can have its own partition, which is also wiped.
 
     A second recovery uses a similar revision bump, although the Talos API does not report the survivor's revision.
     """
-    simulator = talos_double(nodes=2, release="1.14.0", etcd_volume=True)
-    harness = Site(simulator, tmp_path)
+    simulator = talos_simulator(nodes=2, release="1.14.0", etcd_volume=True)
+    harness = TalosHarness(simulator, tmp_path)
     survivor, lost = simulator.machines
-    harness.save()
+    harness.save_snapshot()
     simulator.put(b"/newer", b"than the snapshot")
-    harness.lose(lost)
+    harness.wipe(lost)
     boot_id = survivor.boot_id
 
     declined = harness("recover", "run", stdin="\ngo\nno\n")
@@ -202,18 +202,18 @@ def test_rebuilds_from_a_copy_of_the_surviving_member(talos_double: StartSimulat
     assert survivor.boot_id == boot_id
 
     plan = harness.plan()
-    result = harness.run()
+    result = harness.run_plan()
     assert plan["chosen"]["way"] == "rebuild"
     assert step_values(plan, "talos-wipe", "labels") == [["EPHEMERAL", "ETCD"]]
     assert any("permanently deletes" in effect["effect"] for effect in plan["chosen"]["effects"])
     assert result.status == 0, result.err
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
     assert simulator.get(b"/newer") == b"than the snapshot"
     assert verification(result)["is_as_predicted"] is True
     [copy] = tmp_path.glob("state/prod/recoveries/*/**/copies/*/snap/db")
     assert copy.stat().st_size > 0
 
-    harness.lose(lost)
+    harness.wipe(lost)
     [first], [second] = (
         step_values(recovery_plan, "build-data", "bump_revision") for recovery_plan in (plan, harness.plan())
     )
@@ -221,15 +221,15 @@ def test_rebuilds_from_a_copy_of_the_surviving_member(talos_double: StartSimulat
 
 
 @pytest.mark.matrix
-def test_rebuilds_from_a_survivor_whose_etcd_is_down(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_rebuilds_from_a_survivor_whose_etcd_is_down(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """etcd-dr downloads the database file, verifies every page, and appends the checksum that Talos requires."""
-    simulator = talos_double()
-    harness = Site(simulator, tmp_path)
+    simulator = talos_simulator()
+    harness = TalosHarness(simulator, tmp_path)
     survivor, *lost = simulator.machines
-    harness.save()
+    harness.save_snapshot()
     simulator.put(b"/newer", b"than the snapshot")  # Otherwise the planner would prefer the snapshot.
-    simulator.caller(survivor).content("EtcdSnapshot")  # Makes etcd commit pending writes to the database file.
-    harness.lose(*lost)
+    simulator.client(survivor).download("EtcdSnapshot")  # Makes etcd commit pending writes to the database file.
+    harness.wipe(*lost)
     harness.crash(survivor, "simulated crash")
 
     plan = harness.plan()
@@ -240,27 +240,27 @@ def test_rebuilds_from_a_survivor_whose_etcd_is_down(talos_double: StartSimulato
 
     with ThreadPoolExecutor(1) as executor:
         executor.submit(stop_crashing)
-        result = harness.run()
+        result = harness.run_plan()
 
     assert plan["chosen"]["way"] == "rebuild"
     assert result.status == 0, result.err
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
     assert simulator.get(b"/newer") == b"than the snapshot"
 
 
-def _wait_for_step(harness: Site, kind: str) -> None:
-    harness.double.wait_until(lambda: harness.has_started_step(kind), deadline_seconds=180)
+def _wait_for_step(harness: TalosHarness, kind: str) -> None:
+    harness.simulator.wait_until(lambda: harness.has_started_step(kind), deadline_seconds=180)
 
 
-def test_replaces_a_lost_member_while_the_cluster_has_quorum(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_replaces_a_lost_member_while_the_cluster_has_quorum(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """The old member ID is removed through another node. The wiped node then joins automatically."""
-    simulator = talos_double()
-    harness = Site(simulator, tmp_path)
-    harness.save()
+    simulator = talos_simulator()
+    harness = TalosHarness(simulator, tmp_path)
+    harness.save_snapshot()
     lost = simulator.machines[2]
     lost.faults.never_joins = True  # Joining before the old member is removed would invalidate the plan.
     old_ids = {member.name: member.ID for member in simulator.members()}
-    harness.lose(lost)
+    harness.wipe(lost)
 
     plan = harness.plan("--way", "replace", "--member", lost.hostname)
 
@@ -270,22 +270,22 @@ def test_replaces_a_lost_member_while_the_cluster_has_quorum(talos_double: Start
 
     with ThreadPoolExecutor(1) as executor:
         joined = executor.submit(allow_joining)
-        result = harness.run()
+        result = harness.run_plan()
         joined.result()
 
     assert "talos-wipe" not in step_kinds(plan)
     assert result.status == 0, result.err
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
     new_ids = {member.name: member.ID for member in simulator.members()}
     assert new_ids[lost.hostname] != old_ids[lost.hostname]
 
 
 @pytest.mark.matrix
-def test_replaces_a_stuck_learner_on_request(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_replaces_a_stuck_learner_on_request(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """The Talos API cannot promote a learner, so the recovery removes it, wipes its node and lets it rejoin."""
-    simulator = talos_double()
-    harness = Site(simulator, tmp_path)
-    harness.save()
+    simulator = talos_simulator()
+    harness = TalosHarness(simulator, tmp_path)
+    harness.save_snapshot()
     stuck = simulator.machines[2]
     stuck.faults.is_never_promoted = True
     simulator.lose_data(stuck)
@@ -293,37 +293,37 @@ def test_replaces_a_stuck_learner_on_request(talos_double: StartSimulator, tmp_p
 
     plan = harness.plan("--way", "replace", "--member", stuck.hostname)
     stuck.faults.is_never_promoted = False
-    result = harness.run()
+    result = harness.run_plan()
 
     assert "talos-remove-member" in step_kinds(plan)
     assert "talos-wipe" in step_kinds(plan)
     assert result.status == 0, result.err
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
 
 
 @pytest.mark.matrix
-def test_reboots_a_node_whose_etcd_hangs(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_reboots_a_node_whose_etcd_hangs(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """The Talos API cannot restart etcd. A reboot restarts it without changing the data."""
-    simulator = talos_double(nodes=1)
-    harness = Site(simulator, tmp_path)
-    harness.save()
+    simulator = talos_simulator(nodes=1)
+    harness = TalosHarness(simulator, tmp_path)
+    harness.save_snapshot()
     [machine] = simulator.machines
     simulator.kill_etcd(machine, number=signal.SIGSTOP)
     simulator.wait_until(lambda: not machine.etcd.is_healthy)
 
     plan = harness.plan()
-    result = harness.run()
+    result = harness.run_plan()
 
     assert plan["chosen"]["way"] == "start"
     assert result.status == 0, result.err
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
 
 
-def test_suggests_docker_restart_in_container_mode(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_suggests_docker_restart_in_container_mode(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """Talos cannot reboot a container. Restarting the container keeps its volumes, including the etcd data."""
-    simulator = talos_double(nodes=1, mode="container")
-    harness = Site(simulator, tmp_path)
-    harness.save()
+    simulator = talos_simulator(nodes=1, mode="container")
+    harness = TalosHarness(simulator, tmp_path)
+    harness.save_snapshot()
     harness.crash(simulator.machines[0], "simulated crash")
 
     rejected = harness("recover", "plan")
@@ -333,17 +333,17 @@ def test_suggests_docker_restart_in_container_mode(talos_double: StartSimulator,
     assert "--lost" not in rejected.err
 
 
-def test_force_new_cluster_and_a_worker_node_block_a_recovery(talos_double: StartSimulator, tmp_path: Path) -> None:
+def test_force_new_cluster_and_a_worker_node_block_a_recovery(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """If an earlier recovery left the flag in the machine configuration, the next boot would remove all other
     members.
     """
-    simulator = talos_double(nodes=2, machine_types={1: "worker"}, etcd_flags=("--force-new-cluster=true",))
-    harness = Site(simulator, tmp_path)
-    harness.save()
+    simulator = talos_simulator(nodes=2, machine_types={1: "worker"}, etcd_flags=("--force-new-cluster=true",))
+    harness = TalosHarness(simulator, tmp_path)
+    harness.save_snapshot()
 
     rejected = harness("recover", "plan")
     del harness.cluster["health"]  # No member responds from here on, so use the short default timeout.
-    harness.lose(simulator.machines[0])
+    harness.wipe(simulator.machines[0])
 
     assert rejected.status != 0
     assert "cluster.etcd.extraArgs" in rejected.err
@@ -351,19 +351,19 @@ def test_force_new_cluster_and_a_worker_node_block_a_recovery(talos_double: Star
 
 
 def test_nospace_repair_requires_the_operator_role_and_etcd_access(
-    talos_double: StartSimulator, tmp_path: Path
+    talos_simulator: StartSimulator, tmp_path: Path
 ) -> None:
     """The Talos API cannot compact. The alarm is not disarmed if the next write would raise it again."""
-    simulator = talos_double(nodes=1, etcd_flags=("--quota-backend-bytes=2000000",))
-    harness = Site(simulator, tmp_path)
-    harness.save()
+    simulator = talos_simulator(nodes=1, etcd_flags=("--quota-backend-bytes=2000000",))
+    harness = TalosHarness(simulator, tmp_path)
+    harness.save_snapshot()
     with pytest.raises(GRPCError, match="space exceeded"):
         simulator.run(_write_history(simulator.machines[0]))
     assert harness.wait_for_finding("alarm.nospace", hint="defrag")
 
     harness.use_roles(READER, ETCD_BACKUP)
     harness.plan()
-    assert "permission denied: EtcdDefragment requires the role os:operator" in harness.run().err
+    assert "permission denied: EtcdDefragment requires the role os:operator" in harness.run_plan().err
 
     harness.use_roles(OPERATOR, READER, ETCD_BACKUP)
     rejected = harness.resume()
@@ -374,12 +374,12 @@ def test_nospace_repair_requires_the_operator_role_and_etcd_access(
 
     harness.add_etcd()
     plan = harness.plan()
-    result = harness.run()
+    result = harness.run_plan()
     assert plan["chosen"]["way"] == "repair"
     assert plan["chosen"]["target"] == "no-space"
     assert result.status == 0, result.err
     assert simulator.put(b"/after", b"the alarm") > 0
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
 
 
 async def _write_history(machine: Machine) -> None:
@@ -402,12 +402,12 @@ async def _write_history(machine: Machine) -> None:
         "talos-verify",
     ],
 )
-def test_resumes_a_recovery_that_was_killed(talos_double: StartSimulator, tmp_path: Path, kind: str) -> None:
+def test_resumes_a_recovery_that_was_killed(talos_simulator: StartSimulator, tmp_path: Path, kind: str) -> None:
     """The journal and the state of the nodes are enough to resume from any step."""
-    simulator = talos_double()
-    harness = Site(simulator, tmp_path)
-    harness.save()
-    harness.lose(simulator.machines[1], simulator.machines[2])
+    simulator = talos_simulator()
+    harness = TalosHarness(simulator, tmp_path)
+    harness.save_snapshot()
+    harness.wipe(simulator.machines[1], simulator.machines[2])
 
     plan = harness.plan()
     _run_and_kill_at(kind, harness)
@@ -415,27 +415,27 @@ def test_resumes_a_recovery_that_was_killed(talos_double: StartSimulator, tmp_pa
 
     assert kind in step_kinds(plan)
     assert result.status == 0, result.err
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
 
 
-def _run_and_kill_at(kind: str, harness: Site) -> None:
+def _run_and_kill_at(kind: str, harness: TalosHarness) -> None:
     """Run the plan in a child process, and kill it after a step of this kind has started."""
     # Block snapshots, so that the recovery cannot finish before the kill. The copy and build steps need snapshots.
     blocked_calls = set() if kind in ("talos-copy-data", "build-data") else {"EtcdSnapshot"}
-    for machine in harness.double.machines:
+    for machine in harness.simulator.machines:
         machine.faults.hanging_calls |= blocked_calls
     arguments = ["recover", "run", "--plan", harness.plan_file, "--yes", "--config", harness.directory / "etcd-dr.yaml"]
     process = start_child(
         [sys.executable, "-m", "etcd_dr.cli", *map(str, arguments)], log=harness.directory / "killed.log"
     )
     try:
-        harness.double.wait_until(
+        harness.simulator.wait_until(
             lambda: harness.has_started_step(kind) or process.poll() is not None, deadline_seconds=120
         )
     finally:
         process.send_signal(signal.SIGKILL)
         process.wait()
-        for machine in harness.double.machines:
+        for machine in harness.simulator.machines:
             machine.faults.hanging_calls -= blocked_calls
     assert harness.has_started_step(kind), (harness.directory / "killed.log").read_text()
 
@@ -443,18 +443,18 @@ def _run_and_kill_at(kind: str, harness: Site) -> None:
 @pytest.mark.every_etcd
 @pytest.mark.matrix
 def test_restores_with_every_etcd_version(
-    talos_double: StartSimulator, etcd_binaries: EtcdBinaries, tmp_path: Path
+    talos_simulator: StartSimulator, etcd_binaries: EtcdBinaries, tmp_path: Path
 ) -> None:
     """The etcdutl in Talos must accept the snapshot that the local etcdutl prepared."""
     if etcd_binaries.etcdutl is None:
         pytest.skip("etcdutl requires etcd 3.5 or later")
-    harness = Site(talos_double(nodes=2), tmp_path)
-    harness.save()
-    harness.lose()
+    harness = TalosHarness(talos_simulator(nodes=2), tmp_path)
+    harness.save_snapshot()
+    harness.wipe()
 
     harness.plan()
-    result = harness.run()
+    result = harness.run_plan()
 
     assert result.status == 0, result.err
-    assert harness.has_the_treasure()
+    assert harness.is_recovered()
     assert verification(result)["is_as_predicted"] is True

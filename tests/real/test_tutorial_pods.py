@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from real.kubeadm.machines import Network
-from real.kubeadm.pods import EtcdSet, node_for_pods
-from real.kubeadm.store import WeedBeside
+from real.kubeadm.pods import EtcdStatefulSet, node_for_pods
+from real.kubeadm.store import ExternalS3Server
 from real.peers.local_cluster import EtcdBinaries
 from real.tutorials import Tutorial
 from real.workstation import IMAGE, Workstation
@@ -37,21 +37,21 @@ TUTORIAL = Tutorial(
 
 
 @pytest.fixture
-def statefulset(kubeadm_kit: KubeadmAssets, kube_etcd: EtcdBinaries, tmp_path: Path) -> Iterator[EtcdSet]:
+def statefulset(kubeadm_assets: KubeadmAssets, kube_etcd: EtcdBinaries, tmp_path: Path) -> Iterator[EtcdStatefulSet]:
     """The StatefulSet apisix/etcd. It has its own node, because other tests install a release with the same name."""
     with (
         tempfile.TemporaryDirectory(prefix="etcd-dr-test-", ignore_cleanup_errors=True) as directory,
         Network(Path(directory)) as network,
     ):
-        cluster = node_for_pods(network, kit=kubeadm_kit, etcd=kube_etcd)
-        with EtcdSet(cluster, tmp_path, etcd=kube_etcd, namespace="apisix") as etcd:
+        cluster = node_for_pods(network, kit=kubeadm_assets, etcd=kube_etcd)
+        with EtcdStatefulSet(cluster, tmp_path, etcd=kube_etcd, namespace="apisix") as etcd:
             yield etcd
 
 
 @pytest.fixture
 def workstation(
-    statefulset: EtcdSet,
-    kubeadm_kit: KubeadmAssets,
+    statefulset: EtcdStatefulSet,
+    kubeadm_assets: KubeadmAssets,
     kube_etcd: EtcdBinaries,
     stock_program: Callable[[str], Path],
     tmp_path: Path,
@@ -59,26 +59,26 @@ def workstation(
     """A workstation that meets the tutorial's prerequisites."""
     cluster = statefulset.cluster
     cluster.import_image("cp1", build_from_checkout(tmp_path / "image.tar", name=IMAGE, environ=os.environ))
-    with WeedBeside(tmp_path / "s3", cluster.network) as store:
+    with ExternalS3Server(tmp_path / "s3", cluster.network) as store:
         workstation = Workstation(tmp_path / "home", etcd=kube_etcd, store=store, command_prefix=cluster.network.enter)
         workstation.environment["KUBECONFIG"] = str(cluster.kubeconfig())
         # The node cannot pull the default image of the utility pods, so use the alternative that the tutorial gives.
         workstation.environment["ETCD_DR_PODS_KEEPER_IMAGE"] = IMAGE
-        workstation.add_program("kubectl", f'exec {kubeadm_kit.programs / "kubectl"} "$@"')
+        workstation.add_program("kubectl", f'exec {kubeadm_assets.programs / "kubectl"} "$@"')
         # The tutorial's bucket is at AWS, so the operator's pod needs the test server's address.
         add_endpoint = f'[ "$1" != install ] || set -- "$@" --set env.AWS_ENDPOINT_URL={store.endpoint}'
         workstation.add_program("helm", f'{add_endpoint}\nexec {stock_program("helm")} "$@"')
         yield workstation
 
 
-def pod_identities(statefulset: EtcdSet) -> list[tuple[str, int]]:
+def pod_identities(statefulset: EtcdStatefulSet) -> list[tuple[str, int]]:
     """Return the UID and the restart count of each etcd pod."""
     pods = statefulset.get("pods", *statefulset.pods)["items"]
     return [(pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"]) for pod in pods]
 
 
 def test_tutorial_ends_with_a_restorable_snapshot_and_does_not_disturb_etcd(
-    statefulset: EtcdSet, workstation: Workstation
+    statefulset: EtcdStatefulSet, workstation: Workstation
 ) -> None:
     pods_before = pod_identities(statefulset)
 

@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from real.chart_rig import PROJECT, Rendered, manifests
+from real.helm_chart import PROJECT, RenderedChart, manifests
 from real.peers.local_cluster import EtcdBinaries
 from real.peers.s3_server import S3Server
-from real.peers.talos.double import TalosDouble
 from real.peers.talos.roles import ADMIN
+from real.peers.talos.simulator import TalosSimulator
 from real.peers.weed import DOCUMENTED
 from real.tutorials import Tutorial
 from real.workstation import IMAGE, STORE_FLAG, Workstation
@@ -72,18 +72,18 @@ def adapt(script: str, addresses: list[str]) -> str:
     return script
 
 
-def render_chart(workstation: Workstation, addresses: list[str]) -> Rendered:
+def render_chart(workstation: Workstation, addresses: list[str]) -> RenderedChart:
     """Run the blocks that create the key and the values, and return the manifests that Helm would install."""
     for name in ("create key", "write values"):
         workstation.run(adapt(TUTORIAL.commands[name], addresses))
-    rendered = Rendered()
+    rendered = RenderedChart()
     for manifest in manifests(workstation.run(NEEDS_REAL_TALOS["install chart"])):
         rendered.setdefault(manifest["kind"], []).append(manifest)
     return rendered
 
 
 def test_tutorial_ends_with_a_restorable_snapshot_that_has_the_machine_configurations(
-    shared_talos: TalosDouble, workstation: Workstation
+    shared_talos: TalosSimulator, workstation: Workstation
 ) -> None:
     shutil.copy(shared_talos.talosconfig(roles=(ADMIN,)), workstation.home / "talosconfig")
 
@@ -101,7 +101,7 @@ def test_tutorial_ends_with_a_restorable_snapshot_that_has_the_machine_configura
 
 
 def test_rendered_configuration_saves_a_snapshot_with_the_role_that_the_chart_requests(
-    shared_talos: TalosDouble, workstation: Workstation
+    shared_talos: TalosSimulator, workstation: Workstation
 ) -> None:
     rendered = render_chart(workstation, shared_talos.addresses)
     [account] = [account for account in rendered["ServiceAccount"] if account["apiVersion"].startswith("talos.dev/")]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.errors import TlsRefused
-from fakes.etcd_section import authority_in
+from fakes.etcd_section import create_authority
 from real.etcd_command_line import command_line
 from real.peers.local_cluster import LocalCluster
 
@@ -30,7 +30,7 @@ def test_invalid_certificates_are_accepted_only_without_verification(
     cluster = fresh_cluster(size=1)
     now = datetime.now(UTC)
     command = command_line(cluster, tmp_path)
-    foreign_ca = authority_in(tmp_path / "stranger")
+    foreign_ca = create_authority(tmp_path / "stranger")
     expired = foreign_ca.issue("old", valid_until=now - timedelta(days=1))
 
     for tls in (foreign_ca.issue("self"), foreign_ca.issue("client", serves=False), expired):

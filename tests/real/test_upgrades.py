@@ -24,16 +24,16 @@ from etcd_dr.domain.nodes.etcd import SettingsBySource
 from etcd_dr.domain.nodes.removed_settings import EtcdSettingSource
 from etcd_dr.errors import LocalStorageFull, MemberUnreachable, ToolFailed
 from real.kubeadm.machines import wait_for
-from real.member_log import change_member, new_member, wait_until_ended
-from real.peers.control_planes import Plane
+from real.local_nodes import LocalNodes
+from real.member_log import change_member, new_member, wait_until_exited
+from real.peers.control_planes import RunningControlPlane
 from real.peers.load_writer import LoadWriter
-from real.peers.talos import TalosDouble
+from real.peers.talos import TalosSimulator
 from real.peers.talos.roles import READER
-from real.recovering_nodes import Nodes
-from real.talos_site import Site
-from real.upgrade_rig import UpgradeCluster, UpgradeFinding, etcd, upgrade_cluster, use_long_timeouts
+from real.talos_harness import TalosHarness
+from real.upgrade_cluster import UpgradeCluster, UpgradeFinding, require_etcd, upgrade_cluster, use_long_timeouts
 from scenarios.documented_json import differences, examples
-from scenarios.file_traces import file_traces
+from scenarios.file_state import read_file_state
 
 StartCluster = Callable[..., UpgradeCluster]
 STALE_MEMBER = UpgradeFinding("members.removed_in_database", "critical", ("m1",))
@@ -61,8 +61,8 @@ def start_with_stale_member(tmp_path: Path, start_cluster: StartCluster) -> Star
     """
 
     def start(size: int = 1) -> UpgradeCluster:
-        tool = etcd("3.4")
-        middle = etcd("3.5", before=26)
+        tool = require_etcd("3.4")
+        middle = require_etcd("3.5", before=26)
         with upgrade_cluster(tmp_path / "before", tool, name_prefix="old") as before:
             file = before.snapshot(tool)
         upgrade = start_cluster(middle, size=size)
@@ -79,7 +79,7 @@ def test_check_reports_stale_members_until_a_newer_3_5_removes_them(start_with_s
     assert upgrade.check("3.6") == {STALE_MEMBER}
     assert len(upgrade.member_ids()) == 1
 
-    upgrade.rolling_restart(etcd("3.5", since=26))
+    upgrade.rolling_restart(require_etcd("3.5", since=26))
     assert upgrade.check("3.6") == set()
 
 
@@ -93,7 +93,7 @@ def test_snapshot_save_and_health_report_stale_members(start_with_stale_member: 
     assert [finding["severity"] for finding in findings if finding["code"] == STALE_MEMBER.code] == ["warning"]
 
     # A restart with a newer 3.5 is enough to remove them.
-    upgrade.rolling_restart(etcd("3.5", since=26))
+    upgrade.rolling_restart(require_etcd("3.5", since=26))
     saved = upgrade.nodes.cli("snapshot", "save")
     findings = upgrade.nodes.cli("health", "-o", "json").document["findings"]
 
@@ -105,7 +105,7 @@ def test_snapshot_save_and_health_report_stale_members(start_with_stale_member: 
 def test_removing_a_stale_member_on_3_6_crashes_every_member(start_with_stale_member: StartCluster, size: int) -> None:
     """The members crash again at each start, but a newer 3.5 can run on the same data directories."""
     upgrade = start_with_stale_member(size)
-    new = etcd("3.6")
+    new = require_etcd("3.6")
     members = upgrade.member_ids()
     upgrade.rolling_restart(new)
     [stale_id] = upgrade.member_ids() - members
@@ -113,11 +113,11 @@ def test_removing_a_stale_member_on_3_6_crashes_every_member(start_with_stale_me
     with pytest.raises(MemberUnreachable):
         upgrade.remove(stale_id)
     for member in upgrade.cluster.members:
-        wait_until_ended(member)
+        wait_until_exited(member)
     upgrade.assert_fails_to_start(new, "failed to delete member from store", status=2, all_members=True)
 
     for member in upgrade.cluster.members:
-        upgrade.restart_member(member, etcd("3.5", since=26))
+        upgrade.restart_member(member, require_etcd("3.5", since=26))
     upgrade.cluster.wait_until_healthy()
     upgrade.assert_upgrades(new)
     assert upgrade.member_ids() == members
@@ -131,12 +131,12 @@ def test_stale_member_can_be_removed_after_3_6_writes_a_raft_snapshot(
     it.
     """
     upgrade = start_with_stale_member(size)
-    new = etcd("3.6")
+    new = require_etcd("3.6")
     members = upgrade.member_ids()
     upgrade.rolling_restart(new)
     upgrade.renew_raft_snapshots(new)
     if removal_version == "3.5":
-        upgrade.rolling_restart(etcd("3.5", since=26))
+        upgrade.rolling_restart(require_etcd("3.5", since=26))
         assert upgrade.check("3.6") == {STALE_MEMBER}
 
     [stale_id] = upgrade.member_ids() - members
@@ -150,10 +150,10 @@ def test_stale_member_can_be_removed_after_3_6_writes_a_raft_snapshot(
 
 def test_stale_member_with_a_reused_address_prevents_a_rollback_to_3_5(start_cluster: StartCluster) -> None:
     """After an in-place restore, a live member responds at the stale member's address, so the cluster version rises."""
-    tool = etcd("3.4")
-    new = etcd("3.6")
+    tool = require_etcd("3.4")
+    new = require_etcd("3.6")
     upgrade = start_cluster(tool)
-    upgrade.restore(upgrade.snapshot(tool), tool=tool, binaries=etcd("3.5", before=26))
+    upgrade.restore(upgrade.snapshot(tool), tool=tool, binaries=require_etcd("3.5", before=26))
     members = upgrade.member_ids()
     upgrade.rolling_restart(new)
     [stale_id] = upgrade.member_ids() - members
@@ -163,19 +163,19 @@ def test_stale_member_with_a_reused_address_prevents_a_rollback_to_3_5(start_clu
         upgrade.remove(stale_id)
 
     upgrade.assert_fails_to_start(new, "failed to delete member from store")
-    upgrade.assert_fails_to_start(etcd("3.5", since=26), "invalid downgrade")
+    upgrade.assert_fails_to_start(require_etcd("3.5", since=26), "invalid downgrade")
 
 
 @pytest.mark.matrix
 def test_3_7_can_remove_a_stale_member_if_the_cluster_has_quorum(start_with_stale_member: StartCluster) -> None:
     upgrade = start_with_stale_member(size=3)
     members = upgrade.member_ids()
-    upgrade.rolling_restart(etcd("3.6"))
-    upgrade.rolling_restart(etcd("3.7"))
+    upgrade.rolling_restart(require_etcd("3.6"))
+    upgrade.rolling_restart(require_etcd("3.7"))
 
     [stale_id] = upgrade.member_ids() - members
     upgrade.remove(stale_id)
-    upgrade.rolling_restart(etcd("3.7"))
+    upgrade.rolling_restart(require_etcd("3.7"))
 
     assert upgrade.member_ids() == members
     assert upgrade.is_data_intact
@@ -184,8 +184,8 @@ def test_3_7_can_remove_a_stale_member_if_the_cluster_has_quorum(start_with_stal
 def test_stale_members_count_as_voters_on_3_7(start_with_stale_member: StartCluster) -> None:
     """The cluster loses quorum on 3.7 and regains it on 3.6. A restart with a newer 3.5 removes the stale member."""
     upgrade = start_with_stale_member()
-    old = etcd("3.6")
-    new = etcd("3.7")
+    old = require_etcd("3.6")
+    new = require_etcd("3.7")
     upgrade.rolling_restart(old)
     assert upgrade.check("3.7") == {STALE_MEMBER}
 
@@ -196,7 +196,7 @@ def test_stale_members_count_as_voters_on_3_7(start_with_stale_member: StartClus
     upgrade.rolling_restart(old)
     assert upgrade.is_data_intact
 
-    upgrade.rolling_restart(etcd("3.5", since=26))
+    upgrade.rolling_restart(require_etcd("3.5", since=26))
     upgrade.rolling_restart(old)
     upgrade.assert_upgrades(new)
     assert len(upgrade.member_ids()) == 1
@@ -206,9 +206,9 @@ def test_promoted_members_revert_to_learners_on_3_6(start_cluster: StartCluster)
     """A member's record in the databases is only fixed when that member starts, so one rolling restart is not
     enough.
     """
-    newer_35 = etcd("3.5", since=26)
-    new = etcd("3.6")
-    upgrade = start_cluster(etcd("3.5", before=20), flags=["--strict-reconfig-check=false"])
+    newer_35 = require_etcd("3.5", since=26)
+    new = require_etcd("3.6")
+    upgrade = start_cluster(require_etcd("3.5", before=20), flags=["--strict-reconfig-check=false"])
     for name in ("m2", "m3"):
         learner = upgrade.cluster.add_learner(name)
         change_member(upgrade.cluster, "promote", learner)
@@ -229,8 +229,8 @@ def test_promoted_members_revert_to_learners_on_3_6(start_cluster: StartCluster)
 
 
 def test_3_6_does_not_start_with_keys_in_the_v2_store(start_cluster: StartCluster) -> None:
-    old = etcd("3.5")
-    new = etcd("3.6")
+    old = require_etcd("3.5")
+    new = require_etcd("3.6")
     upgrade = start_cluster(old)
     upgrade.configure({"enable-v2": "true"})
     upgrade.rolling_restart(old)
@@ -250,9 +250,9 @@ def test_3_6_does_not_start_with_keys_in_the_v2_store(start_cluster: StartCluste
 
 def test_3_6_does_not_start_with_3_4_health_probes_in_the_wal(start_cluster: StartCluster) -> None:
     """On etcd 3.4, every request to /health writes a v2 request to the WAL, even if no client uses the v2 API."""
-    upgrade = start_cluster(etcd("3.4"))
-    old = etcd("3.5")
-    new = etcd("3.6")
+    upgrade = start_cluster(require_etcd("3.4"))
+    old = require_etcd("3.5")
+    new = require_etcd("3.6")
     upgrade.rolling_restart(old)
 
     assert upgrade.check("3.6") == {V2_REQUESTS}
@@ -265,9 +265,9 @@ def test_3_6_does_not_start_with_3_4_health_probes_in_the_wal(start_cluster: Sta
 @pytest.mark.matrix
 def test_early_3_7_does_not_start_with_3_5_entries_in_the_wal(start_cluster: StartCluster) -> None:
     """Two upgrades within 10,000 writes trigger this. etcd 3.7.4 skips the entries, but kubeadm 1.37 installs 3.7.0."""
-    upgrade = start_cluster(etcd("3.5", since=26))
-    middle = etcd("3.6")
-    new = etcd("3.7", before=4)
+    upgrade = start_cluster(require_etcd("3.5", since=26))
+    middle = require_etcd("3.6")
+    new = require_etcd("3.7", before=4)
     upgrade.rolling_restart(middle)
 
     assert upgrade.check(new.version) == {V2_REQUESTS}
@@ -280,8 +280,8 @@ def test_early_3_7_does_not_start_with_3_5_entries_in_the_wal(start_cluster: Sta
 
 def test_3_5_does_not_restart_while_a_downgrade_is_enabled(start_cluster: StartCluster) -> None:
     """The downgrade can be canceled on 3.5 before a restart, or on 3.6 afterward. Snapshots stay restorable."""
-    old = etcd("3.5")
-    new = etcd("3.6")
+    old = require_etcd("3.5")
+    new = require_etcd("3.6")
     upgrade = start_cluster(old)
 
     upgrade.request_downgrade("ENABLE", "3.4")
@@ -304,8 +304,8 @@ def test_3_6_does_not_start_after_a_3_7_snapshot_is_restored_on_3_5(
     tmp_path: Path, start_cluster: StartCluster
 ) -> None:
     """The storage version stays at 3.7, so the only possible upgrade is to 3.7."""
-    old = etcd("3.5", since=26)
-    new = etcd("3.7")
+    old = require_etcd("3.5", since=26)
+    new = require_etcd("3.7")
     with upgrade_cluster(tmp_path / "before", new) as before:
         before.wait_for_status(storage_version="3.7")  # A new cluster briefly uses the previous version.
         file = before.snapshot(new)
@@ -314,7 +314,7 @@ def test_3_6_does_not_start_after_a_3_7_snapshot_is_restored_on_3_5(
 
     assert upgrade.check("3.6") == {UpgradeFinding("upgrade.storage_version", "critical", ("m1",))}
     assert UpgradeFinding("upgrade.storage_version", "warning", ("m1",)) in upgrade.check("3.7")
-    upgrade.assert_fails_to_start(etcd("3.6"), 'version \\"3.7.0\\" is not supported', status=1)
+    upgrade.assert_fails_to_start(require_etcd("3.6"), 'version \\"3.7.0\\" is not supported', status=1)
     upgrade.rolling_restart(new)
     assert upgrade.is_data_intact
 
@@ -324,8 +324,8 @@ def test_3_7_rejects_a_renamed_flag_but_ignores_it_in_a_variable_or_file(
     start_cluster: StartCluster, source: EtcdSettingSource
 ) -> None:
     """etcd 3.6 accepts both names, so the setting can be renamed before the upgrade."""
-    old = etcd("3.6")
-    new = etcd("3.7")
+    old = require_etcd("3.6")
+    new = require_etcd("3.7")
     interval = "corrupt-check-time-interval"
     upgrade = start_cluster(old)
     severity = "critical" if source is EtcdSettingSource.FLAG else "warning"
@@ -357,8 +357,8 @@ def test_check_does_not_report_a_newly_added_member_as_stale(
     start_cluster: StartCluster, running: str, target: str
 ) -> None:
     """The new member is not in the latest Raft snapshot, and it has no name until its first start."""
-    upgrade = start_cluster(etcd(running), flags=["--strict-reconfig-check=false"])
-    upgrade.renew_raft_snapshots(etcd(running))
+    upgrade = start_cluster(require_etcd(running), flags=["--strict-reconfig-check=false"])
+    upgrade.renew_raft_snapshots(require_etcd(running))
 
     new_member(upgrade.cluster, "m2")
 
@@ -366,10 +366,10 @@ def test_check_does_not_report_a_newly_added_member_as_stale(
 
 
 def test_can_roll_back_to_the_old_binary_while_one_member_still_runs_it(start_cluster: StartCluster) -> None:
-    old = etcd("3.5", since=26)
+    old = require_etcd("3.5", since=26)
     upgrade = start_cluster(old, size=2)
 
-    upgrade.rolling_restart(etcd("3.6"), "m1")
+    upgrade.rolling_restart(require_etcd("3.6"), "m1")
     status = upgrade.status()
     assert status["stage"] == "under-way"
     assert status["back_to"] == "3.5"
@@ -391,25 +391,25 @@ def test_rollback_requires_a_downgrade_after_all_members_are_upgraded(
     start_cluster: StartCluster, old: str, new: str, error_message: str
 ) -> None:
     """Until then, the old binary exits without causing damage. `upgrade status` shows when it can be started."""
-    upgrade = start_cluster(etcd(old))
-    upgrade.rolling_restart(etcd(new))
+    upgrade = start_cluster(require_etcd(old))
+    upgrade.rolling_restart(require_etcd(new))
     upgrade.wait_for_status(cluster_version=new, storage_version=new)
     assert upgrade.rollback_paths("--to", old) == ["downgrade"]
-    upgrade.assert_fails_to_start(etcd(old), error_message, status=1)
+    upgrade.assert_fails_to_start(require_etcd(old), error_message, status=1)
 
-    upgrade.rolling_restart(etcd(new))
+    upgrade.rolling_restart(require_etcd(new))
     upgrade.request_downgrade("ENABLE", old)
     assert upgrade.wait_for_status(cluster_version=old, storage_version=old)["stage"] == "going-back"
     assert upgrade.rollback_paths("--to", old) == ["old-program"]
 
-    upgrade.rolling_restart(etcd(old))
+    upgrade.rolling_restart(require_etcd(old))
     upgrade.first.wait_until(lambda: upgrade.status()["stage"] == "settled", deadline_seconds=60)
     assert upgrade.is_data_intact
 
 
 def rehearse(upgrade: UpgradeCluster) -> tuple[dict[str, Any], dict[str, bool | None]]:
     """Rehearse an upgrade to 3.6. Return the output, checked against the documented format, and each step's result."""
-    upgrade.nodes.document["tools"]["directories"] = [str(etcd("3.6").etcd.parent)]
+    upgrade.nodes.document["tools"]["directories"] = [str(require_etcd("3.6").etcd.parent)]
     upgrade.nodes.write()
     upgrade.write_node_files()
     document = upgrade.nodes.cli("upgrade", "rehearse", "--to", "3.6", "-o", "json").document
@@ -420,7 +420,7 @@ def rehearse(upgrade: UpgradeCluster) -> tuple[dict[str, Any], dict[str, bool | 
 @needs_namespaces
 def test_rehearsal_passes_under_write_load(start_cluster: StartCluster) -> None:
     """The copy of the running member is consistent, and the cluster keeps accepting writes."""
-    upgrade = start_cluster(etcd("3.5", since=26), size=3)
+    upgrade = start_cluster(require_etcd("3.5", since=26), size=3)
     with LoadWriter(upgrade.cluster, seed=1) as load:
         load.wait_for(200)
         document, steps = rehearse(upgrade)
@@ -434,10 +434,10 @@ def test_rehearsal_passes_under_write_load(start_cluster: StartCluster) -> None:
 @needs_namespaces
 def test_rehearsal_reports_why_the_new_release_does_not_start(start_cluster: StartCluster) -> None:
     """Restoring a snapshot would reveal neither cause: a 3.4 health probe in the WAL, or a removed flag."""
-    upgrade = start_cluster(etcd("3.4"))
+    upgrade = start_cluster(require_etcd("3.4"))
     for flags, reason in (({}, "disallowed v2 WAL"), ({"enable-v2": "false"}, "-enable-v2")):
         upgrade.configure(flags)
-        upgrade.rolling_restart(etcd("3.5", since=26))
+        upgrade.rolling_restart(require_etcd("3.5", since=26))
 
         document, steps = rehearse(upgrade)
 
@@ -471,8 +471,8 @@ def test_rehearsal_has_no_network_and_reports_a_full_disk_as_a_local_error(tmp_p
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can get a user namespace that is unusable")
 def test_rehearsal_reports_an_unusable_namespace_as_a_tool_failure(start_cluster: StartCluster) -> None:
     """Root without capabilities, as in many containers, can create a user namespace but cannot map a user into it."""
-    upgrade = start_cluster(etcd("3.5", since=26))
-    upgrade.nodes.document["tools"]["directories"] = [str(etcd("3.6").etcd.parent)]
+    upgrade = start_cluster(require_etcd("3.5", since=26))
+    upgrade.nodes.document["tools"]["directories"] = [str(require_etcd("3.6").etcd.parent)]
     upgrade.nodes.write()
     arguments = ["upgrade", "rehearse", "--to", "3.6", "--from", str(upgrade.first.data_dir)]
     command = ["setpriv", "--bounding-set=-all", "--inh-caps=-all", sys.executable, "-m", "etcd_dr.cli", *arguments]
@@ -488,14 +488,14 @@ ALL_SOURCES = [DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS]
 
 
 def test_checks_static_pods_for_a_kubernetes_release(
-    static_pod_control_plane: Callable[..., Plane], tmp_path: Path
+    static_pod_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:
     """If a node is unreachable over SSH, the check reports the reason and inspects only the member's database."""
     plane = static_pod_control_plane(size=3)
     nodes = _configure_nodes(plane, tmp_path)
 
     complete = nodes.cli("upgrade", "check", "--to", "1.34", "-o", "json").document
-    plane.hosts["m2"].cut()
+    plane.hosts["m2"].power_off()
     degraded = nodes.cli("upgrade", "check", "--to", "1.34", "-o", "json").document
 
     assert complete["coming"]["brought_by"] == "Kubernetes 1.34"
@@ -509,22 +509,22 @@ def test_checks_static_pods_for_a_kubernetes_release(
 
 
 def test_checks_and_rehearses_a_systemd_member_with_a_separate_wal_directory(
-    systemd_control_plane: Callable[..., Plane], tmp_path: Path
+    systemd_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:
     """LogDiagnosis must not modify the files. etcd is suspended during the read, so only etcd-dr could change them."""
     log = tmp_path / "log"
     plane = systemd_control_plane(size=1, flags=(f"--wal-dir={log}",))
     nodes = _configure_nodes(plane, tmp_path)
-    nodes.document["tools"] = {"directories": [str(etcd("3.6").etcd.parent)]}
+    nodes.document["tools"] = {"directories": [str(require_etcd("3.6").etcd.parent)]}
     nodes.write()
     [member] = plane.cluster.members
     [node] = plane.control.nodes
 
     process = psutil.Process(member.pid)
     process.suspend()
-    before = file_traces(member.data_dir, log)
-    records = node.examine(reads_log=True, deadline=60.0).records
-    after = file_traces(member.data_dir, log)
+    before = read_file_state(member.data_dir, log)
+    records = node.examine(deadline=60.0).records
+    after = read_file_state(member.data_dir, log)
     process.resume()
     checked = nodes.cli("upgrade", "check", "--to", "3.6", "-o", "json").document
     rehearsed = nodes.cli("upgrade", "rehearse", "--to", "3.6", "-o", "json").document
@@ -537,11 +537,11 @@ def test_checks_and_rehearses_a_systemd_member_with_a_separate_wal_directory(
 
 
 def test_check_on_talos_inspects_the_sources_that_the_role_can_read(
-    talos_double: Callable[..., TalosDouble], tmp_path: Path
+    talos_simulator: Callable[..., TalosSimulator], tmp_path: Path
 ) -> None:
     """LogDiagnosis files requires os:admin. If etcd is down, every source except the database is still available."""
-    simulator = talos_double(release="1.10.9")
-    harness = Site(simulator, tmp_path)
+    simulator = talos_simulator(release="1.10.9")
+    harness = TalosHarness(simulator, tmp_path)
 
     complete = harness("upgrade", "check", "--to", "1.12", "-o", "json").document
     harness.cluster["talos"]["config_file"] = str(simulator.talosconfig("reader", roles=[READER]))
@@ -561,9 +561,9 @@ def test_check_on_talos_inspects_the_sources_that_the_role_can_read(
     assert _inspected_sources(degraded)["talos-2"] == ALL_SOURCES[1:]
 
 
-def _configure_nodes(plane: Plane, directory: Path) -> Nodes:
+def _configure_nodes(plane: RunningControlPlane, directory: Path) -> LocalNodes:
     """Configure etcd-dr with access to the control plane's nodes."""
-    nodes = Nodes(plane.cluster, directory)
+    nodes = LocalNodes(plane.cluster, directory)
     nodes.document["clusters"][0]["control_plane"] = plane.section()
     use_long_timeouts(nodes)
     return nodes

@@ -11,31 +11,31 @@ from threading import Event
 
 import pytest
 
-from builders.command_line import Done
+from builders.command_line import CommandResult
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from fakes.etcd_section import etcd_section
-from fakes.until import settled
+from fakes.polling import poll_until
 from real.etcd_command_line import command_line
-from real.full_database import has_room
+from real.full_database import put_unless_full
 from real.operator_process import OperatorUnderTest, operator_settings
-from real.peers.local_cluster import LocalCluster, encoded
-from real.peers.talos import TalosDouble
-from real.talos_site import Site
+from real.peers.local_cluster import LocalCluster, to_base64
+from real.peers.talos import TalosSimulator
+from real.talos_harness import TalosHarness
 from scenarios.documented_json import differences, examples
 
 FreshCluster = Callable[..., LocalCluster]
-MakeDouble = Callable[..., TalosDouble]
+MakeDouble = Callable[..., TalosSimulator]
 DEFRAGMENT = ("members", "defragment", "-o", "json")
 
 
 def fragment(cluster: LocalCluster) -> None:
     """Grow the databases to 25 MB with 1 MB in use. A snapshot of that size does not fit in the network buffers."""
     with cluster.members[0].gateway(timeout_seconds=60) as gateway:
-        revisions = [gateway.put_through(b"/again", os.urandom(1_000_000)) for _ in range(25)]
-        gateway.call_through("/v3/kv/compaction", {"revision": revisions[-1], "physical": True})
+        revisions = [gateway.put_with_retries(b"/again", os.urandom(1_000_000)) for _ in range(25)]
+        gateway.call_with_retries("/v3/kv/compaction", {"revision": revisions[-1], "physical": True})
         for _ in range(3):  # bbolt frees the pages only in later commits.
-            gateway.put_through(b"/small", b"")
+            gateway.put_with_retries(b"/small", b"")
 
 
 def write(cluster: LocalCluster, stop: Event) -> int:
@@ -43,7 +43,7 @@ def write(cluster: LocalCluster, stop: Event) -> int:
     written = 0
     with cluster.members[0].gateway(timeout_seconds=60) as gateway:
         while not stop.wait(0.02):
-            gateway.put_through(b"/written/%d" % written, b"x")
+            gateway.put_with_retries(b"/written/%d" % written, b"x")
             written += 1
     return written
 
@@ -67,15 +67,15 @@ def test_defragmentation_interrupts_neither_a_snapshot_nor_a_writer(
         rejected = cli(*DEFRAGMENT, "--yes")
     assert rejected.status == 75
     assert rejected.document["obstacle"]["reason"] == "snapshot"
-    planned = settled(lambda: cli(*DEFRAGMENT, "--dry-run"), lambda result: result.status == 0).document
+    planned = poll_until(lambda: cli(*DEFRAGMENT, "--dry-run"), lambda result: result.status == 0).document
     assert [entry["is_leader"] for entry in planned["plan"]] == [False, False, True]
     assert planned["defragmented"] == []
-    assert "add --yes" in settled(lambda: cli(*DEFRAGMENT), lambda result: result.status != 75).err
+    assert "add --yes" in poll_until(lambda: cli(*DEFRAGMENT), lambda result: result.status != 75).err
 
     with ThreadPoolExecutor(1) as pool:
         writer = pool.submit(write, cluster, stop)
         try:
-            result = settled(lambda: cli(*DEFRAGMENT, "--yes"), lambda result: result.document["defragmented"])
+            result = poll_until(lambda: cli(*DEFRAGMENT, "--yes"), lambda result: result.document["defragmented"])
         finally:
             stop.set()
 
@@ -83,8 +83,8 @@ def test_defragmentation_interrupts_neither_a_snapshot_nor_a_writer(
     assert list(differences(examples()["members defragment"], result.document)) == []
     assert [entry["freed_bytes"] > 20e6 for entry in result.document["defragmented"]] == [True] * 3
     with cluster.gateway() as gateway:
-        response = gateway.call_through(
-            "/v3/kv/range", {"key": encoded(b"/written/"), "range_end": encoded(b"/written0"), "count_only": True}
+        response = gateway.call_with_retries(
+            "/v3/kv/range", {"key": to_base64(b"/written/"), "range_end": to_base64(b"/written0"), "count_only": True}
         )
     assert int(response["count"]) == writer.result() > 0
     assert cli("health", "-o", "json").document["defragmented"] == result.document["defragmented"]
@@ -96,21 +96,21 @@ def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FreshClus
     cluster = fresh_cluster(quota_bytes=16 << 20)
     cli = command_line(cluster, tmp_path)
 
-    def defragment_when_needed() -> Done:
-        return settled(lambda: cli(*DEFRAGMENT, "--when-needed", "--yes"), lambda result: result.status != 75)
+    def defragment_when_needed() -> CommandResult:
+        return poll_until(lambda: cli(*DEFRAGMENT, "--when-needed", "--yes"), lambda result: result.status != 75)
 
     with cluster.gateway() as gateway:
-        while has_room(gateway, b"/again", os.urandom(500_000)):
+        while put_unless_full(gateway, b"/again", os.urandom(500_000)):
             pass
         full = defragment_when_needed()
-        revision = gateway.call_through("/v3/kv/range", {"key": "AA=="})["header"]["revision"]
-        gateway.call_through("/v3/kv/compaction", {"revision": revision, "physical": True})
-        freed = settled(lambda: cli(*DEFRAGMENT, "--yes"), lambda result: result.status != 75)
+        revision = gateway.call_with_retries("/v3/kv/range", {"key": "AA=="})["header"]["revision"]
+        gateway.call_with_retries("/v3/kv/compaction", {"revision": revision, "physical": True})
+        freed = poll_until(lambda: cli(*DEFRAGMENT, "--yes"), lambda result: result.status != 75)
         idle = defragment_when_needed()
         text = cli("members", "defragment", "--when-needed")
-        for alarm in gateway.call_through("/v3/maintenance/alarm", {"action": "GET"})["alarms"]:
-            gateway.call_through("/v3/maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
-        disarmed = settled(defragment_when_needed, lambda result: result.status == 0)
+        for alarm in gateway.call_with_retries("/v3/maintenance/alarm", {"action": "GET"})["alarms"]:
+            gateway.call_with_retries("/v3/maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
+        disarmed = poll_until(defragment_when_needed, lambda result: result.status == 0)
 
     assert full.status == 1
     assert full.document["alarm"]["kind"] == "NOSPACE"
@@ -124,10 +124,10 @@ def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FreshClus
     assert disarmed.document["alarm"] is None
 
 
-def test_talos_nodes_are_defragmented_through_the_machine_api(talos_double: MakeDouble, tmp_path: Path) -> None:
-    site = Site(talos_double(nodes=3), tmp_path)
+def test_talos_nodes_are_defragmented_through_the_machine_api(talos_simulator: MakeDouble, tmp_path: Path) -> None:
+    site = TalosHarness(talos_simulator(nodes=3), tmp_path)
 
-    result = settled(lambda: site(*DEFRAGMENT, "--yes"), lambda result: result.status != 75)
+    result = poll_until(lambda: site(*DEFRAGMENT, "--yes"), lambda result: result.status != 75)
 
     assert result.status == 0
     assert len(result.document["defragmented"]) == 3

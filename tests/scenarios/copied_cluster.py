@@ -11,7 +11,7 @@ from typing import Any
 
 from pyrage import x25519
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from builders.environment import FakeEnvironment
 from etcd_dr.config.model import CompressionSection, EncryptionSection
 from etcd_dr.config.stores import parse_store_url
@@ -22,8 +22,8 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.changes import RecordedLog
 from fakes.context import fake_context
-from fakes.served_etcd import served
-from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
+from fakes.served_etcd import serve_cluster
+from real.slow_machine import LONG_ETCD_TIMEOUTS, LONG_HEALTH_TIMEOUTS
 
 
 class CopiedCluster:
@@ -43,7 +43,7 @@ class CopiedCluster:
         self.settings: dict[str, Any] = {
             "name": "prod",
             "etcd": {"endpoints": etcd.cluster.endpoints, **LONG_ETCD_TIMEOUTS},
-            "health": PATIENT,
+            "health": LONG_HEALTH_TIMEOUTS,
             "store": "main",
             "copies": [{"store": "offsite"}],
         }
@@ -56,7 +56,7 @@ class CopiedCluster:
             (directory / name).mkdir()
             self.config["stores"].append({"name": name, "directory": {"path": str(directory / name)}})
 
-    def snapshot(self, *arguments: object) -> Done:
+    def snapshot(self, *arguments: object) -> CommandResult:
         """Run an `etcd-dr snapshot` command with the configuration file."""
         file = self.directory / "config.yaml"
         file.write_text(json.dumps(self.config))
@@ -77,8 +77,8 @@ class CopiedCluster:
         database = self._etcd.database
         log = RecordedLog(archive, base, database, encoder=encoder)
         database.put(b"/registry/configmaps/default/settings", b"changed")
-        self._etcd.share(database)
-        log.follow(at=base.id.taken_at)
+        self._etcd.set_database(database)
+        log.receive_changes(at=base.id.taken_at)
         return log.store(until=base.id.taken_at + timedelta(seconds=1)).key(archive.layout)
 
     def path(self, store: str, snapshot_id: str, name: str = "") -> Path:
@@ -97,7 +97,7 @@ class CopiedCluster:
 @contextmanager
 def running_cluster(directory: Path) -> Iterator[CopiedCluster]:
     etcd = FakeEnvironment(keys=20)
-    with served(etcd.cluster):
+    with serve_cluster(etcd.cluster):
         yield CopiedCluster(directory, etcd)
 
 

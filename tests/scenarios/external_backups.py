@@ -12,7 +12,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import NoReturn
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from builders.environment import FakeEnvironment
 from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
 from etcd_dr.config.cluster import ObjectivesSection, WatchSection
@@ -34,14 +34,14 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.store import ExternalBackupFiles, ExternalBackupStore
 from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
-from fakes.backup_files import snapshot_bytes, zipped
-from fakes.catalog import moment
+from fakes.backup_files import snapshot_bytes, zip_archive
+from fakes.catalog import utc_time
 from fakes.object_store import FakeObjectStore
-from fakes.toolset import GivenToolset
+from fakes.toolset import FakeToolset
 
 HOUR_SECONDS = 3600
 DEFAULT_MODIFIED_AT = 1_787_194_800  # 2026-08-20 03:00 UTC
-NOON = moment("2026-08-20 12:00")
+NOON = utc_time("2026-08-20 12:00")
 
 
 class BackupDirectory:
@@ -61,13 +61,13 @@ class BackupDirectory:
 
     def write_k3s_backup(self, *, hours_ago: int, is_empty: bool = False) -> None:
         taken_at = self._now - hours_ago * HOUR_SECONDS
-        body = b"" if is_empty else zipped({"etcd-snapshot": snapshot_bytes(60 - hours_ago)})
+        body = b"" if is_empty else zip_archive({"etcd-snapshot": snapshot_bytes(60 - hours_ago)})
         self.write(f"etcd-snapshot-node-1-{taken_at}.zip", body, modified_at=taken_at)
 
     def configure(self, text: str) -> None:
         (self.cli.directory / "etcd-dr.yaml").write_text(text)
 
-    def import_files(self, *files: Path) -> Done:
+    def import_files(self, *files: Path) -> CommandResult:
         return self.cli("-o", "json", "snapshot", "import", "--store", self.cli.store, "--no-encryption", *files)
 
 
@@ -136,7 +136,7 @@ class ExternalBackupMonitor:
         modified_at = self.clock.now() - timedelta(hours=hours_ago)
         if body is None:
             body = snapshot_bytes(max(1, 100 + (modified_at - NOON) // timedelta(hours=1)))
-        self.external_store.plant(f"rke2/{name}", body, modified_at=modified_at)
+        self.external_store.add_object(f"rke2/{name}", body, modified_at=modified_at)
 
     def delete_file(self, name: str) -> None:
         self.external_store.lose(f"rke2/{name}")
@@ -176,9 +176,9 @@ class ExternalBackupMonitor:
         """The file names of the snapshots in the catalog, oldest first."""
         return [snapshot.manifest.watched.name for snapshot in self.catalog.snapshots]
 
-    def _tools(self) -> GivenToolset:
+    def _tools(self) -> FakeToolset:
         """Return dependencies without members or an encoder, because monitoring must not require either."""
         decoder = EnvelopeDecoder(read_identity_files(()))
-        return GivenToolset(
+        return FakeToolset(
             context=self._env.context, store=self._store, layout=self.layout, scratch=self._env.scratch, decoder=decoder
         )

@@ -35,8 +35,8 @@ from etcd_dr.workflows.snapshots.retention import apply_retention
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
 from fakes.object_store import FakeObjectStore
-from fakes.signers import Person, signatures_of
-from fakes.toolset import GivenToolset
+from fakes.signers import SigningUser, make_signatures
+from fakes.toolset import FakeToolset
 
 
 class MemoryStore:
@@ -120,19 +120,19 @@ class MemoryStore:
         self.env.clock.advance(60)
         return repair_snapshot([source.archive], self.archive, snapshot.id)
 
-    def _tools(self) -> GivenToolset:
+    def _tools(self) -> FakeToolset:
         return replace(self.env.ports, store=self.objects, layout=self.layout)
 
 
 @pytest.fixture
-def signer(tmp_path: Path) -> Person:
-    return Person(tmp_path, "operator")
+def signer(tmp_path: Path) -> SigningUser:
+    return SigningUser(tmp_path, "operator")
 
 
 @pytest.fixture
-def make_store(tmp_path: Path, signer: Person) -> Callable[[str], MemoryStore]:
+def make_store(tmp_path: Path, signer: SigningUser) -> Callable[[str], MemoryStore]:
     env = FakeEnvironment(tmp_path, keys=20)
-    return lambda name: MemoryStore(env, name, signatures_of(tmp_path, signing=signer, trusting=[signer]))
+    return lambda name: MemoryStore(env, name, make_signatures(tmp_path, signing=signer, trusting=[signer]))
 
 
 @pytest.fixture

@@ -24,10 +24,10 @@ from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
 from etcd_dr.workflows.health.count_keys import KeyCounter
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.slots import SlotArbiter
+from fakes.member_host import FakeMemberHost
 from fakes.object_store import FakeObjectStore
 from fakes.restorer import FakeRestorer
-from fakes.throwaway_member import FakeMemberHost
-from fakes.toolset import GivenToolset
+from fakes.toolset import FakeToolset
 from scenarios.documented_json import undocumented_evidence
 
 
@@ -122,7 +122,7 @@ class OperatorWithCopies:
             assert not undocumented_evidence(finding.code, finding.evidence), "run this test with RECORD=1"
         return {(finding.code, finding.about) for finding in findings}
 
-    def _toolset(self, stop: Cancellation) -> GivenToolset:
+    def _toolset(self, stop: Cancellation) -> FakeToolset:
         return replace(
             self.fakes.ports,
             context=self.fakes.context.with_cancellation(stop),

@@ -6,7 +6,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from builders.environment import FakeEnvironment
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.local_files import AtomicFileSink
@@ -32,21 +32,21 @@ class RecordedCluster:
         env.database.leases = tuple(range(1, leases + 1))
         for lease in env.database.leases:
             env.database.put(b"/registry/events/shop/%03d" % lease, b"x", lease=lease)
-        env.share(env.database)
+        env.set_database(env.database)
         env.encoder = EnvelopeEncoder(zstd_level=1, threads=0, recipients=())
         env.decoder = EnvelopeDecoder()
         self.env = env
-        self.base = env.take().snapshot
+        self.base = env.take_snapshot().snapshot
         self.log = RecordedLog(env.archive, self.base, env.database, encoder=env.encoder)
 
         self.write_revision = env.database.put(b"/registry/configmaps/shop/settings", b"original")
         self.written_at = self.base.taken_at + 5 * SECOND
-        self.log.follow(at=self.written_at)
+        self.log.receive_changes(at=self.written_at)
         self.log.store(until=self.base.taken_at + 10 * SECOND)
         self.database_before_deletion = env.database.to_bytes()
 
         self.delete_revision = env.database.delete(b"/registry/configmaps/shop/settings")
-        self.log.follow(at=self.base.taken_at + 15 * SECOND)
+        self.log.receive_changes(at=self.base.taken_at + 15 * SECOND)
         self.log.store(until=self.base.taken_at + 20 * SECOND)
 
     @property
@@ -66,7 +66,7 @@ class RecordedCluster:
             point, file, archive=self.env.archive, decoder=self.env.decoder, files=AtomicFileSink(), **options
         )
 
-    def run(self, *arguments: object) -> Done:
+    def run(self, *arguments: object) -> CommandResult:
         """Run a CLI command against a copy of the current contents of the store."""
         store = self.export_store(self.env.directory / "exported")
         return CommandLine(self.env.directory, {"KUBECONFIG": "/nonexistent"})(*arguments, "--store", store)

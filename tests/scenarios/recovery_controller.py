@@ -38,7 +38,7 @@ from etcd_dr.workflows.recovery.plan import AssessmentResult, propose_recovery
 from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
 from fakes.control_plane import FakeNode
 from fakes.leadership import FakeLeadership
-from fakes.until import until
+from fakes.polling import eventually
 
 _CONFIG = """
 clusters: [{name: prod, store: s, etcd: {endpoints: "http://m1.example:2379"}}]
@@ -112,9 +112,9 @@ class ControllerDriver:
         self._pod_count = 0
         self._assessment_hook = _OneShotHook()
         self._etcd_start_hook = _OneShotHook()
-        recovery.plane.platform = "pods"
+        recovery.control_plane.platform = "pods"
         recovery.assessed_platform = "pods"
-        for node in recovery.plane.nodes:
+        for node in recovery.control_plane.nodes:
             node.on_start = partial(self._start_member, node.on_start)
 
     @property
@@ -168,7 +168,7 @@ class ControllerDriver:
     def terminate_pod(self) -> None:
         """Simulate SIGTERM, and wait until the running recovery is canceled."""
         self._shutdown.cancel("SIGTERM")
-        until(lambda: self.session.context.cancellation.is_cancelled)
+        eventually(lambda: self.session.context.cancellation.is_cancelled)
 
     def _start_member(self, start: Callable[[FakeNode], object], node: FakeNode) -> None:
         start(node)
@@ -181,7 +181,7 @@ class ControllerDriver:
             target,
             self._recovery.layout.cluster,
             self._recovery.archive.with_context(context),
-            self._recovery.plane,
+            self._recovery.control_plane,
             context,
             self._recovery.directory / self.volume_name,
             dependencies=ConfiguredSessionDependencies(),

@@ -90,7 +90,7 @@ class Replica:
         return f"{self.name}{next(self._token_numbers):011x}"
 
     def logged_values(self, event_name: str, *, field: str) -> list[object]:
-        return [event.fields[field] for event in self.events.of(event_name)]
+        return [event.fields[field] for event in self.events.named(event_name)]
 
     def metric(self, name: str, **labels: str) -> float | None:
         return read_metric(self.scope, name, **labels)
@@ -108,19 +108,19 @@ class Replica:
         self.is_paused = False
 
     def disconnect_from_api(self) -> None:
-        self.connection.is_cut = True
+        self.connection.is_unreachable = True
 
     def reconnect_to_api(self) -> None:
-        self.connection.is_cut = False
+        self.connection.is_unreachable = False
 
     def drop_next_api_response(self) -> None:
-        self.connection.loses_answers = 1
+        self.connection.responses_to_drop = 1
 
     def delay_api_calls(self, seconds: float) -> None:
         self.connection.on_call = lambda: self.env.clock.advance(seconds)
 
     def deny_lease_access(self) -> None:
-        self.connection.refusal = ApiDenied("cannot list leases", subject="api")
+        self.connection.error = ApiDenied("cannot list leases", subject="api")
 
     def start_jobs(self) -> None:
         """Start a job for each cluster that this replica leads. The jobs run until `finish_jobs()`."""

@@ -24,12 +24,12 @@ from etcd_dr.workflows.nodes.access import check_node_access
 from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_hosts, examine_talos
 from etcd_dr.workflows.readiness.kit import check_kit
 from etcd_dr.workflows.readiness.settings import read_store
-from fakes.clock import UnhurriedClock
+from fakes.clock import NoDeadlineClock
 from fakes.control_plane import FakeControlPlane
 from fakes.etcd import FakeMember
+from fakes.member_host import FakeMemberHost
 from fakes.restorer import FakeRestorer
 from fakes.talos import FakeFleet
-from fakes.throwaway_member import FakeMemberHost
 
 SeverityByCode = dict[str, Severity]
 
@@ -39,7 +39,7 @@ class StatusCommands:
 
     def __init__(self, operator: OperatorHarness) -> None:
         self._operator = operator
-        self._clock = UnhurriedClock(operator.clock)
+        self._clock = NoDeadlineClock(operator.clock)
 
     def health(self) -> SeverityByCode:
         """Return the findings of `etcd-dr health`."""
@@ -129,9 +129,9 @@ class _HealthyNode:
         self._member = member
 
     def examine(self, *, reads_log: bool = False, deadline: float) -> NodeReport:
-        urls = ",".join(self._member.row.peer_urls)
+        urls = ",".join(self._member.list_entry.peer_urls)
         settings = {"name": self.name, "initial-advertise-peer-urls": urls}
-        etcd = LaunchConfig(self.name, "/var/lib/etcd", tuple(self._member.row.peer_urls), (), settings=settings)
+        etcd = LaunchConfig(self.name, "/var/lib/etcd", tuple(self._member.list_entry.peer_urls), (), settings=settings)
         return NodeReport(
             self.name, hostname=self.name, etcd=etcd, etcd_version=self._member.version, is_running=self._member.is_up
         )

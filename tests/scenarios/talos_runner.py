@@ -19,7 +19,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, run_plan
-from fakes.talos import FakeFleet, FakeNode
+from fakes.talos import FakeFleet, FakeTalosNode
 
 STORED_PLANS = Path(__file__).parents[1] / "unit" / "domain" / "recovery" / "stored_plans"
 USER = "alice@home"
@@ -44,10 +44,10 @@ class TalosRunner:
         self._fleet = FakeFleet.healthy(3)
         self._started_at = self._env.clock.monotonic()
         self._timers: list[tuple[float, Callable[[], object]]] = []
-        self.cp1: FakeNode = self._fleet.open(CP1_ADDRESS)
-        self.cp2: FakeNode = self._fleet.open(CP2_ADDRESS)
-        self.cp3: FakeNode = self._fleet.open(CP3_ADDRESS)
-        self.nodes: list[FakeNode] = [self.cp1, self.cp2, self.cp3]
+        self.cp1: FakeTalosNode = self._fleet.open(CP1_ADDRESS)
+        self.cp2: FakeTalosNode = self._fleet.open(CP2_ADDRESS)
+        self.cp3: FakeTalosNode = self._fleet.open(CP3_ADDRESS)
+        self.nodes: list[FakeTalosNode] = [self.cp1, self.cp2, self.cp3]
         self.plan = load_plan("talos-rebuild")
         self.etcd: Any = None
         """An optional connector for direct access to etcd, in addition to the Talos API."""
@@ -84,7 +84,7 @@ class TalosRunner:
                 self._timers.remove((due_at, callback))
                 callback()
 
-    def set_learner(self, node: FakeNode, *, is_learner: bool) -> None:
+    def set_learner(self, node: FakeTalosNode, *, is_learner: bool) -> None:
         """Set the member's role. Its service is unhealthy either way, because Talos notices a promotion late."""
         node.status = replace(node.status, is_learner=is_learner)
         node.reports = (talos.ServiceReport("etcd", "Running", False),)

@@ -23,13 +23,13 @@ from etcd_dr.errors import StoreDenied
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle
 from fakes.context import fake_context
-from real.peers.particular_s3 import Habit, deletes_no_versions, keeps_versions, refuses
+from real.peers.mock_s3 import Quirk, denies_version_deletion, rejects_requests, reports_versioning
 from real.store_settings import ServedBucket
 
 LAYOUT = ClusterLayout("etcd", "prod")
 DAY = timedelta(days=1)
 EXPIRATION = "<Expiration><Days>7</Days></Expiration>"
-DENIES_VERSIONS = refuses(lambda request: "versions" in request.query)
+DENIES_VERSIONS = rejects_requests(lambda request: "versions" in request.query)
 
 
 @pytest.fixture
@@ -51,8 +51,8 @@ def cli(bucket: ServedBucket, tmp_path: Path) -> CommandLine:
     return CommandLine(tmp_path)
 
 
-def with_rule(action: str = EXPIRATION, rule_filter: str = "<Filter/>", status: str = "Enabled") -> Habit:
-    return keeps_versions(f"<ID>old</ID><Status>{status}</Status>{rule_filter}{action}", status="Suspended")
+def with_rule(action: str = EXPIRATION, rule_filter: str = "<Filter/>", status: str = "Enabled") -> Quirk:
+    return reports_versioning(f"<ID>old</ID><Status>{status}</Status>{rule_filter}{action}", status="Suspended")
 
 
 def transition(days: int, storage_class: str) -> str:
@@ -61,7 +61,7 @@ def transition(days: int, storage_class: str) -> str:
 
 def problem_codes(
     bucket: ServedBucket,
-    behavior: Habit,
+    behavior: Quirk,
     *,
     interval: timedelta | None = DAY,
     has_pins: bool = False,
@@ -149,14 +149,14 @@ def test_expiration_after_seven_days_is_compared_with_the_policy(
     ("behavior", "expected"),
     [
         pytest.param(with_rule(status="Disabled"), [], id="disabled rule"),
-        pytest.param(refuses(lambda request: "lifecycle" in request.query), [UNKNOWN], id="access denied"),
+        pytest.param(rejects_requests(lambda request: "lifecycle" in request.query), [UNKNOWN], id="access denied"),
         pytest.param(
-            refuses(lambda request: "lifecycle" in request.query, 501, "NotImplemented"), [], id="unsupported"
+            rejects_requests(lambda request: "lifecycle" in request.query, 501, "NotImplemented"), [], id="unsupported"
         ),
-        pytest.param(keeps_versions("<Action><Delete/></Action>"), [UNKNOWN], id="Google Cloud Storage schema"),
+        pytest.param(reports_versioning("<Action><Delete/></Action>"), [UNKNOWN], id="Google Cloud Storage schema"),
     ],
 )
-def test_rules_that_are_disabled_or_unreadable(bucket: ServedBucket, behavior: Habit, expected: list[str]) -> None:
+def test_rules_that_are_disabled_or_unreadable(bucket: ServedBucket, behavior: Quirk, expected: list[str]) -> None:
     assert problem_codes(bucket, behavior) == expected
 
 
@@ -169,7 +169,7 @@ def test_operator_reports_a_conflicting_rule_until_it_is_removed(bucket: ServedB
 
     assert len(operator.scope.state.report.by_code(EXPIRES)) == 1
 
-    bucket.habits.clear()
+    bucket.quirks.clear()
     operator.controller.refresh()
     operator.controller.check_health()
 
@@ -180,7 +180,7 @@ def test_operator_reports_a_conflicting_rule_until_it_is_removed(bucket: ServedB
 def test_config_check_compares_the_rules_of_a_copy_with_its_own_retention(
     bucket: ServedBucket, cli: CommandLine, retention: dict[str, str] | None, warning_count: int
 ) -> None:
-    bucket.habits.append(with_rule())
+    bucket.quirks.append(with_rule())
     path = cli.directory / "etcd-dr.yaml"
     config = json.loads(path.read_text())
     config["stores"].append({"name": "local", "directory": {"path": cli.store}})
@@ -194,7 +194,11 @@ def test_config_check_compares_the_rules_of_a_copy_with_its_own_retention(
 
 
 def test_config_check_names_the_missing_permissions(bucket: ServedBucket, cli: CommandLine) -> None:
-    bucket.habits += [refuses(lambda request: "lifecycle" in request.query), DENIES_VERSIONS, keeps_versions()]
+    bucket.quirks += [
+        rejects_requests(lambda request: "lifecycle" in request.query),
+        DENIES_VERSIONS,
+        reports_versioning(),
+    ]
 
     lifecycle, versions = cli("config", "check", "--store", "offsite", "-o", "json").document["warnings"]
 
@@ -204,12 +208,12 @@ def test_config_check_names_the_missing_permissions(bucket: ServedBucket, cli: C
 
 @pytest.mark.parametrize(
     ("versioning", "is_versioned"),
-    [(keeps_versions(), True), (refuses(lambda request: "versioning" in request.query), None)],
+    [(reports_versioning(), True), (rejects_requests(lambda request: "versioning" in request.query), None)],
 )
 def test_missing_permission_to_list_versions_is_reported(
-    bucket: ServedBucket, cli: CommandLine, versioning: Habit, is_versioned: bool | None
+    bucket: ServedBucket, cli: CommandLine, versioning: Quirk, is_versioned: bool | None
 ) -> None:
-    bucket.habits += [DENIES_VERSIONS, versioning]
+    bucket.quirks += [DENIES_VERSIONS, versioning]
 
     listing = cli("snapshot", "list")
     failure = cli("snapshot", "list", "-o", "json").document["hidden_check_failure"]
@@ -222,15 +226,15 @@ def test_missing_permission_to_list_versions_is_reported(
 
 
 def test_unversioned_bucket_needs_no_permission_to_list_versions(bucket: ServedBucket, cli: CommandLine) -> None:
-    bucket.habits.append(DENIES_VERSIONS)
+    bucket.quirks.append(DENIES_VERSIONS)
 
     assert cli("snapshot", "list", "-o", "json").document["hidden_check_failure"] is None
     assert cli("snapshot", "undelete").status == 0
 
 
 def test_store_that_does_not_implement_versions_hides_nothing(bucket: ServedBucket, cli: CommandLine) -> None:
-    bucket.habits.append(refuses(lambda request: "versioning" in request.query))
-    bucket.habits.append(refuses(lambda request: "versions" in request.query, 501, "NotImplemented"))
+    bucket.quirks.append(rejects_requests(lambda request: "versioning" in request.query))
+    bucket.quirks.append(rejects_requests(lambda request: "versions" in request.query, 501, "NotImplemented"))
 
     assert cli("snapshot", "list", "-o", "json").document["hidden_check_failure"] is None
 
@@ -240,7 +244,7 @@ def test_missing_permission_to_remove_a_marker_is_reported(bucket: ServedBucket)
     hidden = HiddenObject("etcd/data", 1, "v1", modified_at=now, hidden_at=now, marker_ids=("m1",))
 
     with pytest.raises(StoreDenied) as raised:
-        bucket.open(deletes_no_versions).remove_delete_markers(hidden)
+        bucket.open(denies_version_deletion).remove_delete_markers(hidden)
 
     assert raised.value.context["action"] == "s3:DeleteObjectVersion"
 

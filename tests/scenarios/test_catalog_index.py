@@ -24,30 +24,30 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import commit_snapshot, record_verifications
 from etcd_dr.workflows.snapshots.index import update_index
 from etcd_dr.workflows.snapshots.sign import SigningCandidate, attest_snapshot
-from fakes.catalog import snapshot, with_proof
-from fakes.signers import Person, signatures_of
+from fakes.catalog import snapshot, with_verification
+from fakes.signers import SigningUser, make_signatures
 
 ALWAYS_READ = 8
 """The number of newest manifests that are read from the store even if the index is up to date."""
 
 
 @pytest.fixture
-def alice(tmp_path: Path) -> Person:
-    return Person(tmp_path, "alice")
+def alice(tmp_path: Path) -> SigningUser:
+    return SigningUser(tmp_path, "alice")
 
 
 @pytest.fixture
-def bob(tmp_path: Path) -> Person:
-    return Person(tmp_path, "bob")
+def bob(tmp_path: Path) -> SigningUser:
+    return SigningUser(tmp_path, "bob")
 
 
 @pytest.fixture
-def eve(tmp_path: Path) -> Person:
-    return Person(tmp_path, "eve")
+def eve(tmp_path: Path) -> SigningUser:
+    return SigningUser(tmp_path, "eve")
 
 
 @pytest.fixture
-def env(tmp_path: Path, alice: Person, bob: Person) -> FakeEnvironment:
+def env(tmp_path: Path, alice: SigningUser, bob: SigningUser) -> FakeEnvironment:
     env = FakeEnvironment(tmp_path, keys=5)
     use_keys(env, signer=alice, trusted=[alice, bob])
     return env
@@ -61,9 +61,9 @@ def indexed(env: FakeEnvironment) -> list[Snapshot]:
     return snapshots
 
 
-def use_keys(env: FakeEnvironment, *, signer: Person | None, trusted: list[Person]) -> None:
+def use_keys(env: FakeEnvironment, *, signer: SigningUser | None, trusted: list[SigningUser]) -> None:
     """Set the signing key and the trusted signers. If `trusted` is empty, every record is accepted."""
-    env.store.signatures = signatures_of(env.directory, signing=signer, trusting=trusted)
+    env.store.signatures = make_signatures(env.directory, signing=signer, trusting=trusted)
 
 
 def commit_snapshots(env: FakeEnvironment, count: int) -> list[Snapshot]:
@@ -71,7 +71,7 @@ def commit_snapshots(env: FakeEnvironment, count: int) -> list[Snapshot]:
     for _ in range(count):
         env.clock.advance(3600)
         new = snapshot(env.clock.now(), plain=b"x" * 10)
-        env.store.plant(env.layout.data(new.id), b"x" * 10)
+        env.store.add_object(env.layout.data(new.id), b"x" * 10)
         committed.append(commit_snapshot(env.archive, new.manifest, new.verifications))
     return committed
 
@@ -84,9 +84,9 @@ def assert_catalog_matches_records(env: FakeEnvironment, *, manifests_read: int 
         keys_read = [key for operation, key in env.store.calls if operation == "get"]
         assert sum(key.endswith("/manifest.json") for key in keys_read) == manifests_read
     index = env.store.body(env.layout.index) if env.layout.index in env.store.keys else b""
-    env.store.plant(env.layout.index, b"")
+    env.store.add_object(env.layout.index, b"")
     assert with_index == env.catalog
-    env.store.plant(env.layout.index, index)
+    env.store.add_object(env.layout.index, index)
 
 
 def rewrite_index_header(env: FakeEnvironment, **changes: object) -> None:
@@ -94,11 +94,11 @@ def rewrite_index_header(env: FakeEnvironment, **changes: object) -> None:
     header, _, body = env.store.body(env.layout.index).partition(b"\n")
     fields = {name: value for name, value in (json.loads(header) | changes).items() if name != "signature"}
     signed = env.store.signatures.sign(json.dumps(fields).encode(), record_path="prod/index")
-    env.store.plant(env.layout.index, signed + b"\n" + body)
+    env.store.add_object(env.layout.index, signed + b"\n" + body)
 
 
 def record_failed_verification(env: FakeEnvironment, target: Snapshot) -> None:
-    failed = with_proof(target, VerificationLevel.STORED, VerificationResult.FAILED, at=env.clock.now())
+    failed = with_verification(target, VerificationLevel.STORED, VerificationResult.FAILED, at=env.clock.now())
     record_verifications(env.archive, target.id, failed.verifications[-1:])
 
 
@@ -143,7 +143,7 @@ def test_omits_a_snapshot_whose_manifest_is_missing(env: FakeEnvironment, indexe
 
 
 def test_rereads_a_replaced_manifest(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
-    env.store.plant(env.layout.manifest(indexed[3].id), env.store.body(env.layout.manifest(indexed[4].id)))
+    env.store.add_object(env.layout.manifest(indexed[3].id), env.store.body(env.layout.manifest(indexed[4].id)))
 
     assert_catalog_matches_records(env, manifests_read=ALWAYS_READ + 1)
 
@@ -156,7 +156,7 @@ def test_uses_the_index_if_signatures_are_not_checked(env: FakeEnvironment) -> N
 
 
 def test_ignores_an_index_whose_signer_is_no_longer_trusted(
-    env: FakeEnvironment, bob: Person, indexed: list[Snapshot]
+    env: FakeEnvironment, bob: SigningUser, indexed: list[Snapshot]
 ) -> None:
     use_keys(env, signer=None, trusted=[bob])
 
@@ -164,7 +164,7 @@ def test_ignores_an_index_whose_signer_is_no_longer_trusted(
 
 
 def test_ignores_an_index_from_an_unknown_signer(
-    env: FakeEnvironment, alice: Person, eve: Person, indexed: list[Snapshot]
+    env: FakeEnvironment, alice: SigningUser, eve: SigningUser, indexed: list[Snapshot]
 ) -> None:
     use_keys(env, signer=eve, trusted=[])
     rewrite_index_header(env)
@@ -192,7 +192,7 @@ def test_ignores_an_index_with_a_flipped_bit(env: FakeEnvironment, indexed: list
 
 
 def test_ignores_an_object_that_is_not_an_index(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
-    env.store.plant(env.layout.index, b"<html>")
+    env.store.add_object(env.layout.index, b"<html>")
 
     assert_catalog_matches_records(env, manifests_read=len(indexed))
 
@@ -236,7 +236,7 @@ def test_failed_verification_that_replicates_late_is_not_hidden(
 
 
 def test_entry_is_used_only_if_the_reader_trusts_all_its_signers(
-    env: FakeEnvironment, alice: Person, bob: Person
+    env: FakeEnvironment, alice: SigningUser, bob: SigningUser
 ) -> None:
     """Alice's signature on the index does not cover snapshots that Bob signed, attested or only referenced."""
     use_keys(env, signer=None, trusted=[])
@@ -244,7 +244,7 @@ def test_entry_is_used_only_if_the_reader_trusts_all_its_signers(
     use_keys(env, signer=bob, trusted=[bob])
     reference = {"id": referenced.manifest.id, "digest": manifest_sha256(env, referenced), "signed_by": alice.key}
     record = json.dumps({"version": 1, "cluster": "prod", "snapshots": [reference]}).encode()
-    env.store.plant(env.layout.newest, env.store.signatures.sign(record, record_path="prod/newest.json"))
+    env.store.add_object(env.layout.newest, env.store.signatures.sign(record, record_path="prod/newest.json"))
     [signed] = commit_snapshots(env, 1)
     candidate = SigningCandidate(attested, {"manifest.json": f"sha256:{manifest_sha256(env, attested)}"})
     attest_snapshot(candidate, by="bob", archive=env.archive)
@@ -262,7 +262,7 @@ def test_entry_is_used_only_if_the_reader_trusts_all_its_signers(
 
 @pytest.mark.slow
 def test_blocks_from_another_signer_are_rebuilt_before_they_are_signed(
-    env: FakeEnvironment, alice: Person, eve: Person
+    env: FakeEnvironment, alice: SigningUser, eve: SigningUser
 ) -> None:
     """A writer that checks no signatures accepts any index, and must not make that index trusted by others."""
     use_keys(env, signer=eve, trusted=[])
@@ -285,28 +285,30 @@ def test_blocks_from_another_signer_are_rebuilt_before_they_are_signed(
     assert_catalog_matches_records(env, manifests_read=ALWAYS_READ)
 
 
-def test_index_is_written_every_16_snapshots_and_only_with_a_trusted_key(env: FakeEnvironment, alice: Person) -> None:
+def test_index_is_written_every_16_snapshots_and_only_with_a_trusted_key(
+    env: FakeEnvironment, alice: SigningUser
+) -> None:
     for _ in range(41):
         commit_snapshots(env, 1)
         update_index(env.archive)
-    assert [event.fields["snapshots"] for event in env.events.of("index.stored")] == [16, 32]
+    assert [event.fields["snapshots"] for event in env.events.named("index.stored")] == [16, 32]
 
     commit_snapshots(env, 16)
     use_keys(env, signer=None, trusted=[alice])
     update_index(env.archive)
 
-    assert len(env.events.of("index.stored")) == 2
+    assert len(env.events.named("index.stored")) == 2
 
 
 def test_operator_tolerates_a_failed_index_write_and_detects_a_corrupt_record(
-    operator: OperatorHarness, alice: Person, bob: Person
+    operator: OperatorHarness, alice: SigningUser, bob: SigningUser
 ) -> None:
     use_keys(operator, signer=alice, trusted=[alice, bob])
     snapshots = commit_snapshots(operator, 30)
     operator.store.fail("put", StoreFull("quota exceeded"))
 
     assert len(operator.scope.read_catalog().snapshots) == 30
-    assert operator.events.of("index.not_stored")
+    assert operator.events.named("index.not_stored")
 
     operator.restart()
     operator.scope.read_catalog()
@@ -321,7 +323,7 @@ def test_operator_tolerates_a_failed_index_write_and_detects_a_corrupt_record(
 
 def test_index_does_not_hide_a_store_outage(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
     for recent in indexed[-ALWAYS_READ:]:
-        env.store.close_folder(env.layout.manifest(recent.id), StoreUnreachable("connection refused"))
+        env.store.fail_prefix(env.layout.manifest(recent.id), StoreUnreachable("connection refused"))
 
     with pytest.raises(StoreUnreachable):
         read_catalog(env.archive)
@@ -363,7 +365,7 @@ def index_block(*snapshots: Snapshot) -> IndexBlock:
 
 
 def test_block_returns_identical_records(env: FakeEnvironment) -> None:
-    ordinary = env.take().snapshot
+    ordinary = env.take_snapshot().snapshot
     local_time = ordinary.taken_at.replace(tzinfo=timezone(timedelta(hours=2)))
     unusual = ordinary.manifest.replace(taken_at=local_time, usage=None, labels={"note": "two\nlines"})
     originals = [ordinary, ordinary.with_records(manifest=unusual), snapshot("2026-08-20")]
@@ -403,7 +405,7 @@ def test_manifest_that_is_not_strict_json_is_read_from_the_store(env: FakeEnviro
     use_keys(env, signer=None, trusted=[])
     snapshots = commit_snapshots(env, 30)
     manifest = json.loads(env.store.body(env.layout.manifest(snapshots[3].id)))
-    env.store.plant(env.layout.manifest(snapshots[3].id), json.dumps(manifest | edit).encode())
+    env.store.add_object(env.layout.manifest(snapshots[3].id), json.dumps(manifest | edit).encode())
 
     update_index(env.archive)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from fakes.backup_files import snapshot_bytes
 from fakes.loopback import closed_port
 
@@ -48,7 +48,7 @@ def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
     return CommandLine(tmp_path)
 
 
-def assert_clear_error(result: Done, *, status: int, message: str) -> None:
+def assert_clear_error(result: CommandResult, *, status: int, message: str) -> None:
     assert result.status == status, result.err
     assert message.lower() in result.err.lower()
     assert result.err.splitlines()[0].startswith("error: ")
@@ -211,7 +211,9 @@ def test_permission_error_includes_the_path(cli: CommandLine, unreadable: str, c
     result = subprocess.run(command, capture_output=True, text=True, check=False)
 
     Path(unreadable).chmod(0o700)
-    assert_clear_error(Done(result.returncode, result.stdout, result.stderr), status=status, message=unreadable)
+    assert_clear_error(
+        CommandResult(result.returncode, result.stdout, result.stderr), status=status, message=unreadable
+    )
 
 
 def test_import_warns_if_the_prefix_has_no_files(cli: CommandLine) -> None:

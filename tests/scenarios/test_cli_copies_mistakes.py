@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from builders.command_line import Done
+from builders.command_line import CommandResult
 from scenarios.copied_cluster import CopiedCluster, running_cluster
 
 
@@ -16,7 +16,7 @@ def cluster(tmp_path: Path) -> Iterator[CopiedCluster]:
         yield running
 
 
-def run(cluster: CopiedCluster, *arguments, **variables) -> Done:
+def run(cluster: CopiedCluster, *arguments, **variables) -> CommandResult:
     file = cluster.directory / "config.yaml"
     file.write_text(json.dumps(cluster.config))
     return cluster.cli(*arguments, environment={"ETCD_DR_CONFIG": str(file), **variables})

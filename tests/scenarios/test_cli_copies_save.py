@@ -19,7 +19,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.object_store import Upload
 from fakes.backup_files import snapshot_bytes
-from fakes.signers import Person
+from fakes.signers import SigningUser
 from scenarios.copied_cluster import CopiedCluster, running_cluster
 
 
@@ -150,8 +150,8 @@ def test_import_copies_the_snapshot(
 def test_sign_reaches_the_copies_but_does_not_sign_unreviewed_snapshots(cluster: CopiedCluster, tmp_path: Path) -> None:
     shared = cluster.save()
     only_offsite = cluster.save("--store", "offsite")
-    alice = Person(tmp_path, "alice")
-    cluster.config["trust"] = {"signers": [alice.line], "signing_key": str(alice.key_file)}
+    alice = SigningUser(tmp_path, "alice")
+    cluster.config["trust"] = {"signers": [alice.public_key_line], "signing_key": str(alice.key_file)}
 
     result = cluster.snapshot("sign", "--all", "--yes")
 

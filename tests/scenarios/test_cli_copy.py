@@ -13,7 +13,7 @@ from etcd_dr.errors import (
     StoreMisconfigured,
     UsageError,
 )
-from fakes.signers import Person
+from fakes.signers import SigningUser
 from scenarios.copied_cluster import CopiedCluster, corrupt, running_cluster
 
 
@@ -125,7 +125,7 @@ def test_reports_an_unsigned_snapshot_that_the_main_store_does_not_accept(
     cluster: CopiedCluster, tmp_path: Path
 ) -> None:
     cluster.save("--store", "offsite")
-    cluster.config["trust"] = {"signers": [Person(tmp_path, "alice").line]}
+    cluster.config["trust"] = {"signers": [SigningUser(tmp_path, "alice").public_key_line]}
 
     result = cluster.snapshot("copy", "--to", "main")
 

@@ -15,7 +15,7 @@ import dns.rrset
 import pytest
 
 from builders.command_line import CommandLine
-from fakes.etcd_section import authority_in
+from fakes.etcd_section import create_authority
 from fakes.loopback import closed_port
 
 RECORDS = {
@@ -81,7 +81,7 @@ def dns_queries(ports: dict[str, int], monkeypatch: pytest.MonkeyPatch) -> Itera
 def test_discovers_the_same_members_as_etcdctl(
     ports: dict[str, int], tmp_path: Path, flags: list[str], variables: dict[str, str], expected: list[tuple[str, str]]
 ) -> None:
-    ca = authority_in(tmp_path).ca  # Loading the system's CA certificates for each connection is slow.
+    ca = create_authority(tmp_path).ca  # Loading the system's CA certificates for each connection is slow.
 
     result = CommandLine(tmp_path, variables)("members", *flags, "--cacert", ca, "-o", "json")
 

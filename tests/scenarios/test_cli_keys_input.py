@@ -21,7 +21,7 @@ def test_other_rows_are_not_padded_to_a_very_long_key(cli: CommandLine, tmp_path
     history = EtcdHistory()
     history.transact([(long_key.encode(), b""), (b"/short", b"")])
     snapshot = tmp_path / "etcd.db"
-    snapshot.write_bytes(BoltFile(history.buckets(), Shape(page_size=4096)).sealed())
+    snapshot.write_bytes(BoltFile(history.buckets(), Shape(page_size=4096)).snapshot_bytes())
 
     result = cli("keys", "list", "--all", "--from", snapshot)
 

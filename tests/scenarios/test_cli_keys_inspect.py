@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from builders.command_line import CommandLine, Stream
+from builders.command_line import CommandLine, FakeStream
 from etcd_dr.cli.process import Process
 from etcd_dr.cli.program import run
 from etcd_dr.hints import hint_commands
@@ -30,7 +30,7 @@ class Terminal(io.BytesIO):
 
 
 def save(history: EtcdHistory, name: str) -> None:
-    Path(name).write_bytes(BoltFile(history.buckets(), Shape(page_size=4096)).sealed())
+    Path(name).write_bytes(BoltFile(history.buckets(), Shape(page_size=4096)).snapshot_bytes())
 
 
 @pytest.fixture
@@ -50,8 +50,8 @@ def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
 
 
 def print_value_only(key: str, stdout: io.BytesIO) -> tuple[int, bytes, str]:
-    stderr = Stream()
-    process = Process({}, Stream(), io.TextIOWrapper(stdout, encoding="utf-8"), stderr, ())
+    stderr = FakeStream()
+    process = Process({}, FakeStream(), io.TextIOWrapper(stdout, encoding="utf-8"), stderr, ())
     status = run(["keys", "get", key, "--escaped", "--from", "old.db", "--print-value-only"], process)
     return status, stdout.getvalue(), stderr.getvalue()
 

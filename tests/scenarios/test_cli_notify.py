@@ -6,13 +6,13 @@ from pathlib import Path
 
 import yaml
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from etcd_dr.errors import NotificationRefused
 from real.peers.webhook_receiver import WebhookReceiver
 from scenarios.documented_json import differences, examples
 
 
-def notify(directory: Path, receivers: list[dict[str, object]], *arguments: str) -> Done:
+def notify(directory: Path, receivers: list[dict[str, object]], *arguments: str) -> CommandResult:
     (directory / "etcd-dr.yaml").write_text(yaml.safe_dump({"notifications": receivers}))
     result = CommandLine(directory)("notify", "test", *arguments)
     assert "s3cr3t" not in result.out + result.err
@@ -33,8 +33,8 @@ def test_sends_to_all_or_selected_receivers_and_fails_if_one_rejects(tmp_path: P
         unknown = notify(tmp_path, receivers, "three", "-o", "json")
 
     assert delivered.status == selected.status == 0
-    assert ["no action is required" in request.body["text"] for request in chat.posted] == [True] * 2
-    assert [request.body["status"] for request in program.posted] == ["test"] * 3
+    assert ["no action is required" in request.body["text"] for request in chat.requests] == [True] * 2
+    assert [request.body["status"] for request in program.requests] == ["test"] * 3
     assert rejected.status == NotificationRefused.exit_status
     assert [receiver["is_delivered"] for receiver in rejected.document["receivers"]] == [False, True]
     assert list(differences(examples()["notify test"], rejected.document)) == []

@@ -34,7 +34,7 @@ def cli(tmp_path: Path) -> CommandLine:
     """Return a CLI whose store contains one new, verified snapshot."""
     configure(tmp_path, "{rpo: 2h, rto: 15m}")
     (tmp_path / "password").write_text("very secret")
-    (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.of_keys(30).to_bytes()))
+    (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.with_keys(30).to_bytes()))
     cli = CommandLine(tmp_path, {"PATH": ""})
     assert cli("snapshot", "import", tmp_path / "etcd.db").status == 0
     return cli

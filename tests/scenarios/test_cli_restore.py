@@ -33,7 +33,7 @@ class Workstation:
         self.fail_ssh_with("Permission denied (publickey).")
         self.cli = CommandLine(directory, {"XDG_STATE_HOME": str(directory / "state")})
         self.cli.environment["ETCD_DR_STORE"] = self.cli.store
-        (directory / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.of_keys(3).to_bytes()))
+        (directory / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.with_keys(3).to_bytes()))
         result = self.cli("snapshot", "import", directory / "etcd.db", "--cluster", "prod", "--no-encryption")
         assert result.status == 0, result.err
         self.edit_manifest(hosts=HOSTS)

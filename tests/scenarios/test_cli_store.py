@@ -12,13 +12,13 @@ from typing import Any
 import pyrage
 import pytest
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.errors import StoreDenied
 from fakes.etcd_database import EtcdDatabase
 from fakes.loopback import closed_port
-from real.peers.particular_s3 import refuses
+from real.peers.mock_s3 import rejects_requests
 from real.store_settings import ServedBucket
 
 
@@ -30,7 +30,7 @@ class SnapshotCommands:
         self.directory = directory
         self.target = directory / "x.db"
 
-    def __call__(self, *arguments: object, stdin: str | None = None) -> Done:
+    def __call__(self, *arguments: object, stdin: str | None = None) -> CommandResult:
         return self.cli("snapshot", *arguments, "--log-level", "error", stdin=stdin)
 
     def json(self, *arguments: object) -> dict[str, Any]:
@@ -38,13 +38,13 @@ class SnapshotCommands:
 
     def write_file(self, database: EtcdDatabase | None = None, name: str = "etcd.db") -> Path:
         """Write a snapshot as etcdctl does."""
-        body = (database or EtcdDatabase.of_keys(30)).to_bytes()
+        body = (database or EtcdDatabase.with_keys(30)).to_bytes()
         (self.directory / name).write_bytes(body + hashlib.sha256(body).digest())
         return self.directory / name
 
     def import_snapshot(self, *arguments: str, hour: int = 0, database: EtcdDatabase | None = None) -> str:
         """Import a snapshot and return its ID. By default, a later `hour` gives more keys and a higher revision."""
-        file = self.write_file(database or EtcdDatabase.of_keys(30 + 5 * hour))
+        file = self.write_file(database or EtcdDatabase.with_keys(30 + 5 * hour))
         at = f"2026-08-20T0{hour}:00:00Z"
         encryption_flags = () if "--recipient" in arguments else ("--no-encryption",)
         return str(
@@ -124,7 +124,7 @@ def test_restore_command_matches_the_etcd_version_of_the_snapshot(snapshot_cli: 
     manifest = snapshot_cli.stored_path(snapshot_id, "manifest.json")
     stored = manifest.read_text()
 
-    def fetch_with_version(version: str) -> Done:
+    def fetch_with_version(version: str) -> CommandResult:
         manifest.write_text(stored.replace('"etcd_version":null', f'"etcd_version":"{version}"'))
         return snapshot_cli("fetch", "--to", snapshot_cli.target, "--overwrite")
 
@@ -489,7 +489,7 @@ def test_retries_are_shown_on_a_terminal(snapshot_cli: SnapshotCommands, bucket:
 def test_prune_reports_a_denied_deletion_and_continues(snapshot_cli: SnapshotCommands, bucket: ServedBucket) -> None:
     """The command exits with the status of the error, so that scripts notice it."""
     oldest, _, newest = (snapshot_cli.import_snapshot(hour=hour) for hour in range(3))
-    bucket.habits.append(refuses(lambda request: request.method == "DELETE" and oldest in request.key))
+    bucket.quirks.append(rejects_requests(lambda request: request.method == "DELETE" and oldest in request.key))
 
     pruned = snapshot_cli("prune", "--keep-last", "1", "--yes")
 

@@ -84,7 +84,7 @@ def recorded(cli: CommandLine) -> RecordedCluster:
 
 def import_snapshot(cli: CommandLine, *options: str) -> bytes:
     """Put a snapshot that spans several download chunks into both stores, and return its content."""
-    database = EtcdDatabase.of_keys(5)
+    database = EtcdDatabase.with_keys(5)
     database.put(b"/large", random.Random(0).randbytes(3 << 20))
     body = database.to_bytes()
     file = cli.directory / "original.db"
@@ -130,7 +130,7 @@ def test_list_and_show_mark_a_damaged_copy(cli: CommandLine) -> None:
 
 
 def test_list_applies_the_limit_to_all_stores_together(cli: CommandLine, recorded: RecordedCluster) -> None:
-    newer = recorded.env.take().snapshot
+    newer = recorded.env.take_snapshot().snapshot
     recorded.export_store(cli.directory / "offsite")
 
     [listed] = cli("snapshot", "list", "--limit", "1", "-o", "json").document["snapshots"]

@@ -13,16 +13,16 @@ from pathlib import Path
 
 import pytest
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from builders.environment import FakeEnvironment
 from etcd_dr.domain.cluster import Alarm
 from etcd_dr.errors import EtcdError
 from fakes.backup_files import snapshot_bytes
 from fakes.data_directory import FakeDataDirectory
 from fakes.etcd import FakeCluster
-from fakes.observations import row
-from fakes.served_etcd import served
-from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
+from fakes.observations import member_list_entry
+from fakes.served_etcd import serve_cluster
+from real.slow_machine import LONG_ETCD_TIMEOUTS, LONG_HEALTH_TIMEOUTS
 from scenarios.documented_json import differences, examples
 
 _COMMAND = re.compile(r"(?:^ {2,}|`)etcd-dr ([a-z][^`\"\n]*)", re.MULTILINE)
@@ -39,18 +39,18 @@ class UpgradeCommands:
         self._validated_commands: set[str] = set()
         self._is_served = False
 
-    def __call__(self, *arguments: object, has_store: bool = True) -> Done:
+    def __call__(self, *arguments: object, has_store: bool = True) -> CommandResult:
         """Run a command with the cluster's endpoints. Members that are stopped before the first call stay down."""
         if not self._is_served:
-            self._stack.enter_context(served(self.cluster))
+            self._stack.enter_context(serve_cluster(self.cluster))
             self._is_served = True
         store = ("--store", self.cli.store) if has_store else ()
         return self.offline(*arguments, "--endpoints", ",".join(self.cluster.endpoints), *store)
 
-    def keep_rollback_snapshot(self) -> Done:
+    def keep_rollback_snapshot(self) -> CommandResult:
         return self("check", "--to", "3.6", "--keep", "--no-encryption", "-o", "json")
 
-    def offline(self, *arguments: object) -> Done:
+    def offline(self, *arguments: object) -> CommandResult:
         """Run a command without adding endpoints or a store."""
         result = self.cli("upgrade", *arguments)
         assert not re.search("Traceback|this is a bug", result.out + result.err)
@@ -66,7 +66,7 @@ class UpgradeCommands:
 def env(tmp_path: Path) -> FakeEnvironment:
     """A cluster that runs etcd 3.5.36, and whose database has the correct member list."""
     env = FakeEnvironment(tmp_path, keys=20)
-    env.share(replace(env.database, members=tuple(member.row for member in env.cluster.members)))
+    env.set_database(replace(env.database, members=tuple(member.list_entry for member in env.cluster.members)))
     for member in env.cluster.members:
         member.version = "3.5.36"
     return env
@@ -84,11 +84,11 @@ def complete_upgrade_to_3_6(cluster: FakeCluster) -> None:
         member.storage_version = "3.6.0"
 
 
-def available_paths(result: Done) -> list[str]:
+def available_paths(result: CommandResult) -> list[str]:
     return [path["name"] for path in result.document["ways"] if path["is_open"]]
 
 
-def finding_codes(result: Done) -> set[str]:
+def finding_codes(result: CommandResult) -> set[str]:
     return {finding["code"] for finding in result.document["findings"]}
 
 
@@ -225,7 +225,7 @@ def test_target_version_in_the_wrong_direction_suggests_the_other_command(upgrad
 
 def test_keeps_no_snapshot_while_a_finding_blocks_the_upgrade(upgrade: UpgradeCommands, env: FakeEnvironment) -> None:
     """A rollback to that snapshot would reintroduce the problem."""
-    env.share(replace(env.database, members=(*env.database.members, row("m9"))))
+    env.set_database(replace(env.database, members=(*env.database.members, member_list_entry("m9"))))
 
     check = upgrade("check", "--to", "3.6", "-o", "json")
     rejected = upgrade.keep_rollback_snapshot()
@@ -385,7 +385,7 @@ def test_rollback_snapshot_is_copied_with_its_pin(upgrade: UpgradeCommands, tmp_
     cluster = {
         "name": "prod",
         "etcd": {"endpoints": upgrade.cluster.endpoints, **LONG_ETCD_TIMEOUTS},
-        "health": PATIENT,
+        "health": LONG_HEALTH_TIMEOUTS,
     }
     config = {
         "clusters": [{**cluster, "store": "main", "copies": [{"store": "offsite"}]}],

@@ -23,19 +23,19 @@ from etcd_dr.domain.snapshots.selection import Latest, select
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.workflows.snapshots.catalog import read_catalog
-from fakes.catalog import catalog_of, moment, snapshot, with_proof
+from fakes.catalog import catalog_of, snapshot, utc_time, with_verification
 
-NOON = moment("2026-08-20 12:00")
+NOON = utc_time("2026-08-20 12:00")
 HOUR = timedelta(hours=1)
-FUTURE = moment("2031-01-01 00:00")
+FUTURE = utc_time("2031-01-01 00:00")
 
 
 @pytest.fixture
 def env() -> FakeEnvironment:
     """A store with one snapshot dated yesterday and one dated 2031. Both were uploaded today at noon."""
     env = FakeEnvironment(now=NOON)
-    env.plant(snapshot("2026-08-19 12:00", revision=100))
-    env.plant(snapshot(FUTURE, revision=200, minutes=3))
+    env.add_stored_snapshot(snapshot("2026-08-19 12:00", revision=100))
+    env.add_stored_snapshot(snapshot(FUTURE, revision=200, minutes=3))
     return env
 
 
@@ -51,7 +51,7 @@ def test_uses_the_upload_time_for_a_snapshot_dated_in_the_future(env: FakeEnviro
 
 def test_future_date_does_not_hide_newer_snapshots(env: FakeEnvironment) -> None:
     """This applies to `latest-verified`, to a listing of the newest snapshots and to the schedule."""
-    newer = env.plant(snapshot(NOON + HOUR, revision=300))
+    newer = env.add_stored_snapshot(snapshot(NOON + HOUR, revision=300))
     env.clock.advance(2 * HOUR.total_seconds())
     catalog = env.catalog
     hourly = CronSchedule("0 * * * *", "UTC", "prod")
@@ -66,7 +66,7 @@ def test_future_date_does_not_hide_newer_snapshots(env: FakeEnvironment) -> None
 def test_small_clock_skew_does_not_pause_the_schedule() -> None:
     """A skew of four minutes is too small for a finding, but a per-minute schedule would miss four snapshots."""
     env = FakeEnvironment(now=NOON)
-    env.plant(snapshot(NOON + timedelta(minutes=4)))
+    env.add_stored_snapshot(snapshot(NOON + timedelta(minutes=4)))
 
     last = env.catalog.last_taken_at(now=NOON + timedelta(minutes=1))
 
@@ -93,8 +93,8 @@ def test_age_is_unknown_if_the_upload_time_is_also_in_the_future(env: FakeEnviro
 def test_orders_by_revision_if_no_timestamp_is_reliable(env: FakeEnvironment) -> None:
     """In a directory store, the modification time comes from the same wrong clock."""
     key = env.layout.manifest(snapshot(FUTURE).id)
-    env.store.plant(key, env.store.body(key), modified_at=FUTURE)
-    env.plant(snapshot(NOON + HOUR, revision=300))
+    env.store.add_object(key, env.store.body(key), modified_at=FUTURE)
+    env.add_stored_snapshot(snapshot(NOON + HOUR, revision=300))
 
     assert [s.manifest.database.revision for s in env.catalog_at(NOON + HOUR).snapshots] == [100, 200, 300]
 
@@ -107,7 +107,7 @@ def test_retention_keeps_a_future_snapshot_without_counting_it(env: FakeEnvironm
 
 
 def test_drill_dated_in_the_future_does_not_count_as_recent(env: FakeEnvironment) -> None:
-    drilled = with_proof(snapshot(NOON), VerificationLevel.RESTORABLE, at=FUTURE)
+    drilled = with_verification(snapshot(NOON), VerificationLevel.RESTORABLE, at=FUTURE)
 
     evaluation = evaluate_drills(catalog_of(drilled), now=NOON, max_age=30 * 24 * HOUR)
 

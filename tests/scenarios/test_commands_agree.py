@@ -15,7 +15,7 @@ from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import StoreDenied, StoreUnreachable
-from fakes.catalog import with_proof
+from fakes.catalog import with_verification
 from scenarios.status_commands import StatusCommands
 
 HOUR = 3600
@@ -27,7 +27,7 @@ DOCTOR_CODES = {"snapshot.stale": "backup.old", "snapshot.never": "backup.none",
 def operator(tmp_path: Path) -> OperatorHarness:
     """Return the operator of a healthy cluster with one recent snapshot that has passed a drill."""
     operator = OperatorHarness(tmp_path, keys=20)
-    snapshot = operator.take().snapshot
+    snapshot = operator.take_snapshot().snapshot
     operator.verify(snapshot)  # records that the key can decrypt the snapshot
     record_drill(operator, VerificationResult.PASSED)
     operator.controller.refresh()
@@ -38,8 +38,8 @@ def record_drill(operator: OperatorHarness, result: VerificationResult, *, days_
     """Store a drill result for the newest snapshot."""
     snapshot = operator.catalog.newest
     drilled_at = operator.clock.now() - timedelta(days=days_ago)
-    drilled = with_proof(snapshot, VerificationLevel.RESTORABLE, result, at=drilled_at)
-    operator.plant_proof(snapshot, drilled.verifications[-1])
+    drilled = with_verification(snapshot, VerificationLevel.RESTORABLE, result, at=drilled_at)
+    operator.add_stored_verification(snapshot, drilled.verifications[-1])
 
 
 def delete_drill_results(operator: OperatorHarness) -> None:
@@ -80,7 +80,7 @@ def test_reports_a_stale_snapshot(operator: OperatorHarness) -> None:
 
 
 def test_reports_that_the_newest_snapshot_is_damaged(operator: OperatorHarness) -> None:
-    newest = operator.take().snapshot
+    newest = operator.take_snapshot().snapshot
     operator.store.lose(operator.layout.data(newest.id))
 
     assert_all_commands_report(
@@ -113,7 +113,7 @@ def test_reports_an_overdue_drill(operator: OperatorHarness) -> None:
 
 
 def test_inconclusive_drill_is_not_a_problem(operator: OperatorHarness) -> None:
-    operator.take()
+    operator.take_snapshot()
     record_drill(operator, VerificationResult.INCONCLUSIVE)
 
     assert_all_commands_report(operator, findings=set(), readiness=set(), kit_checks=set())
@@ -122,7 +122,7 @@ def test_inconclusive_drill_is_not_a_problem(operator: OperatorHarness) -> None:
 def test_reports_a_failed_drill(operator: OperatorHarness) -> None:
     operator.clock.advance(36)
     record_drill(operator, VerificationResult.FAILED)
-    operator.take()
+    operator.take_snapshot()
 
     assert_all_commands_report(operator, findings={"drill.failed"}, readiness={"drill.failed"}, kit_checks={"drill"})
 
@@ -138,7 +138,7 @@ def test_reports_an_unreachable_store(operator: OperatorHarness) -> None:
 def test_unreadable_change_log_does_not_affect_the_snapshots(operator: OperatorHarness) -> None:
     operator.configure(changes=ChangesSection(enabled=True))
     operator.controller.refresh()
-    operator.store.close_folder(operator.layout.changes, StoreDenied("access denied"))
+    operator.store.fail_prefix(operator.layout.changes, StoreDenied("access denied"))
 
     assert_all_commands_report(
         operator, findings={"changes.behind"}, readiness={"changes.behind"}, kit_checks={"log of changes"}
@@ -148,7 +148,7 @@ def test_unreadable_change_log_does_not_affect_the_snapshots(operator: OperatorH
 def test_reports_a_key_file_that_cannot_decrypt_secrets(operator: OperatorHarness) -> None:
     snapshot = operator.catalog.newest
     manifest = snapshot.manifest.replace(key_files=(KeyFileTrial(name="m1/enc.yaml", tried=5, opened=0),))
-    operator.store.plant(operator.layout.manifest(snapshot.id), canonical_json(manifest))
+    operator.store.add_object(operator.layout.manifest(snapshot.id), canonical_json(manifest))
 
     assert_all_commands_report(
         operator, findings={"secrets.closed"}, readiness={"secrets.closed"}, kit_checks={"encrypted Secrets"}
@@ -159,7 +159,7 @@ def test_reports_a_mass_deletion(operator: OperatorHarness) -> None:
     now = operator.clock.now()
     drop = KeyCountDrop(keys_before=2000, before_at=now, keys_after=500, at=now)
     pin = Pin(at=now, by=PINNED_BY, reason="mass deletion", fall=drop)
-    operator.store.plant(operator.layout.pin(operator.catalog.newest.id), canonical_json(pin))
+    operator.store.add_object(operator.layout.pin(operator.catalog.newest.id), canonical_json(pin))
 
     assert_all_commands_report(
         operator, findings={"data.mass_deletion"}, readiness={"data.mass_deletion"}, kit_checks=set()

@@ -25,7 +25,7 @@ from etcd_dr.workflows.snapshots.removal import build_removal_record, delete_obj
 from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from fakes.codec import FakeDecoder, FakeEncoder
-from fakes.sealed_values import encryption_config, seal
+from fakes.encrypted_values import encrypt_value, encryption_config
 
 PRIVATE_KEY = b"-----BEGIN EC PRIVATE KEY-----"
 
@@ -76,7 +76,7 @@ def test_companion_files_are_encrypted_extracted_and_deleted_with_the_snapshot(e
     with pytest.raises(IdentityMissing):
         read_companions(env.archive, snapshot.id, facts, decoder=FakeDecoder())
     delete_objects(env.archive, build_removal_record(snapshot, at=env.clock.now(), by="alice", reason=""))
-    assert env.has_left_nothing
+    assert env.has_no_leftovers
 
 
 def test_missing_file_is_a_warning_unless_it_is_required(env: FakeEnvironment, pki: Path) -> None:
@@ -118,7 +118,7 @@ def test_modified_companion_files_are_rejected_but_the_database_stays_usable(env
     snapshot = take_with_companions(env, pki).snapshot
     facts = snapshot.manifest.companions
     key = env.layout.companions(snapshot.id)
-    env.store.plant(key, env.store.body(key)[:-1] + b"x")
+    env.store.add_object(key, env.store.body(key)[:-1] + b"x")
 
     check = check_companions(env.archive, snapshot.id, facts)
     with pytest.raises(SnapshotDamaged):
@@ -150,7 +150,7 @@ def put_secrets(env: FakeEnvironment, *values: bytes) -> None:
     """Write one Secret for each value, in order."""
     for number, value in enumerate(values):
         env.database.put(f"/registry/secrets/shop/s{number}".encode(), value)
-    env.share(env.database)
+    env.set_database(env.database)
 
 
 def take_with_key_files(
@@ -170,18 +170,18 @@ def decryption_counts(outcome: SnapshotOutcome) -> dict[str, tuple[int, int]]:
 OLD_CONFIG = encryption_config(("aescbc", "key1", OLD_KEY))
 NEW_CONFIG = encryption_config(("aescbc", "key1", NEW_KEY))
 ROTATED_NAME = "rotated-2026-03-09T09:46:54Z"
-MANY_SECRETS = [seal("aescbc", OLD_KEY, nonce=number) for number in range(20)]
+MANY_SECRETS = [encrypt_value("aescbc", OLD_KEY, nonce=number) for number in range(20)]
 # Each case has the Secrets, the file of each node, and the (decrypted, tested) counts of each node.
 TRIALS = [
     pytest.param(MANY_SECRETS, [NEW_CONFIG], [(0, 5)], id="overwritten with another key of the same name"),
     pytest.param(
-        [seal("aescbc", OLD_KEY), seal("aescbc", NEW_KEY, name=ROTATED_NAME)],
+        [encrypt_value("aescbc", OLD_KEY), encrypt_value("aescbc", NEW_KEY, name=ROTATED_NAME)],
         [encryption_config(("aescbc", ROTATED_NAME, NEW_KEY), ("aescbc", "key1", OLD_KEY))],
         [(2, 2)],
         id="file with all keys",
     ),
     pytest.param(
-        [seal("secretbox", OLD_KEY)],
+        [encrypt_value("secretbox", OLD_KEY)],
         [
             *(encryption_config(("secretbox", "key1", secret)) for secret in (OLD_KEY, NEW_KEY)),
             b"",
@@ -217,7 +217,9 @@ def test_key_files_are_tested_and_a_mismatch_is_only_a_warning(
 def test_detects_a_key_that_was_removed_too_early(env: FakeEnvironment) -> None:
     """After a rotation, a Secret that has not been rewritten still needs the old key."""
     put_secrets(
-        env, seal("aescbc", OLD_KEY), *(seal("aescbc", NEW_KEY, name="key2", nonce=number) for number in range(50))
+        env,
+        encrypt_value("aescbc", OLD_KEY),
+        *(encrypt_value("aescbc", NEW_KEY, name="key2", nonce=number) for number in range(50)),
     )
 
     outcome = take_with_key_files(env, {"cp1": encryption_config(("aescbc", "key2", NEW_KEY))})
@@ -230,10 +232,10 @@ def test_detects_a_key_that_was_removed_too_early(env: FakeEnvironment) -> None:
 
 def test_deleted_and_rewritten_secrets_need_no_key(env: FakeEnvironment) -> None:
     """Their old revisions remain in the database until the next compaction."""
-    put_secrets(env, seal("aescbc", OLD_KEY), seal("aescbc", OLD_KEY))
-    put_secrets(env, seal("aescbc", NEW_KEY, name="key2"))
+    put_secrets(env, encrypt_value("aescbc", OLD_KEY), encrypt_value("aescbc", OLD_KEY))
+    put_secrets(env, encrypt_value("aescbc", NEW_KEY, name="key2"))
     env.database.delete(b"/registry/secrets/shop/s1")
-    env.share(env.database)
+    env.set_database(env.database)
 
     outcome = take_with_key_files(env, {"cp1": encryption_config(("aescbc", "key2", NEW_KEY))})
 
@@ -242,7 +244,7 @@ def test_deleted_and_rewritten_secrets_need_no_key(env: FakeEnvironment) -> None
 
 def test_key_file_that_is_not_a_companion_is_tested_but_not_stored(env: FakeEnvironment, tmp_path: Path) -> None:
     """An unreadable file counts as a failure, because a recovery could not use it either."""
-    put_secrets(env, seal("aescbc", OLD_KEY))
+    put_secrets(env, encrypt_value("aescbc", OLD_KEY))
     file = tmp_path / "keys"
     file.write_bytes(OLD_CONFIG)
 
@@ -256,7 +258,7 @@ def test_key_file_that_is_not_a_companion_is_tested_but_not_stored(env: FakeEnvi
 
 def test_verification_tests_stored_key_files_if_it_can_decrypt_them(env: FakeEnvironment) -> None:
     """Without the identity, verification reports the results in the manifest. This manifest has none."""
-    put_secrets(env, seal("aescbc", OLD_KEY))
+    put_secrets(env, encrypt_value("aescbc", OLD_KEY))
     untested = take(env, companions=CompanionRequest([FakeKeyFileSource({"cp1": NEW_CONFIG})])).snapshot
 
     def verify_key_files(decoder: FakeDecoder) -> tuple[KeyFileTrial, ...]:

@@ -24,7 +24,7 @@ from etcd_dr.workflows.recovery.registration import register_cluster_id
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.claim import claim_prefix
 from etcd_dr.workflows.snapshots.index import update_index
-from fakes.signers import Person, signatures_of
+from fakes.signers import SigningUser, make_signatures
 from scenarios import memory_stores
 from scenarios.copied_cluster import running_cluster
 from scenarios.memory_stores import MemoryStore, forbid_overwrites
@@ -53,7 +53,7 @@ def corrupt_manifest(store: MemoryStore, snapshot: Snapshot, field: str) -> None
     manifest = json.loads(store.objects.body(key))
     value = manifest[field]
     manifest[field] = value ^ 1 if isinstance(value, int) else f"{value[:-1]}{int(value[-1], 16) ^ 1:x}"
-    store.objects.plant(key, json.dumps(manifest).encode())
+    store.objects.add_object(key, json.dumps(manifest).encode())
 
 
 @pytest.mark.usefixtures("unsigned")
@@ -212,7 +212,7 @@ def test_archived_data_is_not_marked_as_damaged_and_does_not_affect_other_snapsh
 ) -> None:
     archived, _skipped, newest = [main.save() for _ in range(3)]
     main.pin(archived)
-    main.objects.close_folder(main.layout.data(archived.id), StoreError("the object is in the archive tier"))
+    main.objects.fail_prefix(main.layout.data(archived.id), StoreError("the object is in the archive tier"))
 
     outcome = offsite.copy_from(main, policy=RetentionPolicy(keep_last=1))
 
@@ -270,7 +270,7 @@ def test_corrupted_marker_is_kept_if_the_stores_share_no_snapshot(main: MemorySt
 def test_store_that_missed_a_recovery_learns_the_new_cluster_id(
     main: MemoryStore,
     offsite: MemoryStore,
-    signer: Person,
+    signer: SigningUser,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     has_signing_key: bool,
@@ -283,9 +283,9 @@ def test_store_that_missed_a_recovery_learns_the_new_cluster_id(
     if is_immutable:
         forbid_overwrites(offsite, monkeypatch)
     with monkeypatch.context() as recovery:
-        recovery.setattr(late.objects.faults, "is_gone", True)
+        recovery.setattr(late.objects.faults, "is_unreachable", True)
         if not has_signing_key:
-            recovery.setattr(reachable.objects, "signatures", signatures_of(tmp_path, trusting=[signer]))
+            recovery.setattr(reachable.objects, "signatures", make_signatures(tmp_path, trusting=[signer]))
         register_cluster_id(with_copy(main, offsite), NEW_ID, by="alice")
     claim_prefix(reachable.archive, etcd_cluster_id=NEW_ID, claimed_by="the next snapshot")
 
@@ -338,8 +338,8 @@ def test_verify_reports_and_repairs_a_corrupted_record(tmp_path: Path, name: str
 
 
 def test_error_includes_the_hint_of_each_failed_store(main: MemoryStore, offsite: MemoryStore) -> None:
-    main.objects.close_folder("", StoreError("no bucket", next_step="Create the bucket."))
-    offsite.objects.close_folder("", StoreError("no key", next_step="Specify the key."))
+    main.objects.fail_prefix("", StoreError("no bucket", next_step="Create the bucket."))
+    offsite.objects.fail_prefix("", StoreError("no key", next_step="Specify the key."))
 
     with pytest.raises(StoreError) as raised:
         read_catalog(with_copy(main, offsite))

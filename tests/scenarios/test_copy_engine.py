@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from builders.recovery import made_plan
+from builders.recovery import make_empty_plan
 from etcd_dr.adapters.companions import LocalCompanionSource
 from etcd_dr.config.cluster import ChangesSection, CompanionsSection
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
@@ -195,7 +195,7 @@ def test_another_source_is_used_if_the_first_is_unreachable(
 ) -> None:
     main.save()
     offsite.copy_from(main)
-    main.objects.faults.is_gone = True
+    main.objects.faults.is_unreachable = True
 
     assert_third_store_gets_a_complete_copy(main, offsite, make_store("third"))
 
@@ -434,7 +434,7 @@ def test_append_only_store_with_damage_still_receives_new_snapshots(main: Memory
     old = main.save()
     offsite.copy_from(main)
     offsite.objects.truncate(offsite.layout.data(old.id), size_bytes=10)
-    offsite.objects.refuse_deletion(offsite.layout.data(old.id), StoreDenied("access denied"))
+    offsite.objects.fail_deletion(offsite.layout.data(old.id), StoreDenied("access denied"))
     new = main.save()
 
     outcome = offsite.copy_from(main)
@@ -596,7 +596,7 @@ def test_write_once_store_receives_snapshots_without_problems(
 
 
 def write_recovery(store: MemoryStore, *kinds: EntryKind, is_locked: bool = False) -> None:
-    plan = made_plan()
+    plan = make_empty_plan()
     now = store.env.clock.now()
     journal = StoreJournal(store.archive)
     journal.create(plan)

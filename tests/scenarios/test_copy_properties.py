@@ -25,7 +25,7 @@ from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
 from etcd_dr.workflows.copies.repair import repair_changes, repair_snapshot
 from etcd_dr.workflows.copies.sync import sync_store
 from etcd_dr.workflows.snapshots.retention import apply_retention
-from fakes.signers import Person, signatures_of
+from fakes.signers import SigningUser, make_signatures
 from scenarios.memory_stores import MemoryStore
 
 CHANGES = ChangesSection(enabled=True, keep="1d")
@@ -58,22 +58,22 @@ class SimulatedStore(MemoryStore):
         begin = self.objects._begin
 
         def begin_or_fail(*request):
-            self.objects.faults.is_gone = next(requests) >= after_requests
+            self.objects.faults.is_unreachable = next(requests) >= after_requests
             begin(*request)
 
         with patch.object(self.objects, "_begin", begin_or_fail), suppress(StoreUnreachable):
             yield
-        self.objects.faults.is_gone = False
+        self.objects.faults.is_unreachable = False
 
 
 class Simulation:
     def __init__(self, directory: Path, seed: int) -> None:
         self.random = Random(seed)
         self.env = FakeEnvironment(directory, keys=5)
-        signer = Person(directory, "operator")
+        signer = SigningUser(directory, "operator")
         self.stores = []
         for name in ["main", "offsite", "vault"][: self.random.choice([2, 3])]:
-            signatures = signatures_of(directory, signing=signer, trusting=[signer]) if seed % 2 else NO_SIGNATURES
+            signatures = make_signatures(directory, signing=signer, trusting=[signer]) if seed % 2 else NO_SIGNATURES
             self.stores.append(SimulatedStore(self.env, name, signatures, self.random.choice(POLICIES)))
         self.main = self.stores[0]
         self.original_bodies = {}
@@ -102,7 +102,7 @@ class Simulation:
         self.fail_over(self.main)
 
     def fail_over(self, store: SimulatedStore) -> None:
-        self.env.share(self.env.database)
+        self.env.set_database(self.env.database)
         store.save()
 
     def record(self, _store: SimulatedStore) -> None:

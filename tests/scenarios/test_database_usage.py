@@ -19,8 +19,10 @@ from fakes.etcd_history import EtcdHistory
 
 def measure_and_check_usage(history: EtcdHistory, shape: Shape, *, with_hash_kv: bool = False) -> Usage:
     """Return the usage of the database, after checking every row against an independent count."""
-    status = examine(BoltFile(history.buckets(), shape).sealed(), with_usage=True, with_hash_kv=with_hash_kv).status
-    live_records = history.living()
+    status = examine(
+        BoltFile(history.buckets(), shape).snapshot_bytes(), with_usage=True, with_hash_kv=with_hash_kv
+    ).status
+    live_records = history.live_records()
     for table in (status.usage.table, status.usage.without_names().table):
         actual = {row.prefix: [row.keys, row.bytes, row.old_revisions, row.old_bytes] for row in table.rows}
         expected = {prefix: [0, 0, 0, 0] for prefix in actual}
@@ -74,7 +76,7 @@ def test_row_names(keys: list[str], names: set[tuple[str, ...]]) -> None:
     assert set(map(table.names, table.rows)) == names
 
 
-@pytest.mark.parametrize("shape", [Shape(), Shape(1024, 3, 4, uneven=True)], ids=["even", "uneven"])
+@pytest.mark.parametrize("shape", [Shape(), Shape(1024, 3, 4, shallow_first_leaf=True)], ids=["even", "uneven"])
 def test_counts_are_exact_for_arbitrary_keys(shape: Shape) -> None:
     """The bytes after a key in its record (0x10, 0x02) must not be matched as part of a longer prefix."""
     rng = random.Random(9)
@@ -86,7 +88,7 @@ def test_counts_are_exact_for_arbitrary_keys(shape: Shape) -> None:
         history.transact([(key, rng.choice([None, b"", bytes(300)]))])
 
     measure_and_check_usage(history, shape)
-    history.compact(300, removes=20)
+    history.compact(300, max_removals=20)
     measure_and_check_usage(history, shape, with_hash_kv=True)
 
 
@@ -128,7 +130,7 @@ def test_manifest_reveals_key_names_only_if_allowed(
     env.encoder = FakeEncoder(recipients=recipients)
     env.limits = SnapshotLimits(names_in_clear=names_in_clear)
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     manifest = env.catalog.newest.manifest
     assert [row.prefix for row in manifest.usage.table.rows] == prefixes

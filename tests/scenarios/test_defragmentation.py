@@ -29,7 +29,7 @@ from etcd_dr.workflows.journal.lock import acquire_lock
 from etcd_dr.workflows.maintenance.defragment import Defragmenter, MaintenancePorts
 from etcd_dr.workflows.snapshots.slots import SlotArbiter
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
-from fakes.clock import UnhurriedClock
+from fakes.clock import NoDeadlineClock
 from fakes.leadership import FakeLeadership
 
 THRESHOLDS = Thresholds(fragmented_min_bytes=100)
@@ -49,7 +49,7 @@ class FakeMaintenance:
         self.on_next_pause: Callable[[], object] | None = None
 
     def ports(self, context: Context, *_: object) -> MaintenancePorts:
-        observer = ClusterObserver(self.env.connector, self.env.probe, clock=UnhurriedClock(self.env.clock))
+        observer = ClusterObserver(self.env.connector, self.env.probe, clock=NoDeadlineClock(self.env.clock))
         return MaintenancePorts(
             context=context,
             pause=self._pause,
@@ -124,7 +124,7 @@ def claim_snapshot_slot(env: FakeEnvironment) -> None:
 
 
 def start_snapshot_upload(env: FakeEnvironment) -> None:
-    env.store.plant_unfinished(f"{env.layout.snapshots}x/data", begun_at=env.clock.now())
+    env.store.add_unfinished_upload(f"{env.layout.snapshots}x/data", started_at=env.clock.now())
 
 
 def start_defragmentation_elsewhere(env: FakeEnvironment, *, seconds: float = 150) -> None:
@@ -351,11 +351,11 @@ def test_operator_reports_the_alarm_once_after_the_last_member(
 ) -> None:
     operator.cluster.raise_alarm("m2", "NOSPACE")
     assert run_job(operator, maintenance, times=3) == ["m2", "m3", "m1"]
-    assert not operator.events.of("defragmentation.alarm_active")
+    assert not operator.events.named("defragmentation.alarm_active")
 
     run_job(operator, maintenance, times=2)
 
-    [event] = operator.events.of("defragmentation.alarm_active")
+    [event] = operator.events.named("defragmentation.alarm_active")
     assert "alarm disarm" in event.fields["next_step"]
 
 
@@ -401,7 +401,7 @@ def test_never_overlaps_with_the_operators_snapshots_or_key_counts(
     with operator.scope.snapshot_lock:
         assert run_job(operator, maintenance, times=2) == []
         assert operator.metric("etcd_dr_defragmentation_put_off", reason="snapshot") == 1
-    assert len(operator.events.of("defragmentation.put_off")) == 1
+    assert len(operator.events.named("defragmentation.put_off")) == 1
     was_key_count_locked = []
 
     def try_other_jobs() -> None:
@@ -461,7 +461,7 @@ def test_snapshot_waits_for_a_defragmentation_by_another_process(
         pauses.append(seconds)
         assert "snapshot" not in {call for _, call in env.cluster.calls}
         if len(pauses) == pauses_until_finished:
-            env.store.plant(env.layout.maintenance, b"a damaged record is treated as empty")
+            env.store.add_object(env.layout.maintenance, b"a damaged record is treated as empty")
 
     start_defragmentation_elsewhere(env, seconds=90)
 

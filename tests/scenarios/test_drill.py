@@ -31,9 +31,9 @@ from etcd_dr.workflows.snapshots.drill import DrillOutcome, drill_restore
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from fakes.changes import RecordedLog
 from fakes.codec import FakeDecoder
+from fakes.encrypted_values import KEY, encrypt_value, encryption_config
+from fakes.member_host import FakeMemberHost
 from fakes.restorer import FakeRestorer
-from fakes.sealed_values import KEY, encryption_config, seal
-from fakes.throwaway_member import FakeMemberHost
 
 PODS = [b"/registry/pods/default/pod-%06d" % number for number in range(300)]
 
@@ -84,7 +84,7 @@ def env(tmp_path: Path) -> FakeEnvironment:
 
 @pytest.fixture
 def snapshot(env: FakeEnvironment) -> Snapshot:
-    return env.take().snapshot
+    return env.take_snapshot().snapshot
 
 
 @pytest.fixture
@@ -133,7 +133,7 @@ def test_restores_a_single_member_with_a_new_cluster_token(drill: DrillRunner, s
     drill.run(snapshot)
     drill.run(snapshot)
 
-    first, second = drill.restorer.orders
+    first, second = drill.restorer.requests
     assert first.token != second.token
     assert list(first.initial_cluster) == ["drill"]
     assert first.bump_revision == 0
@@ -164,7 +164,7 @@ def test_fails_if_sampled_values_differ(env: FakeEnvironment, drill: DrillRunner
 
 
 def test_fails_if_etcd_does_not_start(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
-    drill.host.dies = True
+    drill.host.crashes_on_start = True
 
     outcome = drill.run(snapshot)
 
@@ -188,7 +188,7 @@ def test_fails_without_restoring_if_the_stored_object_is_corrupt(
 
     assert_failure_is_recorded(env, outcome, check="stored")
     assert failed_checks(outcome) == ["stored"]
-    assert drill.restorer.orders == []
+    assert drill.restorer.requests == []
 
 
 def test_records_no_result_if_etcdutl_is_missing(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
@@ -238,9 +238,9 @@ def test_records_no_result_if_canceled(env: FakeEnvironment, drill: DrillRunner,
 
 def test_reports_a_wrong_key_file_without_failing(env: FakeEnvironment, drill: DrillRunner, tmp_path: Path) -> None:
     """The snapshot itself is intact, and a failed drill would exclude it from every recovery."""
-    env.database.put(KEY, seal("aescbc", bytes(32)))
-    env.share(env.database)
-    snapshot = env.take().snapshot
+    env.database.put(KEY, encrypt_value("aescbc", bytes(32)))
+    env.set_database(env.database)
+    snapshot = env.take_snapshot().snapshot
     (tmp_path / "enc.yaml").write_bytes(encryption_config(("aescbc", "key1", bytes(range(32)))))
 
     outcome = drill.run(snapshot, key_file=LocalCompanionSource([str(tmp_path / "enc.yaml")]))
@@ -253,7 +253,7 @@ def test_reports_a_wrong_key_file_without_failing(env: FakeEnvironment, drill: D
 
 def test_passes_if_etcd_cannot_hash_at_the_compact_revision(drill: DrillRunner, snapshot: Snapshot) -> None:
     """etcd before 3.5.10 rejects this request."""
-    drill.host.refuses_hash_at_revision = True
+    drill.host.rejects_hash_at_revision = True
 
     outcome = drill.run(snapshot)
 
@@ -310,13 +310,13 @@ def record_restore_point(env: FakeEnvironment, base: Snapshot) -> DrillRestorePo
     database = env.database
     log = RecordedLog(env.archive, base, database, encoder=env.encoder)
     database.put(b"/registry/configmaps/shop/a", b"one")
-    log.follow(at=env.clock.now())
+    log.receive_changes(at=env.clock.now())
     last_revision = database.put(b"/registry/configmaps/shop/a", b"two")
-    log.follow(at=env.clock.now())
+    log.receive_changes(at=env.clock.now())
     env.clock.advance(100)
     log.store(until=env.clock.now())
-    env.share(database)
-    env.take()
+    env.set_database(database)
+    env.take_snapshot()
     log.store(until=env.clock.now())
     point = pick_random_restore_point(env.catalog, read_change_log(env.archive), random.Random(1))
     assert point is not None
@@ -337,7 +337,7 @@ def test_drills_a_restore_point_in_addition_to_its_base_snapshot(
 
     trial = stored_drill_result(env).drill.moment
     assert outcome.is_restorable
-    assert len(drill.restorer.orders) == 2
+    assert len(drill.restorer.requests) == 2
     assert trial.result is VerificationResult.PASSED
     assert trial.compared_with == str(env.catalog.snapshots[1].id)
 

@@ -33,15 +33,15 @@ from etcd_dr.workflows.snapshots.removal import (
     read_removal_records,
 )
 from etcd_dr.workflows.snapshots.sweep import sweep_uploads
-from fakes.catalog import moment, snapshot
+from fakes.catalog import snapshot, utc_time
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
-from fakes.signers import Person
-from scenarios.bucket_world import FORGED_KEYS, LAYOUT, MIDDLE_KEYS, NEWEST_KEYS, SignedStore
+from fakes.signers import SigningUser
+from scenarios.signed_store import FORGED_KEYS, LAYOUT, MIDDLE_KEYS, NEWEST_KEYS, SignedStore
 from tools import records_page
 
-NOON = moment("2026-08-20 12:00")
+NOON = utc_time("2026-08-20 12:00")
 DAY = timedelta(days=1)
 LATER_ID = "20260820T070000Z-000000000001"
 
@@ -73,7 +73,7 @@ def copy_from_staging(store: SignedStore) -> str:
     return snapshot_id
 
 
-def write_attestation(store: SignedStore, snapshot_id: str, *, signer: Person) -> None:
+def write_attestation(store: SignedStore, snapshot_id: str, *, signer: SigningUser) -> None:
     objects = {"manifest.json": f"sha256:{store.manifest(snapshot_id).digest}"}
     key = LAYOUT.attestation(SnapshotId.parse(snapshot_id))
     store.archive(signing=signer).write(key, Attestation(at=NOON, by="owner", objects=objects))
@@ -98,7 +98,7 @@ def forge_chain(store: SignedStore) -> str:
     return second_id
 
 
-def write_removal_record(store: SignedStore, snapshot_id: str, *, signer: Person) -> Path:
+def write_removal_record(store: SignedStore, snapshot_id: str, *, signer: SigningUser) -> Path:
     archive = store.archive(signing=signer)
     parsed_id = SnapshotId.parse(snapshot_id)
     record = build_minimal_removal_record(archive, parsed_id, by="owner", reason="retention")
@@ -107,7 +107,7 @@ def write_removal_record(store: SignedStore, snapshot_id: str, *, signer: Person
 
 
 def write_verification(
-    store: SignedStore, snapshot_id: str, result: VerificationResult, *, minutes_later: int, signer: Person | None
+    store: SignedStore, snapshot_id: str, result: VerificationResult, *, minutes_later: int, signer: SigningUser | None
 ) -> None:
     at = datetime.now(UTC) + timedelta(minutes=minutes_later)  # The import recorded its results with the real clock.
     verification = snapshot(at).newest_verifications[VerificationLevel.INTACT].replace(result=result)
@@ -331,7 +331,7 @@ def test_attestation_covers_one_snapshot_but_not_its_predecessors(store: SignedS
 
 def test_signing_key_is_rotated_by_trusting_both_keys(store: SignedStore) -> None:
     """After the old key is removed, its snapshots are untrusted, and their deletion is not reported."""
-    new_signer = Person(store.directory, "successor")
+    new_signer = SigningUser(store.directory, "successor")
     newer = store.save(keys=33, signer=new_signer)
 
     with_both_keys = store.catalog(trusting=[store.owner, new_signer])
@@ -477,7 +477,7 @@ def test_two_threads_can_check_the_same_signature_concurrently() -> None:
     objects = FakeObjectStore()
     signatures = ConcurrentlyCheckedSignatures()
     archive = Archive(objects, ClusterLayout("", "prod"), fake_context())
-    archive.write("pin.json", Pin(at=moment("2026-08-20 03:00"), by="me"))
+    archive.write("pin.json", Pin(at=utc_time("2026-08-20 03:00"), by="me"))
     loaded = archive.read(Pin, "pin.json")
     assert loaded.record.by == "me"
     objects.signatures = signatures

@@ -16,7 +16,7 @@ from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.errors import Failure, MemberTimeout
 from etcd_dr.workflows.health.check_health import MAX_FIRST_CHECK_SECONDS, RECHECK_AFTER_SECONDS
 from fakes.catalog import catalog_of, snapshot
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.etcd import named_member
 from fakes.observations import endpoint_of
 
@@ -252,9 +252,9 @@ def test_findings_are_logged_once_and_the_log_level_rises_only_on_a_change() -> 
     harness.cluster["m2"].start()
     harness.run_check()
 
-    raised = harness.events.of("health.raised")
+    raised = harness.events.named("health.raised")
     assert [event.fields["code"] for event in raised] == ["quorum.no_tolerance", "member.unreachable"]
-    assert len(harness.events.of("health.cleared")) == 2
+    assert len(harness.events.named("health.cleared")) == 2
 
     harness.cluster["m1"].stop()
     harness.cluster["m2"].stop()
@@ -263,7 +263,7 @@ def test_findings_are_logged_once_and_the_log_level_rises_only_on_a_change() -> 
     harness.cluster["m1"].start()
     harness.run_check()
 
-    checked = harness.events.of("health.checked")[4:]
+    checked = harness.events.named("health.checked")[4:]
     assert [event.level for event in checked] == ["error", "info", "warning"]
     assert [event.fields["severity"] for event in checked] == ["critical", "critical", "warning"]
 
@@ -274,7 +274,7 @@ def test_finding_is_logged_again_if_its_severity_increases() -> None:
     harness.run_check()
     harness.run_check()
 
-    assert [event.fields["severity"] for event in harness.events.of("health.raised")] == ["warning", "critical"]
+    assert [event.fields["severity"] for event in harness.events.named("health.raised")] == ["warning", "critical"]
 
 
 def test_two_certificates_of_one_member_are_tracked_separately() -> None:
@@ -285,8 +285,8 @@ def test_two_certificates_of_one_member_are_tracked_separately() -> None:
     harness.set_certificate("m2", CertificateRole.SERVER, days_left=365)
     harness.run_check(after_seconds=3600)
 
-    assert len(harness.events.of("health.raised")) == 2
-    assert len(harness.events.of("health.cleared")) == 1
+    assert len(harness.events.named("health.raised")) == 2
+    assert len(harness.events.named("health.cleared")) == 1
 
 
 def test_connection_errors_and_alarms_are_reported_without_quorum() -> None:
@@ -396,7 +396,7 @@ def test_peer_certificates_are_cached_for_an_hour() -> None:
 
 def test_aging_snapshot_is_reported_as_stale_unless_the_store_is_unreachable() -> None:
     harness = MonitorHarness()
-    newest = snapshot(MORNING, revision=1, cluster_id=format_etcd_id(harness.cluster.cluster_id))
+    newest = snapshot(START_TIME, revision=1, cluster_id=format_etcd_id(harness.cluster.cluster_id))
     facts = SnapshotFacts("s3://b", catalog_of(newest), interval=timedelta(hours=6))
 
     fresh = harness.run_check(after_seconds=0, snapshots=facts)
@@ -416,7 +416,7 @@ def test_idle_cluster_has_no_findings_beyond_the_longest_rule_window() -> None:
     for _ in range(27):
         assert harness.run_check(after_seconds=600).findings == ()
 
-    assert {entry.event for entry in harness.events.told} == {"health.checked"}
+    assert {entry.event for entry in harness.events.emitted} == {"health.checked"}
 
 
 def test_healthy_cluster_is_not_rechecked() -> None:
@@ -479,7 +479,7 @@ def test_slow_first_check_is_not_repeated() -> None:
 
     def read_certificates_slowly() -> ProbeResult[tuple[Certificate, ...]]:
         harness.clock.advance(MAX_FIRST_CHECK_SECONDS + 0.1)
-        return harness.probe.own
+        return harness.probe.client_certificates
 
     harness.probe.local_certificates = read_certificates_slowly
 

@@ -85,9 +85,9 @@ def with_never_started(*, is_learner: bool = False) -> MonitorHarness:
     """Return a cluster of three running members and a fourth member that was added but never started."""
     harness = MonitorHarness()
     added = Member(0xABC, "", ("https://m4.example:2380",), (), is_learner)
-    listed = MemberList(harness.cluster.cluster_id, (*(member.row for member in harness.cluster.members), added))
+    listed = MemberList(harness.cluster.cluster_id, (*(member.list_entry for member in harness.cluster.members), added))
     for member in harness.cluster.members:
-        member.sees = listed
+        member.member_list_override = listed
     return harness
 
 
@@ -129,7 +129,7 @@ def test_huge_member_list_causes_a_bounded_number_of_probes() -> None:
     """The member list is untrusted input."""
     harness = MonitorHarness()
     many = (Member(n, f"x{n}", (f"https://x{n}.example:2380",), (f"https://x{n}.example:2379",)) for n in range(1000))
-    harness.cluster["m1"].sees = MemberList(harness.cluster.cluster_id, tuple(many))
+    harness.cluster["m1"].member_list_override = MemberList(harness.cluster.cluster_id, tuple(many))
     harness.cluster["m1"].raft_applied_index += 1
 
     harness.run_check()
@@ -169,9 +169,9 @@ def test_selects_an_advertised_url_that_is_usable_from_this_host(
 def test_outdated_member_list_is_reported_and_not_used_for_quorum() -> None:
     """A member returns the old list until it applies the removal."""
     harness = MonitorHarness()
-    listed = tuple(member.row for member in harness.cluster.members)
+    listed = tuple(member.list_entry for member in harness.cluster.members)
     removed = replace(listed[0], id=0x99, name="old", client_urls=())
-    harness.cluster["m3"].sees = MemberList(harness.cluster.cluster_id, (*listed, removed))
+    harness.cluster["m3"].member_list_override = MemberList(harness.cluster.cluster_id, (*listed, removed))
     harness.cluster["m3"].raft_applied_index -= 1
 
     report = harness.run_check()
@@ -195,7 +195,7 @@ def test_obsolete_endpoint_is_reported_as_a_configuration_problem() -> None:
 def test_disconnected_peer_hint_includes_the_peer_url() -> None:
     """Inspecting the nodes does not reveal a wrong host name in the member list."""
     harness = MonitorHarness()
-    [url] = harness.cluster["m3"].row.peer_urls
+    [url] = harness.cluster["m3"].list_entry.peer_urls
     harness.set_metrics("m1", active_peers={harness.cluster["m3"].id: False})
 
     [finding] = harness.run_check().by_code("peer.disconnected")

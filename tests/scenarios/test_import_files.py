@@ -29,16 +29,16 @@ from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import SnapshotDamaged, UnsupportedFormat
 from etcd_dr.workflows.external_backups.import_file import ImportOutcome, ImportRequest, import_file, import_object
 from etcd_dr.workflows.external_backups.unwrap import inspect_file
-from fakes.backup_files import flipped, snapshot_bytes, tarred, zipped
-from fakes.catalog import moment, snapshot
+from fakes.backup_files import flip_bit, snapshot_bytes, tar_archive, zip_archive
+from fakes.catalog import snapshot, utc_time
 from fakes.codec import FakeEncoder
 from fakes.etcd_database import EtcdDatabase
-from fakes.toolset import GivenToolset
-from scenarios.file_traces import file_traces
+from fakes.toolset import FakeToolset
+from scenarios.file_state import read_file_state
 
-NOON = moment("2026-08-20 12:00")
-MODIFIED_AT = moment("2026-08-01")
-TAKEN_AT = moment("2023-08-20 10:00")
+NOON = utc_time("2026-08-20 12:00")
+MODIFIED_AT = utc_time("2026-08-01")
+TAKEN_AT = utc_time("2023-08-20 10:00")
 TAKEN_ISO = "2023-08-20T10:00:00Z"
 TAKEN_UNIX = 1692525600
 K3S = f"etcd-snapshot-node-1-{TAKEN_UNIX}"
@@ -67,7 +67,7 @@ def write_file(
     return path
 
 
-def with_real_decoder(env: FakeEnvironment, identity: pyrage.x25519.Identity | None = IDENTITY) -> GivenToolset:
+def with_real_decoder(env: FakeEnvironment, identity: pyrage.x25519.Identity | None = IDENTITY) -> FakeToolset:
     """Return dependencies that can read the test files, which use real compression and encryption."""
     files = [write_file(env, str(identity).encode(), "identity")] if identity else []
     return replace(env.ports, decoder=EnvelopeDecoder(read_identity_files(files)))
@@ -92,7 +92,7 @@ def assert_import_fails(
     """Assert that the import fails and leaves no objects or scratch files. Return the error."""
     with pytest.raises(error) as caught:
         import_file(path, request, env.catalog, dependencies=with_real_decoder(env, identity))
-    assert env.has_left_nothing
+    assert env.has_no_leftovers
     assert not env.store.keys
     return caught.value
 
@@ -111,9 +111,9 @@ WITH_STATE = {f"backup/{TAKEN_ISO}_etcd": PLAIN, f"backup/{TAKEN_ISO}_etcd.rkest
     [
         pytest.param("backup.db", PLAIN, [], "etcd", id="etcdctl"),
         pytest.param(K3S, PLAIN, [], "k3s", id="k3s"),
-        pytest.param(f"{K3S}.zip", zipped({K3S: PLAIN}), ["zip"], "k3s", id="k3s, compressed"),
-        pytest.param("backup.zip", zipped({K3S: PLAIN}), ["zip"], "k3s", id="k3s, renamed"),
-        pytest.param(f"{TAKEN_ISO}_etcd.zip", zipped(WITH_STATE), ["zip"], "rke", id="rke"),
+        pytest.param(f"{K3S}.zip", zip_archive({K3S: PLAIN}), ["zip"], "k3s", id="k3s, compressed"),
+        pytest.param("backup.zip", zip_archive({K3S: PLAIN}), ["zip"], "k3s", id="k3s, renamed"),
+        pytest.param(f"{TAKEN_ISO}_etcd.zip", zip_archive(WITH_STATE), ["zip"], "rke", id="rke"),
         pytest.param("snapshot_2023-08-20_100000.db", PLAIN, [], "openshift", id="OpenShift"),
         pytest.param(f"{GARDENER}.gz", GZIPPED, ["gzip"], "etcd-backup-restore", id="Gardener"),
         pytest.param(
@@ -124,10 +124,18 @@ WITH_STATE = {f"backup/{TAKEN_ISO}_etcd": PLAIN, f"backup/{TAKEN_ISO}_etcd.rkest
         ),
         pytest.param("x.gz.zst", zstd(GZIPPED), ["zstd", "gzip"], "etcd", id="compressed twice"),
         pytest.param(
-            "x.gz", gzip.compress(tarred(WITH_CHECKSUM), mtime=0), ["gzip", "tar"], "etcd", id="tar with one database"
+            "x.gz",
+            gzip.compress(tar_archive(WITH_CHECKSUM), mtime=0),
+            ["gzip", "tar"],
+            "etcd",
+            id="tar with one database",
         ),
         pytest.param(
-            "x.gz", gzip.compress(zipped(WITH_CHECKSUM), mtime=0), ["gzip", "zip"], "etcd", id="zip with one database"
+            "x.gz",
+            gzip.compress(zip_archive(WITH_CHECKSUM), mtime=0),
+            ["gzip", "zip"],
+            "etcd",
+            id="zip with one database",
         ),
         pytest.param(K3S, PLAIN + b"\n", ["padded"], "k3s", id="trailing newline"),
         pytest.param(K3S, PLAIN + b"\r\n", ["padded"], "k3s", id="trailing CRLF"),
@@ -155,7 +163,7 @@ def test_imports_and_verifies_each_supported_format(
     """The file must not be modified. Rancher once truncated the backup that it was restoring (rancher #18599)."""
     file = write_file(env, body, name)
     file.chmod(0o400)
-    before = file_traces(file)
+    before = read_file_state(file)
 
     outcome = run_import(env, file)
 
@@ -179,12 +187,12 @@ def test_imports_and_verifies_each_supported_format(
     assert manifest.database.live_keys == 300
     assert [member.name for member in manifest.topology] == ["m1"]
     assert manifest.labels["import.trailer"] == "original"
-    assert env.scratch.left_behind == []
-    assert file_traces(file) == before
+    assert env.scratch.leftover_files == []
+    assert read_file_state(file) == before
 
 
 def database_with_lease() -> bytes:
-    database = EtcdDatabase.of_keys(30)
+    database = EtcdDatabase.with_keys(30)
     database.put(b"/registry/leases/kube-node-lease/cp1", b'{"spec":{"renewTime":"2023-08-20T10:00:00.000000Z"}}')
     return database.to_bytes()
 
@@ -206,10 +214,10 @@ def database_with_lease() -> bytes:
             id="name marked as possibly dirty",
         ),
         pytest.param("etcd-2026-08-20T12:00:09Z.db", PLAIN, NOON, "present", "future", id="future time in the name"),
-        pytest.param("backup.zip", zipped({K3S: PLAIN}), TAKEN_AT, "name", "", id="name inside a renamed archive"),
+        pytest.param("backup.zip", zip_archive({K3S: PLAIN}), TAKEN_AT, "name", "", id="name inside a renamed archive"),
         pytest.param(
             "for-2026-08-20T11:00:00Z.tar",
-            tarred({f"etcd-{TAKEN_ISO}.db": PLAIN}),
+            tar_archive({f"etcd-{TAKEN_ISO}.db": PLAIN}),
             TAKEN_AT,
             "name",
             "",
@@ -217,7 +225,7 @@ def database_with_lease() -> bytes:
         ),
         pytest.param("backup.db", database_with_lease(), TAKEN_AT, "database", "", id="newest Lease"),
         pytest.param(
-            "backup.tar", tarred({"etcd.db": PLAIN}, written_at=TAKEN_UNIX), TAKEN_AT, "file", "", id="tar header"
+            "backup.tar", tar_archive({"etcd.db": PLAIN}, written_at=TAKEN_UNIX), TAKEN_AT, "file", "", id="tar header"
         ),
         pytest.param("backup.gz", gzip.compress(PLAIN, mtime=TAKEN_UNIX), TAKEN_AT, "file", "", id="gzip header"),
         pytest.param(
@@ -248,7 +256,7 @@ def test_explicit_options_override_the_file_name(env: FakeEnvironment) -> None:
 
 def test_recently_copied_old_backup_requires_an_explicit_time(env: FakeEnvironment) -> None:
     """Its modification time would otherwise make it the newest snapshot."""
-    env.plant(snapshot("2026-08-20 03:00", revision=900))
+    env.add_stored_snapshot(snapshot("2026-08-20 03:00", revision=900))
     file = write_file(env, name="old backup.db", modified_at=NOON)
 
     with pytest.raises(errors.TimeUnknown) as caught:
@@ -267,7 +275,7 @@ def test_backup_dated_by_modification_time_sorts_before_a_higher_revision(env: F
     An earlier snapshot with a higher revision shows that it is wrong.
     """
     old = run_import(env, write_file(env, modified_at=NOON)).snapshot
-    newer = env.plant(snapshot("2026-08-20 03:00", revision=900))
+    newer = env.add_stored_snapshot(snapshot("2026-08-20 03:00", revision=900))
 
     assert [entry.id for entry in env.catalog.snapshots] == [old.id, newer.id]
     assert select(env.catalog, parse_time_selector("2026-08-20T12:00Z")).snapshot == env.catalog.newest
@@ -339,7 +347,7 @@ def test_imports_an_object_from_the_store_and_keeps_the_original(
 ) -> None:
     with pytest.raises(errors.ObjectMissing):
         import_object(key, REQUEST, env.catalog, dependencies=with_real_decoder(env))
-    env.store.plant(key, body)
+    env.store.add_object(key, body)
 
     manifest = import_object(key, REQUEST, env.catalog, dependencies=with_real_decoder(env)).snapshot.manifest
 
@@ -348,35 +356,35 @@ def test_imports_an_object_from_the_store_and_keeps_the_original(
     assert source.platform == platform
     assert source.original_name == Path(key).name
     assert env.store.body(key) == body
-    assert env.scratch.left_behind == []
+    assert env.scratch.leftover_files == []
 
 
 def test_warns_if_the_backup_has_unknown_members(env: FakeEnvironment) -> None:
     """The file has no cluster ID, so only the members can indicate that it belongs to another cluster."""
     other_member = TopologyMember(id="1", name="z9", peer_urls=("https://z9.example:2380",), client_urls=())
-    env.plant(Snapshot.of(snapshot("2026-08-19").manifest.replace(topology=(other_member,))))
+    env.add_stored_snapshot(Snapshot.of(snapshot("2026-08-19").manifest.replace(topology=(other_member,))))
 
     outcome = run_import(env, write_file(env))
 
     assert any("(m1)" in warning and "different cluster" in warning for warning in outcome.warnings)
 
 
-WRAPPED = {"gzip": GZIPPED, "zstd": zstd(PLAIN), "age": encrypted(PLAIN), "zip": zipped({"db": PLAIN})}
+WRAPPED = {"gzip": GZIPPED, "zstd": zstd(PLAIN), "age": encrypted(PLAIN), "zip": zip_archive({"db": PLAIN})}
 
 
 @pytest.mark.parametrize(
     "body",
     [
-        pytest.param(flipped(PLAIN, MIDDLE), id="flipped bit in a page"),
-        pytest.param(flipped(PLAIN, -1), id="flipped bit in the trailer"),
+        pytest.param(flip_bit(PLAIN, MIDDLE), id="flipped bit in a page"),
+        pytest.param(flip_bit(PLAIN, -1), id="flipped bit in the trailer"),
         pytest.param(PLAIN[:-4096], id="a page is missing"),
         pytest.param(PLAIN[:MIDDLE], id="half is missing"),
         pytest.param(PLAIN[:-31], id="truncated trailer"),
         pytest.param(bytes(4096) + PLAIN[4096:], id="the first page is zeros"),
         pytest.param(PLAIN[:8192].ljust(len(PLAIN), b"\0"), id="all but the first pages are zeros"),
         pytest.param(PLAIN * 2, id="a script appended a second snapshot"),
-        pytest.param(flipped(PLAIN, -40) + bytes(4064), id="checksum mismatch, padded to a page with zeros"),
-        pytest.param(flipped(PLAIN, -40) + b"\xff" * 4064, id="checksum mismatch, padded to a page with ones"),
+        pytest.param(flip_bit(PLAIN, -40) + bytes(4064), id="checksum mismatch, padded to a page with zeros"),
+        pytest.param(flip_bit(PLAIN, -40) + b"\xff" * 4064, id="checksum mismatch, padded to a page with ones"),
         pytest.param(
             struct.pack("<I", 4096).join(WRAPPED["zip"].rsplit(struct.pack("<I", len(PLAIN)), 1)),
             id="wrong size in the zip directory",
@@ -400,10 +408,10 @@ def test_rejects_a_damaged_file(env: FakeEnvironment, body: bytes) -> None:
         pytest.param(
             "0000000000000002-00000000000186a1.snap", b"\x08\x01\x12\x03abc", "raft snapshot", id="a raft snapshot"
         ),
-        pytest.param("two.zip", zipped({"a": b"1", "b": b"2"}), "2 files", id="a zip of other files"),
-        pytest.param("two.zip", zipped({"a.db": PLAIN, "b.db": PLAIN}), "2 files", id="a zip of two databases"),
-        pytest.param("two.tar", tarred({"a.db": PLAIN, "b.db": PLAIN}), "2 files", id="a tar of two databases"),
-        pytest.param("none.zip", zipped({}), "0 files", id="an empty zip"),
+        pytest.param("two.zip", zip_archive({"a": b"1", "b": b"2"}), "2 files", id="a zip of other files"),
+        pytest.param("two.zip", zip_archive({"a.db": PLAIN, "b.db": PLAIN}), "2 files", id="a zip of two databases"),
+        pytest.param("two.tar", tar_archive({"a.db": PLAIN, "b.db": PLAIN}), "2 files", id="a tar of two databases"),
+        pytest.param("none.zip", zip_archive({}), "0 files", id="an empty zip"),
         pytest.param("deep.zst", zstd(zstd(zstd(zstd(zstd(b"x"))))), "layers", id="too many layers"),
         pytest.param(
             "inside.zst",
@@ -483,7 +491,7 @@ def test_rejects_a_file_that_changes_during_the_import(env: FakeEnvironment) -> 
 
     def change(operation: str, key: str) -> None:
         env.store.faults.on_chunk = None
-        write_file(env, flipped(PLAIN, MIDDLE))
+        write_file(env, flip_bit(PLAIN, MIDDLE))
 
     env.store.faults.on_chunk = change
     # Without compression, the encoder emits its first chunk before it has read the entire file.
@@ -502,7 +510,7 @@ def test_import_and_inspection_can_be_canceled(env: FakeEnvironment) -> None:
 
 def test_inspection_gives_the_same_result_for_a_compressed_file(env: FakeEnvironment) -> None:
     plain = inspect(env, write_file(env))
-    assert env.scratch.expected == []
+    assert env.scratch.requested_sizes == []
     wrapped = inspect(env, write_file(env, zstd(GZIPPED)))
 
     examination = plain.examination
@@ -514,7 +522,7 @@ def test_inspection_gives_the_same_result_for_a_compressed_file(env: FakeEnviron
     assert examination.trailer.digest == PLAIN[-32:].hex()
     assert wrapped.layers == ("zstd", "gzip")
     assert wrapped.examination == examination
-    assert env.scratch.left_behind == []
+    assert env.scratch.leftover_files == []
 
 
 @pytest.mark.parametrize(
@@ -525,7 +533,7 @@ def test_inspection_gives_the_same_result_for_a_compressed_file(env: FakeEnviron
         pytest.param("backup.db.gz", PLAIN, FileFormat.SNAPSHOT, True, True, id="misleading gzip name"),
         pytest.param(DELTA, PLAIN, FileFormat.SNAPSHOT, True, True, id="misleading delta name"),
         pytest.param("db", RAW, FileFormat.DATABASE, True, False, id="a raw database needs --skip-hash-check"),
-        pytest.param("backup.db", flipped(PLAIN, MIDDLE), FileFormat.SNAPSHOT, False, False, id="flipped bit"),
+        pytest.param("backup.db", flip_bit(PLAIN, MIDDLE), FileFormat.SNAPSHOT, False, False, id="flipped bit"),
         pytest.param("backup.db", PLAIN[:-5], FileFormat.TRUNCATED_DATABASE, False, False, id="truncated trailer"),
     ],
 )
@@ -540,6 +548,6 @@ def test_inspection_classifies_a_file_by_its_content(
 
 
 def test_inspection_describes_the_damage(env: FakeEnvironment) -> None:
-    assert inspect(env, write_file(env, flipped(PLAIN, MIDDLE))).examination.trailer.matches is False
+    assert inspect(env, write_file(env, flip_bit(PLAIN, MIDDLE))).examination.trailer.matches is False
     assert [error.code for error in inspect(env, write_file(env, PLAIN[:-5])).examination.errors] == ["file.cut"]
     assert len(inspect(env, write_file(env, PLAIN[: MIDDLE + 7])).examination.errors) > 1

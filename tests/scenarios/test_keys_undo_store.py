@@ -49,7 +49,7 @@ from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.key_client import FakeKeyClient
-from fakes.signers import Person
+from fakes.signers import SigningUser
 
 PREFIX = KeyRange(b"/shop/")
 BEFORE = {b"/shop/changed": b"current-secret", b"/shop/empty": b"", b"/shop/new/\xff": b"\0"}
@@ -326,8 +326,8 @@ def test_restore_does_not_start_if_the_upload_is_corrupted(user: Workstation, mo
 
 @pytest.mark.parametrize("name", ["record.json", "finished.json"])
 def test_unsigned_record_is_used_only_with_explicit_trust(user: Workstation, name: str) -> None:
-    signer = Person(user.directory, "alice")
-    user.config["trust"] = {"signers": [signer.line], "signing_key": str(signer.key_file)}
+    signer = SigningUser(user.directory, "alice")
+    user.config["trust"] = {"signers": [signer.public_key_line], "signing_key": str(signer.key_file)}
     user.interrupt_at(b"/shop/empty")
     restore_id = user.restore()
     assert user.resumable() is not None

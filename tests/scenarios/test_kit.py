@@ -32,11 +32,11 @@ from etcd_dr.workflows.journal.lock import lock_key
 from etcd_dr.workflows.nodes.access import check_node_access
 from etcd_dr.workflows.readiness.kit import KitPorts, check_files, check_kit, create_kit
 from fakes.changes import RecordedLog
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.codec import FakeDecoder, FakeEncoder
 from fakes.control_plane import FakeControlPlane
+from fakes.member_host import FakeMemberHost
 from fakes.restorer import FakeRestorer
-from fakes.throwaway_member import FakeMemberHost
 from real.peers.age_plugin import bech32
 
 
@@ -106,7 +106,7 @@ def env(tmp_path: Path) -> FakeEnvironment:
 @pytest.fixture
 def snapshot(env: FakeEnvironment) -> Snapshot:
     """A verified snapshot that is encrypted for age1alice."""
-    return env.take().snapshot
+    return env.take_snapshot().snapshot
 
 
 @pytest.fixture
@@ -115,7 +115,7 @@ def facts(snapshot: Snapshot) -> KitFacts:
         cluster="prod",
         store_url="s3://bucket/backups/v1/prod/",
         store_argument="'s3://bucket/backups/v1/prod/?endpoint=https://s3.example'",
-        created_at=MORNING,
+        created_at=START_TIME,
         created_by="test",
         tool_version="1.0",
         recipients=("age1alice",),
@@ -147,8 +147,8 @@ def edit_kit_json(kit: Path) -> Iterator[dict[str, object]]:
 
 
 def write_recovery_lock(env: FakeEnvironment) -> None:
-    lock = RecoveryLock(recovery_id="r1", by="ada@bastion", place="/state", since=MORNING)
-    env.store.plant(lock_key(env.layout), canonical_json(lock))
+    lock = RecoveryLock(recovery_id="r1", by="ada@bastion", place="/state", since=START_TIME)
+    env.store.add_object(lock_key(env.layout), canonical_json(lock))
 
 
 def record_changes(env: FakeEnvironment, snapshot: Snapshot) -> None:
@@ -205,7 +205,7 @@ def test_omits_the_check_of_all_snapshots_if_only_one_exists(checker: KitChecker
 
 def test_passes_if_the_key_decrypts_all_snapshots(env: FakeEnvironment, checker: KitChecker) -> None:
     checker.set_identities(["age1alice"])
-    env.take()
+    env.take_snapshot()
 
     assert checker.run()["all snapshots"].result is KitResult.PASSED
 
@@ -213,7 +213,7 @@ def test_passes_if_the_key_decrypts_all_snapshots(env: FakeEnvironment, checker:
 def test_warns_if_older_snapshots_need_a_rotated_key(env: FakeEnvironment, checker: KitChecker) -> None:
     env.encoder = FakeEncoder(recipients=("age1bob",))
     checker.set_identities(["age1bob"])
-    env.take()
+    env.take_snapshot()
 
     checks = checker.run()
 
@@ -223,7 +223,7 @@ def test_warns_if_older_snapshots_need_a_rotated_key(env: FakeEnvironment, check
 
 
 def test_reports_an_unavailable_key_for_future_snapshots(env: FakeEnvironment, checker: KitChecker) -> None:
-    env.take()
+    env.take_snapshot()
     checker.set_identities(["age1alice"], next_recipients=("age1bob",))
 
     assert "age1bob, which is not available" in checker.run()["all snapshots"].detail
@@ -266,7 +266,7 @@ def test_snapshot_age_limit_depends_on_the_schedule(
 
 
 def test_warns_if_the_newest_snapshot_is_damaged(env: FakeEnvironment, checker: KitChecker) -> None:
-    newest = env.take().snapshot
+    newest = env.take_snapshot().snapshot
     env.store.delete(env.layout.data(newest.id))
 
     checks = checker.run()
@@ -283,7 +283,7 @@ def test_fails_if_a_node_denies_access(checker: KitChecker) -> None:
 
 
 def test_checks_the_other_nodes_if_one_is_unreachable(checker: KitChecker) -> None:
-    checker.control_plane.node("cp1").vanish("look")
+    checker.control_plane.node("cp1").drop_connection("inspect")
 
     checks = checker.run()
 
@@ -359,7 +359,9 @@ def test_reports_whether_the_key_file_decrypts_the_secrets(
     env: FakeEnvironment, snapshot: Snapshot, checker: KitChecker, decrypted: int, expected: KitResult
 ) -> None:
     trial = KeyFileTrial(name="cp1/etc/kubernetes/enc/enc.yaml", tried=5, opened=decrypted)
-    env.store.plant(env.layout.manifest(snapshot.id), canonical_json(snapshot.manifest.replace(key_files=(trial,))))
+    env.store.add_object(
+        env.layout.manifest(snapshot.id), canonical_json(snapshot.manifest.replace(key_files=(trial,)))
+    )
 
     assert checker.run()["encrypted Secrets"].result is expected
 

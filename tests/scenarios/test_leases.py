@@ -145,12 +145,12 @@ def test_leases_are_balanced_after_a_rolling_update(pair: ReplicaGroup) -> None:
 def test_three_replicas_reach_a_stable_balance(group: ReplicaGroup) -> None:
     replicas = [group.add("a"), group.add("b"), group.add("c")]
     group.run_for(seconds=120)
-    event_counts = [len(replica.events.told) for replica in replicas]
+    event_counts = [len(replica.events.emitted) for replica in replicas]
 
     group.run_for(seconds=200)
 
     assert sorted(len(replica.led_clusters) for replica in replicas) == [3, 3, 4]
-    assert [len(replica.events.told) for replica in replicas] == event_counts
+    assert [len(replica.events.emitted) for replica in replicas] == event_counts
 
 
 def test_renewals_keep_the_term(group: ReplicaGroup, leader: Replica) -> None:
@@ -196,18 +196,18 @@ def test_denied_lease_access_is_logged_once(group: ReplicaGroup) -> None:
 
     assert replica.led_clusters == []
     assert replica.logged_values("leases.unanswered", field="error_code") == [ApiDenied.code]
-    assert replica.events.of("leadership.ended") == []
+    assert replica.events.named("leadership.ended") == []
 
 
 def test_one_denied_lease_does_not_affect_the_others(group: ReplicaGroup) -> None:
     replica = group.add("a")
-    replica.connection.refused_names.add("c0")
+    replica.connection.denied_clusters.add("c0")
 
     group.run_for(seconds=30)
 
     assert replica.led_clusters == CLUSTERS[1:]
     assert replica.logged_values("leases.unanswered", field="error_code") == [ApiDenied.code]
-    assert replica.events.of("leadership.ended") == []
+    assert replica.events.named("leadership.ended") == []
 
 
 def test_paused_leader_detects_the_expiry_with_its_own_clock(group: ReplicaGroup, leader: Replica) -> None:
@@ -215,7 +215,7 @@ def test_paused_leader_detects_the_expiry_with_its_own_clock(group: ReplicaGroup
     leader.pause()
     group.run_for(seconds=60)
     assert leader.led_clusters == []
-    assert leader.events.of("leadership.ended") == []
+    assert leader.events.named("leadership.ended") == []
 
     leader.resume()
     group.run_for(seconds=5)
@@ -229,7 +229,7 @@ def test_deleted_lease_is_recreated_in_the_same_round(group: ReplicaGroup, leade
     group.run_for(seconds=5)
 
     assert leader.led_clusters == CLUSTERS
-    [event] = leader.events.of("leadership.ended")
+    [event] = leader.events.named("leadership.ended")
     assert event.fields["cluster"] == "c3"
     assert event.fields["reason"] == "the lease was lost"
 
@@ -325,7 +325,7 @@ def test_unexpected_error_is_handled_like_an_api_outage(env: FakeEnvironment) ->
     [line] = leadership_lines(replica.leadership)
     assert line.startswith("survival mode: ")
     assert "ZeroDivisionError" in line
-    assert replica.events.of("survival.begun")
+    assert replica.events.named("survival.begun")
     assert replica.requested_checks[-1] == env.clock.now()
 
 

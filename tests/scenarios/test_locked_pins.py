@@ -15,7 +15,7 @@ from etcd_dr.ports.signatures import NO_SIGNATURES
 from etcd_dr.workflows.copies.unpin import unpin_everywhere
 from etcd_dr.workflows.snapshots.pin_records import is_pinned
 from etcd_dr.workflows.snapshots.removal import pin_snapshot, unpin_snapshot
-from fakes.signers import Person, signatures_of
+from fakes.signers import SigningUser, make_signatures
 from scenarios import memory_stores
 from scenarios.memory_stores import MemoryStore, forbid_overwrites
 
@@ -122,9 +122,9 @@ def test_unsigned_release_is_ignored_and_does_not_block_a_signed_release(
 
 
 def test_unpin_asks_for_the_signing_key(
-    offsite: MemoryStore, snapshot: Snapshot, signer: Person, tmp_path: Path
+    offsite: MemoryStore, snapshot: Snapshot, signer: SigningUser, tmp_path: Path
 ) -> None:
-    offsite.objects.signatures = signatures_of(tmp_path, trusting=[signer])
+    offsite.objects.signatures = make_signatures(tmp_path, trusting=[signer])
     before = offsite.contents
 
     errors = unpin_everywhere([offsite.archive], snapshot.id)

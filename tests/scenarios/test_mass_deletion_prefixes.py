@@ -66,7 +66,7 @@ def add_kubernetes(operator: OperatorHarness, prefix: bytes) -> list[bytes]:
 
 
 def run_scheduled_snapshot(operator: OperatorHarness) -> str:
-    operator.share(operator.database)
+    operator.set_database(operator.database)
     operator.run_next_slot()
     return newest_id(operator)
 
@@ -76,7 +76,7 @@ def newest_id(operator: OperatorHarness) -> str:
 
 
 def check_for_alert(operator: OperatorHarness) -> Finding:
-    operator.share(operator.database)
+    operator.set_database(operator.database)
     operator.controller.refresh()
     operator.check_for_mass_deletion()
     [finding] = operator.scope.state.report.by_code("data.mass_deletion")

@@ -11,7 +11,7 @@ from builders.environment import FakeEnvironment
 from etcd_dr.domain.cluster import Member
 from fakes.etcd import named_member
 
-REMOVED_MEMBER = named_member("old").row
+REMOVED_MEMBER = named_member("old").list_entry
 
 
 @pytest.fixture
@@ -24,18 +24,18 @@ def set_database_members(env: FakeEnvironment, *members: Member, voters: tuple[M
     env.database.members = members
     learners = [member.id for member in members if member not in voters]
     env.database.raft = {"voters": [voter.id for voter in voters], "learners": learners} if voters else None
-    env.share(env.database)
+    env.set_database(env.database)
 
 
 def live_members(env: FakeEnvironment) -> tuple[Member, ...]:
-    return tuple(member.row for member in env.cluster.members)
+    return tuple(member.list_entry for member in env.cluster.members)
 
 
 def test_warns_about_a_removed_member_that_remains_in_the_database(env: FakeEnvironment) -> None:
     """The member would reappear after an upgrade to etcd 3.6."""
     set_database_members(env, *live_members(env), REMOVED_MEMBER)
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     [misrecorded] = env.catalog.snapshots[-1].manifest.database.misrecorded_members
     assert misrecorded.name == "old"
@@ -53,17 +53,17 @@ def test_member_added_during_the_snapshot_is_not_reported_as_removed(env: FakeEn
 
     env.cluster.on_call = join
 
-    assert env.take().snapshot.manifest.database.misrecorded == ()
+    assert env.take_snapshot().snapshot.manifest.database.misrecorded == ()
 
 
 def test_topology_uses_the_voters_of_the_raft_state(env: FakeEnvironment) -> None:
     """A recovery plan relies on this topology if no member is running."""
     *voters, learner = live_members(env)
     set_database_members(env, *voters, learner, voters=live_members(env))
-    consistent = env.take()
+    consistent = env.take_snapshot()
     set_database_members(env, *voters, learner, voters=tuple(voters))
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert [member.name for member in outcome.snapshot.manifest.topology if member.is_learner] == ["m3"]
     assert consistent.snapshot.manifest.database.misrecorded == ()
@@ -77,7 +77,7 @@ def test_promoted_member_stored_as_a_learner_counts_as_a_voter(env: FakeEnvironm
         env, *others, replace(promoted, is_learner=True), voters=(*others, replace(promoted, is_learner=True))
     )
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     [misrecorded] = outcome.snapshot.manifest.database.misrecorded_members
     assert misrecorded.name == "m3"
@@ -89,9 +89,9 @@ def test_promoted_member_stored_as_a_learner_counts_as_a_voter(env: FakeEnvironm
 def test_warns_about_an_active_downgrade_with_the_command_to_cancel_it(env: FakeEnvironment) -> None:
     """etcd 3.5 cannot start on data that is restored from this snapshot."""
     env.database.downgrade_to = "3.4.0"
-    env.share(env.database)
+    env.set_database(env.database)
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert outcome.snapshot.manifest.database.downgrade_to == "3.4.0"
     assert [warning for warning in outcome.warnings if "etcdctl downgrade cancel" in warning]

@@ -11,7 +11,7 @@ from builders.command_line import CommandLine
 from etcd_dr.errors import ConfigError, EtcdDrError, NoUsableMember, SnapshotNotFound, UsageError
 from fakes.etcd_database import EtcdDatabase
 from fakes.etcd_history import EtcdHistory
-from fakes.objects import entry, file_of
+from fakes.objects import etcd_entry, snapshot_bytes_of
 
 KUBECONFIG = """
 apiVersion: v1
@@ -30,20 +30,20 @@ def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
     In etcd.db, the ConfigMap and the Secret `web` exist, and the ConfigMap `lost` was deleted.
     """
     monkeypatch.chdir(tmp_path)
-    web = [entry("ConfigMap/web", uid="1", data={"x": "1"}), entry("Secret/web", uid="2", data={"x": "YQ=="})]
-    lost = entry("ConfigMap/lost")
-    namespaces = [entry(f"Namespace/{n}") for n in ("default", "kube-system", "shop")]
+    web = [etcd_entry("ConfigMap/web", uid="1", data={"x": "1"}), etcd_entry("Secret/web", uid="2", data={"x": "YQ=="})]
+    lost = etcd_entry("ConfigMap/lost")
+    namespaces = [etcd_entry(f"Namespace/{n}") for n in ("default", "kube-system", "shop")]
     files = {
         "etcd.db": [*web, lost, (lost[0], None)],
         "other.db": [(b"/service/lock", b"1"), (b"/service/lock", None)],
-        "two.db": [entry("Widget/web", apiVersion=f"{group}.example/v1") for group in "ab"],
+        "two.db": [etcd_entry("Widget/web", apiVersion=f"{group}.example/v1") for group in "ab"],
         "damaged.db": [*namespaces, (b"/registry/secrets/shop/db", b"k8s\x00 and then something else")],
     }
     for name, writes in files.items():
         history = EtcdHistory()
         for write in writes:
             history.transact([write])
-        (tmp_path / name).write_bytes(file_of(history))
+        (tmp_path / name).write_bytes(snapshot_bytes_of(history))
     (tmp_path / "kubeconfig").write_text(KUBECONFIG)
     return CommandLine(tmp_path, {"KUBECONFIG": "/nonexistent/kubeconfig"})
 
@@ -225,7 +225,7 @@ def edited_file(cli: CommandLine) -> str:
     database = EtcdDatabase()
     for mode in ("older", "good", "bad"):
         for name in ("web", "other"):
-            database.put(*entry(f"ConfigMap/{name}", uid="1", data={"mode": mode}))
+            database.put(*etcd_entry(f"ConfigMap/{name}", uid="1", data={"mode": mode}))
         if mode == "good":
             database.compact(database.revision)
     (cli.directory / "edited.db").write_bytes(database.to_bytes())

@@ -30,7 +30,7 @@ from etcd_dr.workflows.objects.find import MatchedObjects
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, plan_restore
 from etcd_dr.workflows.objects.restore import ExecutedRestore, execute_confirmed_plan
 from fakes.object_server import FakeObjectServer
-from fakes.objects import owned_object, read, stored_object
+from fakes.objects import owned_object, parse_stored_object, stored_object
 
 FINISHED_RUN = stored_object("Run", apiVersion="example.com/v1", status={"phase": "Succeeded"})
 WIDGET_CRD = "CustomResourceDefinition/widgets.example.com"
@@ -149,7 +149,7 @@ def test_immutable_change_needs_user_action_only_if_a_revert_was_requested(
 
 
 def test_encrypted_object_needs_user_action_only_if_missing_or_reverted(object_restore: ObjectRestoreHarness) -> None:
-    encrypted = read(b"/registry/secrets/shop/a", b"k8s:enc:aescbc:v1:key1:x")
+    encrypted = parse_stored_object(b"/registry/secrets/shop/a", b"k8s:enc:aescbc:v1:key1:x")
     [_, missing] = object_restore.plan(encrypted)
     object_restore.restore(SECRET)
 

@@ -36,7 +36,7 @@ from etcd_dr.errors import ApiUnreachable, Cancelled, KubernetesError
 from etcd_dr.workflows.objects.restore import recheck_created
 from etcd_dr.workflows.objects.write import find_deletion_blocker
 from fakes.object_server import FakeObjectServer, fields_v1
-from fakes.objects import owned_object, owner, stored_object
+from fakes.objects import owned_object, owner_reference, stored_object
 from fakes.stored_objects import Document, document_of
 
 PRIORITY_CLASS = stored_object("PriorityClass/high", value=1000)
@@ -210,7 +210,7 @@ def test_dependent_gets_the_new_uid_of_a_deleted_owner(object_restore: ObjectRes
     assert_all_created(results)
     assert results["configmap/a"].uid == object_restore.live("ConfigMap/a")["metadata"]["uid"]
     assert object_restore.live("Secret/b")["metadata"]["ownerReferences"] == [
-        owner("ConfigMap/a", results["configmap/a"].uid)
+        owner_reference("ConfigMap/a", results["configmap/a"].uid)
     ]
 
 
@@ -228,7 +228,7 @@ def test_dependent_gets_the_new_uid_of_an_owner_that_was_still_terminating(
     assert_all_created(results)
     assert results["configmap/a"].uid == object_restore.live("ConfigMap/a")["metadata"]["uid"]
     assert object_restore.live("Secret/b")["metadata"]["ownerReferences"] == [
-        owner("ConfigMap/a", results["configmap/a"].uid)
+        owner_reference("ConfigMap/a", results["configmap/a"].uid)
     ]
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from builders.command_line import Done
+from builders.command_line import CommandResult
 from builders.object_restore import (
     FORBIDDEN,
     ObjectRestoreHarness,
@@ -38,7 +38,7 @@ from etcd_dr.workflows.objects.sources import ObjectSources, ObjectWindow
 from fakes.changes import RecordedLog
 from fakes.etcd_history import EtcdHistory
 from fakes.object_server import FakeObjectServer
-from fakes.objects import entry, file_of
+from fakes.objects import etcd_entry, snapshot_bytes_of
 from fakes.stored_objects import document_of
 from scenarios.recorded_cluster import SECOND, RecordedCluster
 
@@ -63,13 +63,13 @@ def draft_undo(selector: ObjectSelector, sources: ObjectSources, server: FakeObj
 def history_without_settings() -> EtcdHistory:
     history = EtcdHistory()
     for namespace in ("default", "kube-system", "shop"):
-        history.put(*entry(f"Namespace/{namespace}", uid=f"old-{namespace}"))
+        history.put(*etcd_entry(f"Namespace/{namespace}", uid=f"old-{namespace}"))
     return history
 
 
 def history_with_settings(*, deleted: bool = False) -> EtcdHistory:
     history = history_without_settings()
-    key, value = entry("ConfigMap/settings", uid="old")
+    key, value = etcd_entry("ConfigMap/settings", uid="old")
     history.put(key, value)
     if deleted:
         history.delete(key)
@@ -84,7 +84,7 @@ def make_sources(
     def open_windows(_limit: int) -> Iterator[ObjectWindow]:
         for name, history in histories.items():
             on_open(name)
-            with boltdb.open_versions(file_of(history)) as versions:
+            with boltdb.open_versions(snapshot_bytes_of(history)) as versions:
                 yield ObjectWindow.of(OpenDatabase(versions, name), from_argument="" if name == "member" else name)
 
     return ObjectSources(ExitStack, open_windows, lambda: bool(histories))
@@ -157,13 +157,15 @@ class ObjectTimeline:
 
     def put(self, *references: str, after: timedelta = SECOND, **fields: object) -> datetime:
         for reference in references:
-            self.advance(after, partial(self.env.database.put, *entry(reference, uid=f"old-{reference}", **fields)))
+            self.advance(
+                after, partial(self.env.database.put, *etcd_entry(reference, uid=f"old-{reference}", **fields))
+            )
             self.write_times.setdefault(reference, []).append(self.now)
         return self.now
 
     def delete(self, *references: str) -> None:
         for reference in references:
-            self.advance(SECOND, partial(self.env.database.delete, entry(reference)[0]))
+            self.advance(SECOND, partial(self.env.database.delete, etcd_entry(reference)[0]))
 
     def advance(self, duration: timedelta, write: Callable[[], object] = lambda: None) -> None:
         """Record an optional write between two Lease renewals, which nodes make constantly."""
@@ -171,13 +173,13 @@ class ObjectTimeline:
         write()
         self.now += duration
         self._renew_lease()
-        self.cluster.log.follow(at=self.now)
+        self.cluster.log.receive_changes(at=self.now)
         self.cluster.log.store(until=self.now + SECOND)
 
     def take_snapshot(self) -> Snapshot:
         self.env.clock.advance((self.now - self.env.clock.now()).total_seconds())
-        self.env.share(self.env.database)
-        snapshot = self.env.take().snapshot
+        self.env.set_database(self.env.database)
+        snapshot = self.env.take_snapshot().snapshot
         self.now = snapshot.taken_at
         return snapshot
 
@@ -189,7 +191,7 @@ class ObjectTimeline:
         self.advance(HOUR)
 
     def _renew_lease(self) -> None:
-        self.env.database.put(*entry("Lease", namespace="default", spec={"renewTime": self.now.isoformat()}))
+        self.env.database.put(*etcd_entry("Lease", namespace="default", spec={"renewTime": self.now.isoformat()}))
 
 
 def create_shop(timeline: ObjectTimeline) -> None:
@@ -233,7 +235,7 @@ def undo_from_log(
     return draft_undo(selector, sources, FakeObjectServer())
 
 
-def list_deleted(timeline: ObjectTimeline, *arguments: object) -> Done:
+def list_deleted(timeline: ObjectTimeline, *arguments: object) -> CommandResult:
     return timeline.cluster.run("objects", "list", "--deleted", *arguments)
 
 
@@ -303,7 +305,7 @@ def test_missing_segment_is_reported_and_does_not_hide_other_versions(timeline: 
 
     assert second not in remaining
     assert len(remaining) >= 3
-    assert timeline.env.events.of("changes.unreadable")
+    assert timeline.env.events.named("changes.unreadable")
 
 
 def test_objects_restored_by_a_recovery_are_not_listed_as_deleted(tmp_path: Path) -> None:
@@ -367,7 +369,7 @@ def test_reports_a_gap_in_the_log_and_the_objects_deleted_during_it(timeline: Ob
     log_end = timeline.put("ConfigMap/edited", "ConfigMap/new") + SECOND
     last_revision = timeline.cluster.log.revision
     for name in ("lost", "edited", "back", "new"):
-        timeline.env.database.delete(entry(f"ConfigMap/{name}")[0])
+        timeline.env.database.delete(etcd_entry(f"ConfigMap/{name}")[0])
     timeline.now += 3 * HOUR
     timeline.restart_recording()
     gap = {"since": format_rfc3339(log_end), "until": format_rfc3339(timeline.now - HOUR)}

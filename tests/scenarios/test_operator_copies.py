@@ -100,7 +100,7 @@ def test_losing_leadership_stops_a_running_copy(operator: OperatorWithCopies) ->
 
 def test_unreachable_copy_is_reported_and_catches_up(operator: OperatorWithCopies) -> None:
     operator.back_up()
-    operator.stores["offsite"].faults.is_gone = True
+    operator.stores["offsite"].faults.is_unreachable = True
     for _ in range(2):
         operator.run_next_slot()
         operator.copy()
@@ -111,7 +111,7 @@ def test_unreachable_copy_is_reported_and_catches_up(operator: OperatorWithCopie
     assert (main.snapshots, offsite.snapshots, vault.snapshots) == (3, 1, 3)
     assert offsite.lag_seconds >= timedelta(hours=1)
 
-    operator.stores["offsite"].faults.is_gone = False
+    operator.stores["offsite"].faults.is_unreachable = False
     operator.read_stores()
     operator.copy()
 
@@ -223,10 +223,10 @@ def test_unusable_main_store_fails_over_once_per_slot(
 
 def test_snapshot_is_copied_back_after_the_outage(operator: OperatorWithCopies) -> None:
     first = operator.back_up()
-    operator.stores["main"].faults.is_gone = True
+    operator.stores["main"].faults.is_unreachable = True
     second = operator.back_up()
 
-    operator.stores["main"].faults.is_gone = False
+    operator.stores["main"].faults.is_unreachable = False
     operator.read_stores()
     operator.controller.check_schedule()
     operator.copy()
@@ -245,7 +245,7 @@ def test_status_omits_changes_that_only_the_unreachable_main_store_has(operator:
     operator.scope.update(recording=RecordingState(recording_id=base_id, covered_until=now, revision=copied.last + 9))
     assert operator.scope.state.known_changes(now).covered_until == now
 
-    operator.stores["main"].faults.is_gone = True
+    operator.stores["main"].faults.is_unreachable = True
     operator.controller.refresh()
 
     assert operator.scope.state.known_changes(now).covered_until == copied.until
@@ -264,7 +264,7 @@ def test_emptied_main_store_is_refilled_without_waiting_for_the_next_slot(operat
 
 
 def test_two_replicas_take_one_snapshot_in_the_copy(operator: OperatorWithCopies) -> None:
-    operator.stores["main"].faults.is_gone = True
+    operator.stores["main"].faults.is_unreachable = True
     term = replace(operator.term, mode=LeadershipMode.SURVIVAL)
     operator.restart(leadership=FakeLeadership(term=replace(term, holder="second")))
     second = operator.controller
@@ -273,13 +273,13 @@ def test_two_replicas_take_one_snapshot_in_the_copy(operator: OperatorWithCopies
 
     operator.run_next_slot()
 
-    assert len(operator.fakes.events.of("snapshot.committed")) == 1
-    assert operator.fakes.events.of("slot.left_to_another")
+    assert len(operator.fakes.events.named("snapshot.committed")) == 1
+    assert operator.fakes.events.named("slot.left_to_another")
 
 
 def test_requested_snapshot_is_saved_and_pinned_in_the_first_working_copy(operator: OperatorWithCopies) -> None:
-    operator.stores["main"].faults.is_gone = True
-    operator.stores["offsite"].faults.is_gone = True
+    operator.stores["main"].faults.is_unreachable = True
+    operator.stores["offsite"].faults.is_unreachable = True
 
     saved = operator.controller.save_now(operator.term, SnapshotRunOrigin(labels={"uid": "1"}), pin_reason="upgrade")
 
@@ -289,7 +289,7 @@ def test_requested_snapshot_is_saved_and_pinned_in_the_first_working_copy(operat
 
 def test_snapshot_fails_with_the_main_stores_error_if_no_store_works(operator: OperatorWithCopies) -> None:
     for name, store in operator.stores.items():
-        store.close_folder("", StoreDenied(name))
+        store.fail_prefix("", StoreDenied(name))
 
     operator.controller.check_schedule()
 
@@ -301,13 +301,13 @@ def test_store_of_another_cluster_is_left_unchanged(operator: OperatorWithCopies
     operator.restart(copies_keep_last=1)
     operator.back_up()
     offsite = operator.stores["offsite"]
-    offsite.plant(
+    offsite.add_object(
         operator.layout.marker, canonical_json(operator.scope.main.marker.replace(etcd_cluster_ids=("1234",)))
     )
     keys = offsite.keys
 
     operator.back_up()
-    operator.stores["main"].faults.is_gone = True
+    operator.stores["main"].faults.is_unreachable = True
     newest = operator.back_up()
     operator.verify()
 
@@ -321,8 +321,8 @@ def test_copy_is_not_foreign_if_a_marker_extension_has_the_cluster_id(operator: 
     marker = operator.scope.main.marker
     extension = marker.replace(etcd_cluster_ids=("1234", *marker.etcd_cluster_ids))
     offsite = operator.stores["offsite"]
-    offsite.plant(operator.layout.marker, canonical_json(marker.replace(etcd_cluster_ids=("1234",))))
-    offsite.plant(f"{operator.layout.root}{MARKER_EXTENSION_PREFIX}1.json", canonical_json(extension))
+    offsite.add_object(operator.layout.marker, canonical_json(marker.replace(etcd_cluster_ids=("1234",))))
+    offsite.add_object(f"{operator.layout.root}{MARKER_EXTENSION_PREFIX}1.json", canonical_json(extension))
 
     operator.read_stores()
 
@@ -352,7 +352,7 @@ def test_full_copy_is_pruned_to_make_space(operator: OperatorWithCopies) -> None
 
 def test_interrupted_uploads_are_swept_from_a_copy(operator: OperatorWithCopies) -> None:
     snapshot_id = operator.back_up()
-    operator.stores["vault"].plant_unfinished(operator.layout.data(snapshot_id), begun_at=operator.clock.now())
+    operator.stores["vault"].add_unfinished_upload(operator.layout.data(snapshot_id), started_at=operator.clock.now())
 
     operator.verify()
 
@@ -364,7 +364,7 @@ def test_retention_honors_the_last_known_pin_of_an_unreachable_copy(operator: Op
     first = operator.back_up()
     pin_snapshot(operator.archive("vault"), first, Pin(at=operator.clock.now(), by="alice", reason="audit"))
     operator.read_stores()
-    operator.stores["vault"].faults.is_gone = True
+    operator.stores["vault"].faults.is_unreachable = True
     operator.read_stores()
 
     second = operator.run_next_slot()
@@ -378,13 +378,13 @@ def test_mass_deletion_is_pinned_before_a_copy_is_pruned(operator: OperatorWithC
     good = operator.back_up()
     for number in range(80):
         operator.fakes.database.delete(b"/registry/pods/default/pod-%06d" % number)
-    operator.fakes.share(operator.fakes.database)
+    operator.fakes.set_database(operator.fakes.database)
 
     if is_main_down:
-        operator.stores["main"].faults.is_gone = True
+        operator.stores["main"].faults.is_unreachable = True
         operator.controller.save_now(operator.term, SnapshotRunOrigin())
     else:
-        operator.fakes.take()  # a snapshot from the CLI does not run the detection
+        operator.fakes.take_snapshot()  # a snapshot from the CLI does not run the detection
     operator.read_stores()
     operator.copy()
 
@@ -396,7 +396,7 @@ def test_mass_deletion_is_pinned_before_a_copy_is_pruned(operator: OperatorWithC
 @pytest.mark.parametrize("selector", ["", "fresh"])
 def test_drill_uses_a_copy_while_the_main_store_is_down(operator: OperatorWithCopies, selector: str) -> None:
     operator.back_up()
-    operator.stores["main"].faults.is_gone = True
+    operator.stores["main"].faults.is_unreachable = True
 
     operator.controller.drill_now(operator.term, SnapshotRunOrigin(), selector=selector)
 

@@ -13,7 +13,7 @@ from etcd_dr.domain.snapshots.verification import VerificationOrigin, Verificati
 from etcd_dr.errors import IdentityMissing, StoreFull, ToolMissing
 from etcd_dr.operator.snapshots import SnapshotRunOrigin
 from fakes.changes import RecordedLog
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def operator(tmp_path: Path) -> Iterator[OperatorHarness]:
     operator.enable_drills()
     yield operator
     assert list(operator.drill_directory.iterdir()) == []
-    assert operator.scratch.left_behind == []
+    assert operator.scratch.leftover_files == []
 
 
 def test_last_success_timestamp_is_zero_before_the_first_drill(operator: OperatorHarness) -> None:
@@ -55,7 +55,7 @@ def test_restarted_operator_reports_the_stored_drill_without_repeating_it(operat
 
     assert operator.drill_origins() == [VerificationOrigin.STORED_OBJECT]
     assert operator.metric("etcd_dr_drill_total", result="passed") == 0
-    assert operator.metric("etcd_dr_drill_last_success_timestamp_seconds") == MORNING.timestamp()
+    assert operator.metric("etcd_dr_drill_last_success_timestamp_seconds") == START_TIME.timestamp()
     assert operator.metric("etcd_dr_drill_last_result") == 1
     assert operator.metric("etcd_dr_drill_rto_objective_seconds") == 600
     assert operator.metric("etcd_dr_drill_rto_seconds") == 0
@@ -137,7 +137,7 @@ def test_drills_a_point_in_time_if_changes_are_recorded(operator: OperatorHarnes
     [base] = operator.catalog.snapshots
     log = RecordedLog(operator.archive, base, operator.database, encoder=operator.encoder)
     operator.database.put(b"/registry/configmaps/shop/a", b"one")
-    log.follow(at=operator.clock.now())
+    log.receive_changes(at=operator.clock.now())
     log.store(until=operator.clock.now())
 
     operator.controller.drill()

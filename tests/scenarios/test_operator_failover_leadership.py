@@ -67,7 +67,7 @@ def advance_until(operator: OperatorWithCopies, condition: Callable[[], object])
 def write_key(operator: OperatorWithCopies) -> int:
     database = operator.fakes.database
     database.put(b"/registry/configmaps/default/settings", b"changed")
-    operator.fakes.share(database)
+    operator.fakes.set_database(database)
     return database.revision
 
 
@@ -77,7 +77,7 @@ def test_leader_keeps_its_lease_and_uploads_the_buffered_changes_after_the_outag
     with recorder:
         before_outage = write_key(operator)
         advance_until(operator, lambda: recorder.status.state.revision == before_outage)
-        operator.stores["main"].faults.is_gone = True
+        operator.stores["main"].faults.is_unreachable = True
         during_outage = write_key(operator)
         advance_until(operator, lambda: recorder.status.state.failure and recorder.status.state.waiting_bytes)
 
@@ -85,10 +85,10 @@ def test_leader_keeps_its_lease_and_uploads_the_buffered_changes_after_the_outag
             operator.run_next_slot()
             leadership.run_round()
             assert leadership.leads("prod")
-        operator.stores["main"].faults.is_gone = False
+        operator.stores["main"].faults.is_unreachable = False
         advance_until(operator, lambda: recorder.status.state.revision == during_outage)
 
-    assert len(operator.fakes.events.of("snapshot.failed_over")) == 6
+    assert len(operator.fakes.events.named("snapshot.failed_over")) == 6
     assert [span.last for span in read_change_log(operator.archive("main")).spans] == [during_outage]
 
 
@@ -97,7 +97,7 @@ def test_leader_without_buffered_changes_lets_another_replica_try_the_main_store
     operator: OperatorWithCopies, leadership: LeaseLeadership, recording: RecordingState | None
 ) -> None:
     operator.scope.update(recording=recording)
-    operator.stores["main"].faults.is_gone = True
+    operator.stores["main"].faults.is_unreachable = True
     is_leader = []
 
     for _ in range(3):

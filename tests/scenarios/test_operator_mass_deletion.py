@@ -39,7 +39,7 @@ def good_snapshot(operator: OperatorHarness) -> Snapshot:
 def delete_keys(operator: OperatorHarness, count: int) -> None:
     for key in sorted(operator.database.live_keys())[:count]:
         operator.database.delete(key)
-    operator.share(operator.database)
+    operator.set_database(operator.database)
 
 
 def restart_and_refresh(operator: OperatorHarness) -> None:
@@ -211,7 +211,7 @@ def test_keeps_the_last_good_snapshot_if_the_store_is_too_full_for_its_pin(
     operator.check_for_mass_deletion()
 
     assert pinned_ids(operator) == [good_snapshot.id]
-    assert len(operator.events.of("tripwire.tripped")) == 1
+    assert len(operator.events.named("tripwire.tripped")) == 1
 
 
 def test_deletion_between_a_commit_and_retention_is_reported_once(operator: OperatorHarness) -> None:
@@ -232,7 +232,7 @@ def test_deletion_between_a_commit_and_retention_is_reported_once(operator: Oper
     operator.check_for_mass_deletion()
     operator.check_for_mass_deletion()
 
-    [event] = operator.events.of("tripwire.tripped")
+    [event] = operator.events.named("tripwire.tripped")
     assert event.fields["pinned"] == str(last_good.id)
     [follow_up] = [snapshot for snapshot in operator.catalog.snapshots if snapshot.manifest.reason == "mass-deletion"]
     assert follow_up.manifest.database.live_keys == 50
@@ -286,7 +286,7 @@ def test_ignores_expired_kubernetes_events(operator: OperatorHarness, prefix: by
 def test_ignores_events_that_expired_while_the_operator_was_down(operator: OperatorHarness) -> None:
     for number in range(300):
         operator.database.put(b"/registry/events/shop/web.%04x" % number, b"x")
-    operator.share(operator.database)
+    operator.set_database(operator.database)
     operator.run_next_slot()
     newest = operator.catalog.newest
 
@@ -300,11 +300,11 @@ def test_ignores_events_that_expired_while_the_operator_was_down(operator: Opera
 
 
 def test_writes_the_pin_after_a_store_outage(operator: OperatorHarness) -> None:
-    operator.store.faults.is_gone = True
+    operator.store.faults.is_unreachable = True
     delete_keys(operator, 150)
     operator.check_for_mass_deletion()
 
-    operator.store.faults.is_gone = False
+    operator.store.faults.is_unreachable = False
     operator.check_for_mass_deletion()
 
     assert len(pinned_snapshots(operator)) == 1

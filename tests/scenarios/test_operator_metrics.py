@@ -17,7 +17,7 @@ from etcd_dr.config.model import EncryptionSection
 from etcd_dr.domain.changes.recording import RecordingSettings, RecordingState
 from etcd_dr.domain.readiness.verdict import ReadinessSeverity
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.codec import FakeEncoder
 from tools.metrics_page import PAGE, render_page
 
@@ -40,8 +40,8 @@ def test_verified_snapshot_is_a_restorable_point(operator: OperatorHarness) -> N
     operator.check_schedule()
 
     assert operator.metric("etcd_dr_restorable_points") == 1
-    assert operator.metric("etcd_dr_newest_restorable_timestamp_seconds") == MORNING.timestamp()
-    assert operator.metric("etcd_dr_last_success_timestamp_seconds", kind="full") == MORNING.timestamp()
+    assert operator.metric("etcd_dr_newest_restorable_timestamp_seconds") == START_TIME.timestamp()
+    assert operator.metric("etcd_dr_last_success_timestamp_seconds", kind="full") == START_TIME.timestamp()
     assert operator.metric("etcd_dr_snapshots", level="consistent") == 1
     assert operator.metric("etcd_dr_hashkv_match") == 1
     assert operator.metric("etcd_dr_live_keys") == 100
@@ -110,7 +110,7 @@ def test_reports_a_stopped_member(operator: OperatorHarness) -> None:
 
 def test_unreachable_store_fails_the_catalog_job_and_raises_a_finding(operator: OperatorHarness) -> None:
     operator.controller.refresh()
-    operator.store.faults.is_gone = True
+    operator.store.faults.is_unreachable = True
 
     operator.controller.refresh()
     operator.controller.check_health()
@@ -121,10 +121,10 @@ def test_unreachable_store_fails_the_catalog_job_and_raises_a_finding(operator: 
 
 def test_successful_run_clears_a_job_failure(operator: OperatorHarness) -> None:
     operator.controller.refresh()
-    operator.store.faults.is_gone = True
+    operator.store.faults.is_unreachable = True
     operator.controller.refresh()
 
-    operator.store.faults.is_gone = False
+    operator.store.faults.is_unreachable = False
     operator.controller.refresh()
 
     assert operator.metric("etcd_dr_job_failing", task="catalogue") == 0
@@ -208,13 +208,13 @@ def test_reports_the_recovery_estimate(operator: OperatorHarness) -> None:
 
     seconds = operator.metric("etcd_dr_recovery_estimate_seconds", cluster="prod", store="main", basis="estimate")
 
-    assert seconds == operator.scope.state.readiness(MORNING).estimate.seconds
+    assert seconds == operator.scope.state.readiness(START_TIME).estimate.seconds
 
 
 def test_reports_the_state_of_the_change_recording(operator: OperatorHarness) -> None:
     operator.check_schedule()
     [snapshot] = operator.catalog.snapshots
-    until = MORNING + timedelta(seconds=5)
+    until = START_TIME + timedelta(seconds=5)
     revision = snapshot.manifest.database.revision + 2
 
     operator.scope.update(
@@ -240,10 +240,10 @@ def test_warns_about_a_wrong_identity_as_soon_as_its_file_exists(operator: Opera
         }
 
     identity_file = operator.directory / "key"
-    operator.take()
+    operator.take_snapshot()
     operator.encoder = FakeEncoder(recipients=("age1bob",))
     operator.clock.advance(3600)
-    operator.take()
+    operator.take_snapshot()
     assert key_reasons() == {"key.of_older": ReadinessSeverity.NOTE}
     operator.configure(encryption=EncryptionSection(identity_files=(identity_file,)))
     assert key_reasons() == {"key.of_older": ReadinessSeverity.NOTE}

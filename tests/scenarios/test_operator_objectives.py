@@ -62,7 +62,7 @@ def test_store_outage_puts_the_rpo_at_risk_before_violating_it(operator: Operato
     assert rpo_status(operator) == "met"
     assert objective_findings(operator) == []
 
-    operator.store.faults.is_gone = True
+    operator.store.faults.is_unreachable = True
     run_for(operator, minutes=30)
     assert rpo_status(operator) == "at-risk"
     assert objective_findings(operator) == ["objective.rpo_at_risk"]
@@ -72,16 +72,16 @@ def test_store_outage_puts_the_rpo_at_risk_before_violating_it(operator: Operato
     assert objective_findings(operator) == ["objective.rpo_broken"]
     assert operator.scope.state.report.by_code("objective.rpo_broken")[0].severity is Severity.CRITICAL
 
-    operator.store.faults.is_gone = False
+    operator.store.faults.is_unreachable = False
     run_for(operator, minutes=20)
     assert rpo_status(operator) == "met"
     assert objective_findings(operator) == []
 
 
 def test_violation_still_counts_against_the_budget_after_a_restart(operator: OperatorHarness) -> None:
-    operator.store.faults.is_gone = True
+    operator.store.faults.is_unreachable = True
     run_for(operator, minutes=170)
-    operator.store.faults.is_gone = False
+    operator.store.faults.is_unreachable = False
     run_for(operator, minutes=10)
 
     operator.restart()

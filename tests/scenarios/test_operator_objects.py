@@ -12,7 +12,7 @@ from etcd_dr.errors import Cancelled
 from etcd_dr.operator.object_counts import SnapshotObjectCounter
 from etcd_dr.workflows.snapshots.removal import unpin_snapshot
 from fakes.etcd_database import EtcdDatabase
-from fakes.objects import entry
+from fakes.objects import etcd_entry
 
 CONFIG_MAP_COUNTS = {"shop": 900, "cart": 600, "blog": 100}
 
@@ -23,10 +23,10 @@ def operator(tmp_path: Path) -> OperatorHarness:
     database = EtcdDatabase()
     for namespace, count in CONFIG_MAP_COUNTS.items():
         for index in range(count):
-            database.put(*entry(f"ConfigMap/{index}", namespace=namespace))
+            database.put(*etcd_entry(f"ConfigMap/{index}", namespace=namespace))
     database.compact(database.revision)
     operator = OperatorHarness(tmp_path)
-    operator.share(database)
+    operator.set_database(database)
     operator.check_schedule()
     return operator
 
@@ -35,7 +35,7 @@ def delete_config_maps(operator: OperatorHarness, counts_by_namespace: dict[str,
     for namespace, count in counts_by_namespace.items():
         for index in range(count):
             operator.database.delete(f"/registry/configmaps/{namespace}/{index}".encode())
-    operator.share(operator.database)
+    operator.set_database(operator.database)
 
 
 def namespaces_in_pins(operator: OperatorHarness) -> list[tuple[str, ...]]:
@@ -78,7 +78,7 @@ def test_failed_count_is_logged_and_resets_the_comparison(operator: OperatorHarn
 
     assert operator.scope.state.objects.counts is not None
     assert operator.scope.state.objects.since is None
-    assert len(operator.events.of("objects.not_counted")) == 1
+    assert len(operator.events.named("objects.not_counted")) == 1
 
 
 def test_detects_an_etcd_without_kubernetes(tmp_path: Path) -> None:

@@ -30,7 +30,7 @@ def operator(recovery: RecoveryHarness, tmp_path_factory: pytest.TempPathFactory
 @pytest.fixture
 def failed_plan(recovery: RecoveryHarness) -> Plan:
     """Run a recovery that fails to place the data on its second node, and return its plan."""
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
     return recovery.plan
 
 
@@ -136,7 +136,7 @@ def test_reads_only_new_entries_and_drops_the_status_in_a_store_outage(
     assert status.state is MonitoredRecoveryState.ABORTED
     assert len(journal_reads(operator)) == new_entries
 
-    operator.store.faults.is_gone = True
+    operator.store.faults.is_unreachable = True
     operator.controller.refresh()
 
     assert state_metric(operator, failed_plan, state="aborted") is None

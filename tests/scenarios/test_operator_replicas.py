@@ -130,8 +130,8 @@ def test_leader_that_is_replaced_during_an_upload_loses_the_slot(
 
     assert committed_snapshots(env) == [TakenBy(standby.name, term=2)]
     assert_no_uncommitted_snapshots(env)
-    assert leader.events.of("slot.lost")
-    assert not leader.events.of("snapshot.failed")
+    assert leader.events.named("slot.lost")
+    assert not leader.events.named("snapshot.failed")
 
 
 def test_api_outage_does_not_cancel_a_running_snapshot(
@@ -144,7 +144,7 @@ def test_api_outage_does_not_cancel_a_running_snapshot(
 
     assert committed_snapshots(env) == [TakenBy(leader.name, term=1)]
     assert_no_uncommitted_snapshots(env)
-    assert leader.events.of("leadership.ended")
+    assert leader.events.named("leadership.ended")
 
 
 def test_upload_that_was_suspended_for_days_is_not_committed(env: FakeEnvironment, leader: Replica) -> None:
@@ -158,7 +158,7 @@ def test_upload_that_was_suspended_for_days_is_not_committed(env: FakeEnvironmen
 
     assert committed_snapshots(env) == []
     assert_no_uncommitted_snapshots(env)
-    assert leader.events.of("slot.lost")
+    assert leader.events.named("slot.lost")
 
 
 def test_slot_claim_prevents_a_concurrent_snapshot_in_survival_mode(
@@ -171,8 +171,8 @@ def test_slot_claim_prevents_a_concurrent_snapshot_in_survival_mode(
 
     assert committed_snapshots(env) == [TakenBy(leader.name, term=None)]
     assert_no_uncommitted_snapshots(env)
-    assert standby.events.of("slot.left_to_another")
-    assert not standby.events.of("snapshot.member_chosen")
+    assert standby.events.named("slot.left_to_another")
+    assert not standby.events.named("snapshot.member_chosen")
 
 
 def test_partitioned_standby_leaves_the_slot_to_the_leader(
@@ -186,7 +186,7 @@ def test_partitioned_standby_leaves_the_slot_to_the_leader(
 
     assert committed_snapshots(env) == [TakenBy(leader.name, term=1)]
     assert_no_uncommitted_snapshots(env)
-    assert standby.events.of("survival.begun")
+    assert standby.events.named("survival.begun")
 
 
 def test_failed_snapshot_releases_the_slot(
@@ -218,7 +218,7 @@ def test_leader_steps_down_after_three_failures(
 
     assert committed_snapshots(env) == [TakenBy(standby.name, term=2)]
     assert_no_uncommitted_snapshots(env)
-    assert leader.events.of("leadership.ended")
+    assert leader.events.named("leadership.ended")
 
 
 def test_standby_monitors_the_cluster_and_metrics_identify_the_leader(leader: Replica, standby: Replica) -> None:
@@ -275,7 +275,7 @@ def test_first_of_two_concurrent_uploads_to_finish_wins_the_slot(
     standby.check_schedule()
 
     assert committed_snapshots(env) == [TakenBy(leader.name, term=1)]
-    assert standby.events.of("slot.lost")
+    assert standby.events.named("slot.lost")
 
 
 def test_old_leader_cancels_its_upload_when_it_sees_the_new_leader(
@@ -309,13 +309,13 @@ def test_new_leader_completes_an_interrupted_commit(
     standby.check_schedule()
 
     assert committed_snapshots(env) == [TakenBy(leader.name, term=1)]
-    assert standby.events.of("slot.finished")
+    assert standby.events.named("slot.finished")
     assert env.catalog.snapshots[0].is_verified
 
 
 def test_leader_completes_its_commit_after_a_lost_store_response(env: FakeEnvironment, leader: Replica) -> None:
     """The leader does not know whether it won the slot, so it keeps the data until it has read the decision."""
-    env.store.lose_answer("decision.json")
+    env.store.drop_response("decision.json")
     leader.check_schedule()
     assert committed_snapshots(env) == []
 
@@ -348,7 +348,7 @@ def test_replica_that_starts_without_lease_access_takes_the_due_snapshot(
 
     assert committed_snapshots(env) == [TakenBy(replica.name, term=None)]
     assert replica.leadership.mode is LeadershipMode.SURVIVAL
-    assert len(replica.events.of("leases.unanswered")) == 1
+    assert len(replica.events.named("leases.unanswered")) == 1
 
 
 def test_slot_that_starts_during_an_on_demand_snapshot_is_not_skipped(
@@ -418,7 +418,7 @@ def test_claim_of_a_dead_replica_expires_relative_to_when_it_was_first_seen(
     during_next_upload(env, sys.exit)
     with pytest.raises(SystemExit):
         leader.check_schedule()
-    env.store.plant(*env.store.deleted[-1])  # a killed process would not have deleted its claim
+    env.store.add_object(*env.store.deleted[-1])  # a killed process would not have deleted its claim
 
     standby.check_schedule()
     group.run_for(seconds=CLAIM_LIFETIME.total_seconds() - 1)

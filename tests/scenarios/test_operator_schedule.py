@@ -21,7 +21,7 @@ from etcd_dr.errors import StoreUnreachable
 from etcd_dr.operator.leadership import SoleLeadership
 from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.ports.operator import Term
-from fakes.signers import Person, signatures_of
+from fakes.signers import SigningUser, make_signatures
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ def test_first_check_takes_a_snapshot_if_the_store_is_empty(operator: OperatorHa
 
     assert snapshot_reasons(operator) == ["scheduled"]
     assert requested_check_times(operator) == [time(4, 0)]
-    assert not operator.events.of("snapshot.failed")
+    assert not operator.events.named("snapshot.failed")
 
 
 def test_second_check_in_the_same_slot_takes_no_snapshot(operator: OperatorHarness) -> None:
@@ -52,7 +52,7 @@ def test_second_check_in_the_same_slot_takes_no_snapshot(operator: OperatorHarne
 
     assert snapshot_reasons(operator) == ["scheduled"]
     assert requested_check_times(operator) == [time(4, 0), time(4, 0)]
-    assert not operator.events.of("snapshot.failed")
+    assert not operator.events.named("snapshot.failed")
 
 
 def test_restart_does_not_repeat_the_snapshot(operator: OperatorHarness) -> None:
@@ -63,7 +63,7 @@ def test_restart_does_not_repeat_the_snapshot(operator: OperatorHarness) -> None
 
     assert snapshot_reasons(operator) == ["scheduled"]
     assert requested_check_times(operator) == [time(4, 0), time(4, 0)]
-    assert not operator.events.of("snapshot.failed")
+    assert not operator.events.named("snapshot.failed")
 
 
 def test_takes_one_snapshot_for_several_missed_slots(operator: OperatorHarness) -> None:
@@ -74,7 +74,7 @@ def test_takes_one_snapshot_for_several_missed_slots(operator: OperatorHarness) 
 
     assert snapshot_reasons(operator) == ["scheduled", "scheduled"]
     assert requested_check_times(operator) == [time(4, 0), time(9, 0), time(9, 0)]
-    assert not operator.events.of("snapshot.failed")
+    assert not operator.events.named("snapshot.failed")
 
 
 def test_retries_a_failed_snapshot_with_exponential_backoff(operator: OperatorHarness) -> None:
@@ -84,7 +84,9 @@ def test_retries_a_failed_snapshot_with_exponential_backoff(operator: OperatorHa
 
     assert operator.catalog.snapshots == ()
     assert requested_check_times(operator) == [time(3, 1), time(3, 2), time(3, 4)]
-    assert {event.fields["error_code"] for event in operator.events.of("snapshot.failed")} == {"etcd.no_usable_member"}
+    assert {event.fields["error_code"] for event in operator.events.named("snapshot.failed")} == {
+        "etcd.no_usable_member"
+    }
 
 
 def test_reports_an_unreachable_store_and_retries_after_a_minute(operator: OperatorHarness) -> None:
@@ -132,8 +134,8 @@ def test_unexpected_error_is_logged_and_does_not_stop_the_schedule(operator: Ope
     operator.check_schedule()
 
     assert operator.requested_checks
-    assert operator.events.of("snapshot.failed")[0].fields["error_code"] == "internal"
-    assert "ZeroDivisionError" in str(operator.events.of("snapshot.failed")[0].fields["context_trace"])
+    assert operator.events.named("snapshot.failed")[0].fields["error_code"] == "internal"
+    assert "ZeroDivisionError" in str(operator.events.named("snapshot.failed")[0].fields["context_trace"])
 
 
 def test_lagging_store_listing_does_not_cause_a_burst_of_snapshots(operator: OperatorHarness) -> None:
@@ -156,7 +158,7 @@ def test_slow_catalog_read_does_not_hide_a_newer_snapshot(operator: OperatorHarn
     def list_slowly(prefix: str) -> Iterator[StoreEntry]:
         operator.store.list = original_list
         entries = list(original_list(prefix))
-        operator.take()
+        operator.take_snapshot()
         concurrent_refresh.start()
         return iter(entries)
 
@@ -174,7 +176,7 @@ def test_failed_health_check_is_not_mistaken_for_a_hanging_check(operator: Opera
 
     operator.controller.check_health()
 
-    assert operator.events.of("health.failed")
+    assert operator.events.named("health.failed")
     assert operator.scope.state.health_check_started_at is None
 
 
@@ -183,9 +185,9 @@ def test_canceled_snapshot_is_cleaned_up_and_not_retried(operator: OperatorHarne
 
     operator.check_schedule()
 
-    assert operator.has_left_nothing
+    assert operator.has_no_leftovers
     assert operator.requested_checks == []
-    assert operator.events.of("snapshot.failed")[0].level == "info"
+    assert operator.events.named("snapshot.failed")[0].level == "info"
 
 
 def test_check_that_overlaps_with_an_idle_check_is_retried(operator: OperatorHarness) -> None:
@@ -207,7 +209,7 @@ def test_check_that_overlaps_with_an_idle_check_is_retried(operator: OperatorHar
 
 def test_operator_without_a_signing_key_takes_one_snapshot_per_slot(operator: OperatorHarness, tmp_path: Path) -> None:
     """An unsigned snapshot is never selected for a restore, but it counts for the schedule."""
-    operator.store.signatures = signatures_of(tmp_path, trusting=[Person(tmp_path, "owner")])
+    operator.store.signatures = make_signatures(tmp_path, trusting=[SigningUser(tmp_path, "owner")])
 
     operator.check_schedule(times=3, then_advance_seconds=120)
 
@@ -237,7 +239,7 @@ def test_full_store_is_pruned_and_the_snapshot_is_retried_immediately(
     assert older[-1] == newest
     assert len(older) == keep_last - 1
     assert new_snapshot.taken_at == operator.clock.now()
-    assert not operator.events.of("snapshot.failed")
+    assert not operator.events.named("snapshot.failed")
 
 
 def test_snapshots_in_a_full_store_expire_as_time_passes(operator: OperatorHarness) -> None:
@@ -247,7 +249,7 @@ def test_snapshots_in_a_full_store_expire_as_time_passes(operator: OperatorHarne
     operator.clock.advance(20 * 3600)
     operator.check_schedule()
 
-    assert not operator.events.of("snapshot.failed")
+    assert not operator.events.named("snapshot.failed")
     assert operator.catalog.snapshots[-1].taken_at >= operator.clock.now()
 
 
@@ -260,7 +262,7 @@ def test_frees_space_for_only_one_snapshot_if_other_data_fills_the_store(operato
     operator.clock.advance(20 * 3600)
     operator.check_schedule(times=3, then_advance_seconds=600)
 
-    assert len(operator.events.of("snapshot.failed")) == 3
+    assert len(operator.events.named("snapshot.failed")) == 3
     assert operator.catalog.snapshots == before[2:]
 
 
@@ -280,7 +282,7 @@ def test_full_store_that_cannot_be_pruned_fails_once_with_a_hint(
     operator.check_schedule()
 
     assert len(operator.catalog.snapshots) == 3
-    assert hint in str(operator.events.of("snapshot.failed")[0].fields["next_step"])
+    assert hint in str(operator.events.named("snapshot.failed")[0].fields["next_step"])
     assert [operation for operation, _ in operator.store.calls].count("begin_upload") == 1
 
 
@@ -288,9 +290,9 @@ def test_abandoned_upload_is_swept_from_a_full_store(operator: OperatorHarness) 
     """Otherwise, a process in a crash loop would keep the store full for a day."""
     fill_store(operator, hours=1)
     key = operator.layout.data(SnapshotId.create(operator.clock.now(), "0" * 12))
-    operator.store.plant_unfinished(key, begun_at=operator.clock.now() - timedelta(hours=2))
+    operator.store.add_unfinished_upload(key, started_at=operator.clock.now() - timedelta(hours=2))
 
     operator.check_schedule()
 
     assert not list(operator.store.unfinished_uploads(""))
-    assert operator.events.of("upload.swept")
+    assert operator.events.named("upload.swept")

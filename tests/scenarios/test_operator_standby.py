@@ -16,7 +16,7 @@ from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import Failure
 from etcd_dr.web.api import cluster_document
 from etcd_dr.workflows.snapshots.commit import record_verifications
-from fakes.status_board import objects
+from fakes.status_board import example_object_counts
 from scenarios.replicas import Replica, ReplicaGroup
 
 TWO_RENEWALS_SECONDS = 10
@@ -53,7 +53,7 @@ def status_of(replica: Replica) -> dict[str, Any]:
 
 def objects_with_losses(env: FakeEnvironment, *losses: NamespaceLoss) -> SnapshotObjects:
     now = env.clock.now()
-    return replace(objects(*losses), since=now - timedelta(hours=1), taken_at=now)
+    return replace(example_object_counts(*losses), since=now - timedelta(hours=1), taken_at=now)
 
 
 def test_standby_reports_a_new_snapshot_and_the_next_one(
@@ -122,12 +122,12 @@ def test_standby_follows_a_store_outage_and_its_end(
 ) -> None:
     leader.check_schedule()
     group.run_for(seconds=TWO_RENEWALS_SECONDS)
-    env.store.faults.is_gone = True
+    env.store.faults.is_unreachable = True
     leader.controller.refresh()
     group.run_for(seconds=TWO_RENEWALS_SECONDS)
     assert status_of(standby)["recoverable"] == "unknown"
 
-    env.store.faults.is_gone = False
+    env.store.faults.is_unreachable = False
     leader.controller.refresh()
     group.run_for(seconds=30)
 
@@ -183,7 +183,7 @@ def test_invalid_status_is_ignored(text: str) -> None:
 def test_status_always_fits_into_a_lease(name: str) -> None:
     losses = [NamespaceLoss(f"{name}-{number}", (("Secret", 1),)) for number in range(500)]
     status = LeaderStatus(
-        objects=VanishedObjects.summarize(objects(*losses)), last_failure=Failure("store", name, name)
+        objects=VanishedObjects.summarize(example_object_counts(*losses)), last_failure=Failure("store", name, name)
     )
 
     assert len(status.encode().encode()) < 32_000

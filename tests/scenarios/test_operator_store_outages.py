@@ -18,7 +18,7 @@ def operator(tmp_path: Path) -> OperatorWithCopies:
     """Return an operator that has detected an outage of the main store."""
     operator = OperatorWithCopies(tmp_path)
     operator.back_up()
-    operator.stores["main"].faults.is_gone = True
+    operator.stores["main"].faults.is_unreachable = True
     operator.read_stores()
     operator.stores["main"].calls.clear()
     return operator
@@ -36,7 +36,7 @@ def test_jobs_do_not_wait_for_a_main_store_that_is_known_to_be_unreachable(opera
 
 def test_unreachable_main_store_is_tried_if_the_copies_fail(operator: OperatorWithCopies) -> None:
     for name, store in operator.stores.items():
-        store.faults.is_gone = name != "main"
+        store.faults.is_unreachable = name != "main"
 
     snapshot_id = operator.run_next_slot()
 

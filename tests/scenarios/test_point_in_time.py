@@ -59,14 +59,14 @@ def test_builds_every_revision_from_the_snapshot_onward(recorded: RecordedCluste
 def record_on_second_replica(recorded: RecordedCluster) -> Segment:
     """Store all changes again, in a single segment."""
     other = RecordedLog(recorded.env.archive, recorded.base, recorded.env.database, encoder=recorded.env.encoder)
-    other.follow(at=recorded.written_at)
+    other.receive_changes(at=recorded.written_at)
     return other.store(until=recorded.base.taken_at + 20 * SECOND)
 
 
 def test_replaces_a_damaged_segment_with_a_segment_from_another_replica(recorded: RecordedCluster) -> None:
     record_on_second_replica(recorded)
     key = recorded.key(recorded.restore_point(AtRevision(recorded.delete_revision)).segments[0])
-    recorded.env.store.plant(key, recorded.env.store.body(key)[:-1] + b"?")
+    recorded.env.store.add_object(key, recorded.env.store.body(key)[:-1] + b"?")
 
     built = recorded.build(recorded.restore_point(AtRevision(recorded.delete_revision)))
 
@@ -76,7 +76,7 @@ def test_replaces_a_damaged_segment_with_a_segment_from_another_replica(recorded
 def test_damage_after_the_restore_point_does_not_prevent_the_build(recorded: RecordedCluster) -> None:
     recorded.env.store.delete(recorded.key(recorded.segments[-1]))
     merged = record_on_second_replica(recorded)
-    recorded.env.store.plant(recorded.key(merged), bytes(merged.size_bytes))
+    recorded.env.store.add_object(recorded.key(merged), bytes(merged.size_bytes))
 
     for selector in (AtRevision(recorded.write_revision), AtTime(recorded.base.taken_at + 9 * SECOND)):
         assert recorded.build(recorded.restore_point(selector), overwrite=True).revision == recorded.write_revision
@@ -87,7 +87,7 @@ def test_writes_no_file_if_a_segment_is_missing_or_substituted(recorded: Recorde
     first, second = recorded.segments
     with pytest.raises(SnapshotDamaged, match="missing"):
         recorded.build(replace(recorded.restore_point(AtRevision(recorded.delete_revision)), segments=(second,)))
-    recorded.env.store.plant(recorded.key(second), recorded.env.store.body(recorded.key(first)))
+    recorded.env.store.add_object(recorded.key(second), recorded.env.store.body(recorded.key(first)))
 
     with pytest.raises(SnapshotDamaged) as raised:
         recorded.build(recorded.restore_point(AtRevision(recorded.delete_revision)))
@@ -100,7 +100,7 @@ def test_writes_no_file_if_a_segment_is_missing_or_substituted(recorded: Recorde
 def test_ignores_a_hash_mismatch_with_a_damaged_snapshot(recorded: RecordedCluster) -> None:
     """A snapshot of a corrupt member does not show the cluster's state at its revision."""
     point = recorded.restore_point(AtRevision(recorded.delete_revision))
-    later = recorded.env.take().snapshot
+    later = recorded.env.take_snapshot().snapshot
     hashed = later.manifest.database.replace(hash_kv=HashKv(1, recorded.delete_revision, -1))
     conflicting = later.with_records(manifest=later.manifest.replace(database=hashed))
 
@@ -187,15 +187,15 @@ def write_and_record(recorded: RecordedCluster, *, value: bytes, logged_value: b
     recorded.env.database.put(b"/registry/configmaps/shop/other", value)
     record = recorded.env.database.records[-1]
     recorded.env.database.records[-1] = record._replace(stored=record.stored.replace(value, logged_value))
-    recorded.log.follow(at=recorded.base.taken_at + 25 * SECOND)
+    recorded.log.receive_changes(at=recorded.base.taken_at + 25 * SECOND)
     recorded.log.store(until=recorded.base.taken_at + 30 * SECOND)
     recorded.env.database.records[-1] = record
-    recorded.env.share(recorded.env.database)
+    recorded.env.set_database(recorded.env.database)
 
 
 def test_verify_passes_if_replaying_the_log_reproduces_the_next_snapshot(recorded: RecordedCluster) -> None:
     write_and_record(recorded, value=b"one", logged_value=b"one")
-    snapshot = recorded.env.take().snapshot
+    snapshot = recorded.env.take_snapshot().snapshot
 
     result = recorded.run("snapshot", "verify", snapshot.id, "-o", "json")
 
@@ -208,7 +208,7 @@ def test_verify_passes_if_replaying_the_log_reproduces_the_next_snapshot(recorde
 
 def test_verify_fails_the_log_but_not_the_snapshot_if_their_hashes_differ(recorded: RecordedCluster) -> None:
     write_and_record(recorded, value=b"one", logged_value=b"two")
-    snapshot = recorded.env.take().snapshot
+    snapshot = recorded.env.take_snapshot().snapshot
 
     result = recorded.run("snapshot", "verify", snapshot.id, "-o", "json")
 
@@ -221,7 +221,7 @@ def test_verify_fails_the_log_but_not_the_snapshot_if_their_hashes_differ(record
 
 def test_delete_and_prune_warn_about_the_lost_recovery_window(recorded: RecordedCluster) -> None:
     """Without the operator's configuration, `prune` cannot know how long the change log must be kept."""
-    newer = recorded.env.take().snapshot
+    newer = recorded.env.take_snapshot().snapshot
 
     deleted = recorded.run("snapshot", "delete", recorded.base.id, "--dry-run", "-o", "json")
     pruned = recorded.run("snapshot", "prune", "--keep-last", "1", "--dry-run")

@@ -17,7 +17,7 @@ from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.errors import ForeignCluster, ManifestInvalid, StoreDenied
 from fakes.codec import FakeDecoder
 from fakes.etcd_database import EtcdDatabase
-from fakes.signers import Person, signatures_of
+from fakes.signers import SigningUser, make_signatures
 
 NEW_ID = 0x1234
 
@@ -32,7 +32,7 @@ def env(tmp_path: Path) -> FakeEnvironment:
 
 def kubernetes(uid: str, *, prefix: str = "/registry", keys: int = 100) -> EtcdDatabase:
     """Return a Kubernetes database. The UID of its kube-system namespace identifies the cluster."""
-    database = EtcdDatabase.of_keys(keys)
+    database = EtcdDatabase.with_keys(keys)
     metadata = {"name": "kube-system", "uid": uid}
     value = json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}).encode()
     database.put(f"{prefix}/namespaces/kube-system".encode(), value)
@@ -58,21 +58,21 @@ def rewritten(database: EtcdDatabase) -> EtcdDatabase:
     return database
 
 
-ORIGINAL = EtcdDatabase.of_keys(100)
-UNRELATED = EtcdDatabase.of_keys(300, value_bytes=40)
+ORIGINAL = EtcdDatabase.with_keys(100)
+UNRELATED = EtcdDatabase.with_keys(300, value_bytes=40)
 CUSTOM_PREFIX = kubernetes("a", prefix="/eu/k8s")
 MISMATCH = "data does not match snapshot"
 
 
 def assert_owns_prefix(env: FakeEnvironment) -> None:
     """Assert that the next snapshot succeeds without warnings, and that the marker has the current cluster ID."""
-    assert not env.take().warnings
+    assert not env.take_snapshot().warnings
     marker = ClusterMarker.model_validate(json.loads(env.store.body(env.layout.marker)))
     assert marker.etcd_cluster_ids[-1] == f"{env.cluster.cluster_id:x}"
 
 
 def was_recognized_under_new_id(env: FakeEnvironment) -> bool:
-    return any(event.fields["same_as"] for event in env.events.of("prefix.claimed")[1:])
+    return any(event.fields["same_as"] for event in env.events.named("prefix.claimed")[1:])
 
 
 @pytest.mark.parametrize(
@@ -86,12 +86,12 @@ def was_recognized_under_new_id(env: FakeEnvironment) -> bool:
 def test_recognizes_the_data_under_a_new_cluster_id_and_warns_once(
     env: FakeEnvironment, before: EtcdDatabase, after: EtcdDatabase
 ) -> None:
-    env.share(before)
-    env.take()
-    env.share(after)
+    env.set_database(before)
+    env.take_snapshot()
+    env.set_database(after)
     env.cluster.cluster_id = NEW_ID
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert outcome.warnings
     assert_owns_prefix(env)
@@ -109,11 +109,11 @@ def test_recognizes_the_data_under_a_new_cluster_id_and_warns_once(
 def test_accepts_the_same_cluster_id_if_the_data_cannot_be_compared(
     env: FakeEnvironment, before: EtcdDatabase, after: EtcdDatabase
 ) -> None:
-    env.share(before)
-    env.take()
-    env.share(after)
+    env.set_database(before)
+    env.take_snapshot()
+    env.set_database(after)
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert not outcome.warnings
     assert_owns_prefix(env)
@@ -134,16 +134,16 @@ def test_accepts_the_same_cluster_id_if_the_data_cannot_be_compared(
 def test_rejects_a_different_cluster_until_the_user_accepts_it(
     env: FakeEnvironment, before: EtcdDatabase, after: EtcdDatabase, has_new_id: bool, reason: str
 ) -> None:
-    env.share(before)
-    env.take()
+    env.set_database(before)
+    env.take_snapshot()
     keys_before = env.store.keys
     env.store.calls.clear()
-    env.share(after)
+    env.set_database(after)
     if has_new_id:
         env.cluster.cluster_id = NEW_ID
 
     with pytest.raises(ForeignCluster, match=reason) as raised:
-        env.take()
+        env.take_snapshot()
 
     assert "--accept-new-cluster-id" in raised.value.next_step
     assert env.store.keys == keys_before
@@ -151,7 +151,7 @@ def test_rejects_a_different_cluster_until_the_user_accepts_it(
         # Deleting the upload is not enough, because a bucket may retain it for years.
         assert not {"put", "commit"} & {operation for operation, _ in env.store.calls}
 
-    outcome = env.take(accept_new_cluster_id=True)
+    outcome = env.take_snapshot(accept_new_cluster_id=True)
 
     assert not outcome.warnings
     assert_owns_prefix(env)
@@ -161,43 +161,43 @@ def test_rejects_a_different_cluster_until_the_user_accepts_it(
 def test_accepts_a_cluster_that_was_restored_without_a_revision_bump(env: FakeEnvironment) -> None:
     """k3s restores like this, so the newest snapshot has different data at the same revisions."""
     earlier_state = deepcopy(env.database)
-    env.take()
+    env.take_snapshot()
     for number in range(1000):
         env.database.put(b"/registry/events/%d" % number, b"first history")
-    env.share(env.database)
-    env.take()
+    env.set_database(env.database)
+    env.take_snapshot()
     for number in range(1000):
         earlier_state.put(b"/registry/leases/%d" % number, b"second history")
-    env.share(earlier_state)
+    env.set_database(earlier_state)
 
-    env.take()
+    env.take_snapshot()
 
     assert len(env.catalog.snapshots) == 3
 
 
 def take_snapshot_without_fingerprint(env: FakeEnvironment) -> None:
     """Store a snapshot as an earlier release did. It can only be compared with a cluster by decrypting it."""
-    manifest = env.take().snapshot.manifest
-    env.store.plant(env.layout.manifest(manifest.snapshot_id), canonical_json(manifest.replace(expects=None)))
+    manifest = env.take_snapshot().snapshot.manifest
+    env.store.add_object(env.layout.manifest(manifest.snapshot_id), canonical_json(manifest.replace(expects=None)))
 
 
 def test_decrypts_an_old_snapshot_to_recognize_a_restored_cluster(env: FakeEnvironment) -> None:
     take_snapshot_without_fingerprint(env)
-    env.share(restored(env.database))
+    env.set_database(restored(env.database))
     env.cluster.cluster_id = NEW_ID
     env.decoder = FakeDecoder(identities=(ALICE,))
 
-    assert env.take().snapshot.content is not None
+    assert env.take_snapshot().snapshot.content is not None
 
 
 def test_decrypts_an_old_snapshot_to_reject_an_unrelated_cluster(env: FakeEnvironment) -> None:
     take_snapshot_without_fingerprint(env)
-    env.share(UNRELATED)
+    env.set_database(UNRELATED)
     env.cluster.cluster_id = NEW_ID
     env.decoder = FakeDecoder(identities=(ALICE,))
 
     with pytest.raises(ForeignCluster) as raised:
-        env.take()
+        env.take_snapshot()
 
     assert "--identity" not in raised.value.next_step
 
@@ -207,11 +207,11 @@ def test_suggests_an_identity_if_an_old_snapshot_cannot_be_decrypted(
     env: FakeEnvironment, database: EtcdDatabase
 ) -> None:
     take_snapshot_without_fingerprint(env)
-    env.share(database)
+    env.set_database(database)
     env.cluster.cluster_id = NEW_ID
 
     with pytest.raises(ForeignCluster) as raised:
-        env.take()
+        env.take_snapshot()
 
     assert "--identity" in raised.value.next_step
 
@@ -219,9 +219,9 @@ def test_suggests_an_identity_if_an_old_snapshot_cannot_be_decrypted(
 def test_fingerprint_reveals_no_keys_or_values(env: FakeEnvironment) -> None:
     """Manifests are unencrypted, so they contain one digest byte per record, which is too little to confirm a guess."""
     env.database.put(b"/app/password", b"hunter2")
-    env.share(env.database)
+    env.set_database(env.database)
 
-    manifest = env.take().snapshot.manifest
+    manifest = env.take_snapshot().snapshot.manifest
 
     content = manifest.expects.content
     assert 16 <= len(content.records) <= 32
@@ -231,33 +231,33 @@ def test_fingerprint_reveals_no_keys_or_values(env: FakeEnvironment) -> None:
 
 
 def test_marker_is_created_once_and_signed_once_a_key_is_available(env: FakeEnvironment) -> None:
-    env.take()
+    env.take_snapshot()
     marker = ClusterMarker.model_validate(json.loads(env.store.body(env.layout.marker)))
     trust_owner(env)
 
     for _ in range(2):
-        env.take()
+        env.take_snapshot()
 
     signed = SignedRecord.of(env.store.body(env.layout.marker))
     assert marker.etcd_cluster_ids == (format_etcd_id(env.cluster.cluster_id),)
     assert env.store.signatures.verify(signed, record_path=env.layout.signing_path(env.layout.marker)).signer == "owner"
-    assert [event.fields["change"] for event in env.events.of("prefix.claimed")] == ["created", "signed"]
+    assert [event.fields["change"] for event in env.events.named("prefix.claimed")] == ["created", "signed"]
 
 
 def trust_owner(env: FakeEnvironment, *, has_key: bool = True) -> None:
-    owner = Person(env.directory, "owner")
-    env.store.signatures = signatures_of(env.directory, signing=owner if has_key else None, trusting=[owner])
+    owner = SigningUser(env.directory, "owner")
+    env.store.signatures = make_signatures(env.directory, signing=owner if has_key else None, trusting=[owner])
 
 
 def test_unsigned_foreign_marker_blocks_snapshots_until_the_user_overrides_it(env: FakeEnvironment) -> None:
     """The marker may really belong to another cluster, so it cannot be ignored."""
     trust_owner(env)
     forged = ClusterMarker(cluster="prod", etcd_cluster_ids=("1234",), created_at=env.clock.now(), created_by="mallory")
-    env.store.plant(env.layout.marker, canonical_json(forged))
+    env.store.add_object(env.layout.marker, canonical_json(forged))
 
     with pytest.raises(ForeignCluster) as raised:
-        env.take()
-    env.take(accept_new_cluster_id=True)
+        env.take_snapshot()
+    env.take_snapshot(accept_new_cluster_id=True)
 
     assert "has no trusted signature" in raised.value.next_step
     assert SignedRecord.of(env.store.body(env.layout.marker)).signature
@@ -267,7 +267,7 @@ def test_warns_about_an_unsigned_snapshot_if_signatures_are_required(env: FakeEn
     """A manual snapshot before an upgrade would otherwise appear usable, although a recovery would skip it."""
     trust_owner(env, has_key=False)
 
-    unsigned = env.take()
+    unsigned = env.take_snapshot()
 
     [warning] = unsigned.warnings
     assert unsigned.snapshot.signature.status is SignatureStatus.UNSIGNED
@@ -279,21 +279,21 @@ def test_keeps_the_snapshot_if_newest_json_cannot_be_written(env: FakeEnvironmen
     trust_owner(env)
     env.store.fail_key("newest.json", StoreDenied("not allowed"))
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert env.catalog.snapshots[0].id == outcome.snapshot.id
-    assert env.events.of("snapshot.not_named")[0].fields["error_code"] == "store.denied"
+    assert env.events.named("snapshot.not_named")[0].fields["error_code"] == "store.denied"
 
 
 def test_warns_about_a_cluster_id_from_before_a_recovery(env: FakeEnvironment) -> None:
     """A member of the old cluster may still be running."""
-    env.take()
+    env.take_snapshot()
     old = env.cluster.cluster_id
     env.cluster.cluster_id = 0x1234
-    env.take(accept_new_cluster_id=True)
+    env.take_snapshot(accept_new_cluster_id=True)
     env.cluster.cluster_id = old
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert any("recovery" in warning for warning in outcome.warnings)
 
@@ -303,19 +303,19 @@ def test_requested_id_and_then_the_marker_select_one_of_two_clusters(env: FakeEn
     env.cluster["m1"].cluster_id = 0x9999
     env.cluster["m2"].cluster_id = 0x9999
 
-    explicit = env.take(cluster_id=env.cluster.cluster_id)
-    later = env.take()
+    explicit = env.take_snapshot(cluster_id=env.cluster.cluster_id)
+    later = env.take_snapshot()
 
     assert explicit.source.observed.label == later.source.observed.label == "m3"
     assert any("9999" in rejection.reason for rejection in later.choice.rejected)
 
 
 def test_invalid_marker_blocks_snapshots_until_it_is_deleted(env: FakeEnvironment) -> None:
-    env.store.plant(env.layout.marker, b"x")
+    env.store.add_object(env.layout.marker, b"x")
 
     with pytest.raises(ManifestInvalid) as caught:
-        env.take()
+        env.take_snapshot()
     env.store.delete(env.layout.marker)
 
     assert f"aws s3 rm {caught.value.subject}" in caught.value.next_step
-    assert env.take().snapshot.is_verified
+    assert env.take_snapshot().snapshot.is_verified

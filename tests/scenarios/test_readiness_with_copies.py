@@ -30,7 +30,7 @@ def configure(directory: Path, *, main=None, copies=COPIES) -> None:
 def cli(tmp_path: Path) -> CommandLine:
     """A command line for a cluster with one snapshot in both stores."""
     configure(tmp_path, copies=[])
-    (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.of_keys(30).to_bytes()))
+    (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.with_keys(30).to_bytes()))
     cli = CommandLine(tmp_path, {"PATH": ""})
     assert cli("snapshot", "import", tmp_path / "etcd.db").status == 0
     shutil.copytree(tmp_path / "store", tmp_path / "offsite")

@@ -26,7 +26,7 @@ from etcd_dr.workflows.changes.compare import ChangeDigests
 from etcd_dr.workflows.changes.read import read_change_log, read_segment
 from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
 from fakes.change_feed import FakeChangeFeeds
-from fakes.change_log import compared
+from fakes.change_log import with_log_comparison
 from fakes.etcd import FakeCluster
 from fakes.etcd_database import EtcdDatabase
 from fakes.leadership import FakeLeadership
@@ -66,7 +66,7 @@ class Recorder:
         """Advance the fake clock until the condition is true."""
         deadline = time.monotonic() + DEADLINE_SECONDS
         while not condition():
-            assert time.monotonic() < deadline, self._operator.events.told
+            assert time.monotonic() < deadline, self._operator.events.emitted
             self._operator.clock.advance(1)
             time.sleep(0.005)
 
@@ -85,8 +85,8 @@ def recorder(operator: OperatorHarness, monkeypatch: pytest.MonkeyPatch) -> Iter
     for module in (changes, record):
         monkeypatch.setattr(module, "_POLL_SECONDS", 0.01)
     monkeypatch.setattr(segments, "_STORE_EVERY_SECONDS", 0.01)
-    operator.share(EtcdDatabase.of_keys(200))
-    recorder = Recorder(operator, base=operator.take().snapshot)
+    operator.set_database(EtcdDatabase.with_keys(200))
+    recorder = Recorder(operator, base=operator.take_snapshot().snapshot)
     recorder.start()
     try:
         recorder.wait_until_stored(write_revisions(operator))
@@ -99,12 +99,12 @@ def write_revisions(operator: OperatorHarness, *, count: int = 1) -> int:
     """Write to etcd, and return the last revision."""
     for number in range(count):
         operator.database.put(KEY, b"%d" % number)
-    operator.share(operator.database)
+    operator.set_database(operator.database)
     return operator.database.revision
 
 
 def assert_starts_a_new_recording(operator: OperatorHarness, recorder: Recorder) -> None:
-    recorder.advance_until(lambda: len(operator.events.of("recording.begun")) > 1)
+    recorder.advance_until(lambda: len(operator.events.named("recording.begun")) > 1)
     revision = write_revisions(operator)
     recorder.advance_until(lambda: any(span.last >= revision for span in recorder.log.spans))
 
@@ -126,12 +126,12 @@ def test_counts_each_change_once_even_after_the_recording_resumes(
 def test_restarts_from_a_snapshot_that_does_not_match_the_change_log(
     operator: OperatorHarness, recorder: Recorder
 ) -> None:
-    second = operator.take().snapshot
+    second = operator.take_snapshot().snapshot
 
-    recorder.digests.on_snapshot_committed(compared(second, recorder.base, agrees=False))
+    recorder.digests.on_snapshot_committed(with_log_comparison(second, recorder.base, agrees=False))
     recorder.wait_until_stored(write_revisions(operator), base=second)
 
-    [gap] = operator.events.of("recording.gap")
+    [gap] = operator.events.named("recording.gap")
     assert "does not match snapshot" in str(gap.fields["reason"])
 
 
@@ -144,9 +144,9 @@ def test_restored_cluster_gets_a_separate_recording(operator: OperatorHarness, r
     operator.cluster.elect(None)
     recorder.advance_until(lambda: recorder.state.failure)
 
-    operator.share(before.copy(restored_at=before.revision - 3))
+    operator.set_database(before.copy(restored_at=before.revision - 3))
     operator.cluster.elect("m1")
-    recorder.advance_until(lambda: operator.events.of("recording.gap"))
+    recorder.advance_until(lambda: operator.events.named("recording.gap"))
     write_revisions(operator, count=3)
     recorder.advance_until(lambda: any(span.recording_id != recorder.base.id for span in recorder.log.spans))
 
@@ -155,15 +155,15 @@ def test_restored_cluster_gets_a_separate_recording(operator: OperatorHarness, r
 
 def test_next_snapshot_records_a_store_outage(operator: OperatorHarness, recorder: Recorder) -> None:
     """The change log is complete after the outage, so it does not show the delay."""
-    operator.store.faults.is_gone = True
+    operator.store.faults.is_unreachable = True
     write_revisions(operator)
     recorder.advance_until(lambda: recorder.state.failure)
     operator.clock.advance(60)
-    operator.store.faults.is_gone = False
+    operator.store.faults.is_unreachable = False
     recorder.wait_until_stored(operator.database.revision)
-    recorder.advance_until(lambda: operator.events.of("recording.works_again"))
+    recorder.advance_until(lambda: operator.events.named("recording.works_again"))
 
-    snapshot = operator.take(hooks=SnapshotHooks(changes=recorder.digests)).snapshot
+    snapshot = operator.take_snapshot(hooks=SnapshotHooks(changes=recorder.digests)).snapshot
 
     outage = snapshot.manifest.changes.late[-1]
     assert outage.until - outage.since >= timedelta(minutes=1)
@@ -174,8 +174,8 @@ def test_prunes_a_full_store_to_save_changes(operator: OperatorHarness, recorder
     settings = {"retention": RetentionSection(keep_last=1), "changes": ChangesSection(enabled=True)}
     operator.scope.target = replace(operator.scope.target, **settings)
     operator.scope.main.policy = operator.scope.target.retention.policy
-    operator.take()
-    newest = operator.take().snapshot
+    operator.take_snapshot()
+    newest = operator.take_snapshot().snapshot
     operator.store.faults.capacity_bytes = sum(len(operator.store.body(key)) for key in operator.store.keys)
 
     recorder.wait_until_stored(write_revisions(operator))
@@ -215,13 +215,13 @@ def test_standby_takes_over_a_stalled_recording_in_survival_mode(operator: Opera
 def test_revision_that_no_member_sends_is_reported_as_a_gap(operator: OperatorHarness, recorder: Recorder) -> None:
     """The watch is retried first. The log includes the etcd version, because old versions lose watch events."""
     first = operator.database.revision
-    operator.feeds.left_out.add(first + 1)
+    operator.feeds.dropped_revisions.add(first + 1)
 
     write_revisions(operator, count=2)
-    recorder.advance_until(lambda: operator.events.of("recording.gap"))
+    recorder.advance_until(lambda: operator.events.named("recording.gap"))
 
-    assert [event.fields["revision"] for event in operator.events.of("recording.revision_missing")] == [first + 1]
-    gap = operator.events.of("recording.gap")[0]
+    assert [event.fields["revision"] for event in operator.events.named("recording.revision_missing")] == [first + 1]
+    gap = operator.events.named("recording.gap")[0]
     assert gap.fields["revision"] == first
     assert gap.fields["etcd_version"] == "3.5.30"
 
@@ -233,7 +233,7 @@ def test_waits_before_replacing_a_base_snapshot_that_does_not_match(
     recorder.stop()
     other_cluster = FakeCluster.of_three()
     operator.feeds = FakeChangeFeeds(other_cluster)
-    other_cluster.hold(operator.database)
+    other_cluster.set_history(operator.database)
     other_cluster.cluster_id += 1
     recorder.start()
     recorder.advance_until(lambda: len(operator.catalog.snapshots) > 1)
@@ -248,7 +248,7 @@ def test_restarts_if_the_last_segment_is_damaged(operator: OperatorHarness, reco
     """One unreadable object must not stop the recording until retention deletes the object."""
     recorder.stop()
     segment = recorder.log.spans[-1].segments[-1]
-    operator.store.plant(segment.key(operator.layout), bytes(segment.size_bytes))
+    operator.store.add_object(segment.key(operator.layout), bytes(segment.size_bytes))
 
     recorder.start()
 
@@ -290,23 +290,23 @@ def test_restarts_after_the_clock_is_set_back(operator: OperatorHarness, recorde
     [new_span] = [span for span in recorder.log.spans if span.recording_id != recorder.base.id]
     assert new_span.last == revision
     assert new_span.since < new_span.until <= operator.clock.now()
-    assert operator.events.of("recording.gap_ended")
+    assert operator.events.named("recording.gap_ended")
 
 
 def test_changes_lost_from_the_disk_buffer_are_read_from_etcd_again(
     operator: OperatorHarness, recorder: Recorder
 ) -> None:
-    operator.store.faults.is_gone = True
+    operator.store.faults.is_unreachable = True
     write_revisions(operator)
     recorder.advance_until(lambda: recorder.state.waiting_bytes)
-    for name in operator.scratch.left_behind:
+    for name in operator.scratch.leftover_files:
         os.truncate(operator.directory / "scratch" / name, 0)
 
-    operator.store.faults.is_gone = False
+    operator.store.faults.is_unreachable = False
     recorder.wait_until_stored(operator.database.revision)
 
     [span] = recorder.log.spans
     for segment in span.segments:
         _, payload = read_segment(operator.archive, segment, decoder=operator.decoder)
         assert parse_payload(payload, segment.name.first).next_revision == segment.name.last + 1
-    assert not operator.events.of("recording.gap")
+    assert not operator.events.named("recording.gap")

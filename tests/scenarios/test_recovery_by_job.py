@@ -245,7 +245,7 @@ def test_journal_records_the_transfer_method_and_the_reason(recovery: RecoveryHa
         downloads.append(download)
         return 7
 
-    for node, min_fetch_bytes in zip(recovery.plane.nodes, (0, 0, 1 << 30), strict=True):
+    for node, min_fetch_bytes in zip(recovery.control_plane.nodes, (0, 0, 1 << 30), strict=True):
         node.min_fetch_bytes = min_fetch_bytes
         node.place_fetched = place_fetched
     recovery.store.fail("presign", StoreError("no such URLs"))

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from builders.recovery import RecoveryHarness, when_done
+from builders.recovery import RecoveryHarness, after_step
 from etcd_dr.adapters.companions import NodeCompanionSource
 from etcd_dr.domain.recovery.candidate import MissingCompanions
 from etcd_dr.domain.recovery.plan import KUBELET_KUBECONFIG, aside_suffix
@@ -28,23 +28,23 @@ APISERVER_MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"
 
 
 def save_with_companions(recovery: RecoveryHarness) -> None:
-    source = NodeCompanionSource(lambda: recovery.plane, paths=[CA_KEY, SA_KEY, APISERVER_MANIFEST])
-    recovery.save(companions=CompanionRequest([source]))
+    source = NodeCompanionSource(lambda: recovery.control_plane, paths=[CA_KEY, SA_KEY, APISERVER_MANIFEST])
+    recovery.save_snapshot(companions=CompanionRequest([source]))
 
 
 def missing_files(recovery: RecoveryHarness, *, can_be_opened: bool = True) -> MissingCompanions:
-    missing = find_missing_companions(recovery.plane, recovery.snapshot.manifest.companions, deadline=1.0)
+    missing = find_missing_companions(recovery.control_plane, recovery.snapshot.manifest.companions, deadline=1.0)
     return MissingCompanions(missing, can_be_opened=can_be_opened)
 
 
 @pytest.fixture
 def recovery(recovery: RecoveryHarness) -> RecoveryHarness:
     """The snapshot contains three files of each node. cp1 has lost all three, and cp2 has lost the CA key."""
-    for node in recovery.plane.nodes:
+    for node in recovery.control_plane.nodes:
         node.files |= {path: f"{path} of {node.name}".encode() for path in (CA_KEY, SA_KEY, APISERVER_MANIFEST)}
     save_with_companions(recovery)
-    recovery.plane.node("cp1").files.clear()
-    del recovery.plane.node("cp2").files[CA_KEY]
+    recovery.control_plane.node("cp1").files.clear()
+    del recovery.control_plane.node("cp2").files[CA_KEY]
     return recovery
 
 
@@ -57,12 +57,12 @@ def test_missing_files_are_restored_before_etcd_starts(recovery: RecoveryHarness
     last_restore_phase = max(step.phase for step in plan.steps if isinstance(step, RestoreCompanions))
     assert last_restore_phase < min(step.phase for step in plan.steps if isinstance(step, StartEtcd))
 
-    recovery.plane.node("cp1").files[CA_KEY] = b"newer"
+    recovery.control_plane.node("cp1").files[CA_KEY] = b"newer"
     recovery.run(plan)
 
     assert recovery.is_recovered()
-    assert recovery.plane.node("cp1").files == {CA_KEY: b"newer", SA_KEY: f"{SA_KEY} of cp1".encode()}
-    assert recovery.plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
+    assert recovery.control_plane.node("cp1").files == {CA_KEY: b"newer", SA_KEY: f"{SA_KEY} of cp1".encode()}
+    assert recovery.control_plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
 
 
 def test_static_pod_manifests_must_be_restored_manually(recovery: RecoveryHarness) -> None:
@@ -82,7 +82,7 @@ def test_static_pod_manifests_must_be_restored_manually(recovery: RecoveryHarnes
 def test_plan_skips_files_that_exist_or_cannot_be_decrypted(recovery: RecoveryHarness) -> None:
     """Without the key, the plan lists the missing files instead of failing during the run."""
     plan_without_key = recovery.restore_plan(missing_files(recovery, can_be_opened=False))
-    for node in recovery.plane.nodes:
+    for node in recovery.control_plane.nodes:
         node.files |= dict.fromkeys((CA_KEY, SA_KEY, APISERVER_MANIFEST), b"there")
     plan_without_loss = recovery.restore_plan(missing_files(recovery))
 
@@ -97,8 +97,8 @@ def test_files_come_from_the_newest_snapshot_that_has_them(recovery: RecoveryHar
 
     recovery.run(plan)
 
-    assert recovery.plane.node("cp1").files[SA_KEY] == f"{SA_KEY} of cp1".encode()
-    assert recovery.plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
+    assert recovery.control_plane.node("cp1").files[SA_KEY] == f"{SA_KEY} of cp1".encode()
+    assert recovery.control_plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
 
 
 def request_replacement(recovery: RecoveryHarness, *requested: str) -> MissingCompanions:
@@ -106,14 +106,14 @@ def request_replacement(recovery: RecoveryHarness, *requested: str) -> MissingCo
     facts = recovery.snapshot.manifest.companions
     assert facts is not None
     files = read_companions(recovery.archive, recovery.snapshot.id, facts, decoder=recovery.decoder)
-    chosen = choose_replacement_files(recovery.plane, files, requested, deadline=1.0)
+    chosen = choose_replacement_files(recovery.control_plane, files, requested, deadline=1.0)
     return replace(missing_files(recovery), replaced=chosen, snapshot_id=str(recovery.snapshot.id))
 
 
 @pytest.mark.parametrize("requested", [SA_KEY, "/etc/kubernetes/pki"])
 def test_requested_file_is_replaced_and_abort_reverts_it(recovery: RecoveryHarness, requested: str) -> None:
     """The file is replaced before the API server starts. The abort keeps the files that had been missing."""
-    files = recovery.plane.node("cp3").files
+    files = recovery.control_plane.node("cp3").files
     files[SA_KEY] = b"key of the rebuilt node"
     recovery.plan = plan = recovery.restore_plan(request_replacement(recovery, requested))
 
@@ -122,13 +122,13 @@ def test_requested_file_is_replaced_and_abort_reverts_it(recovery: RecoveryHarne
     assert step.files == {SA_KEY: f"cp3{SA_KEY}"}
     assert step.phase < min(other.phase for other in plan.steps if isinstance(other, StartEtcd | LiftFence))
 
-    recovery.stop_at("start_etcd", node="cp3")
+    recovery.run_until_node_fails("start_etcd", node="cp3")
     assert files[SA_KEY] == f"{SA_KEY} of cp3".encode()
     assert files[f"{SA_KEY}.{aside_suffix(plan.recovery_id)}"] == b"key of the rebuilt node"
 
     assert "Companion files that the recovery restored remain on the nodes." in recovery.abort().warnings
     assert files[SA_KEY] == b"key of the rebuilt node"
-    assert recovery.plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
+    assert recovery.control_plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
 
 
 def test_rejects_replacing_an_unknown_file_or_a_static_pod_manifest(recovery: RecoveryHarness) -> None:
@@ -155,7 +155,7 @@ USERS = {"root": fake_hash("before"), "bob": fake_hash("bobs"), "by-certificate"
 def with_users(tmp_path: Path) -> RecoveryHarness:
     """A recovery whose newest snapshot contains etcd users. The password of `root` in the snapshot is `before`."""
     recovery = RecoveryHarness(tmp_path)
-    recovery.save(replace(recovery.database, users=USERS))
+    recovery.save_snapshot(replace(recovery.database, users=USERS))
     return recovery
 
 
@@ -171,7 +171,7 @@ def test_restored_data_has_the_current_password_of_the_configured_user(with_user
     hashes = []
 
     report = with_users.run(
-        on_entry=when_done("build-data", lambda: hashes.append(source_password_hashes(with_users)))
+        on_entry=after_step("build-data", lambda: hashes.append(source_password_hashes(with_users)))
     ).report
 
     assert hashes[0] == USERS | {"root": fake_hash("after")}
@@ -182,8 +182,8 @@ def test_restored_data_has_the_current_password_of_the_configured_user(with_user
 def test_resume_on_another_machine_sets_the_password_again(with_users: RecoveryHarness) -> None:
     with_users.login = FakeLogin("root", "after")
     with_users.restorer.failures = [ToolFailed("killed")]
-    with_users.fail()
-    with_users.plane.node("cp1").vanish("stop_etcd")
+    with_users.run_expecting_failure()
+    with_users.control_plane.node("cp1").drop_connection("stop_etcd")
 
     with pytest.raises(StepFailed):
         with_users.take_over()
@@ -202,11 +202,11 @@ def test_resume_on_another_machine_sets_the_password_again(with_users: RecoveryH
 def test_unusable_login_is_rejected_before_any_node_is_changed(with_users: RecoveryHarness, login: FakeLogin) -> None:
     with_users.login = login
 
-    error = with_users.fail()
+    error = with_users.run_expecting_failure()
 
     assert "snapshot" in str(error)
     assert "bob, root" in error.next_step
-    assert with_users.node_calls == {"look", "free_disk_bytes"}
+    assert with_users.node_calls == {"inspect", "free_disk_bytes"}
 
 
 def test_certificate_login_needs_no_password_change(with_users: RecoveryHarness) -> None:
@@ -227,7 +227,7 @@ def test_authentication_error_suggests_the_password_at_the_time_of_the_snapshot(
     for member in with_users.cluster.members:
         member.errors[denied_call] = AccessDenied("authentication failed, invalid user ID or password")
 
-    error = with_users.fail(plan.model_copy(update={"steps": tuple(steps)}))
+    error = with_users.run_expecting_failure(plan.model_copy(update={"steps": tuple(steps)}))
 
     assert "authentication failed" in error.message
     assert "reverted" not in error.message

@@ -18,7 +18,7 @@ from etcd_dr.workflows.recovery.run import run_plan
 
 @pytest.fixture
 def recovery(recovery: RecoveryHarness) -> RecoveryHarness:
-    recovery.plane.platform = "pods"
+    recovery.control_plane.platform = "pods"
     return recovery
 
 
@@ -31,23 +31,23 @@ def raising(error: Exception) -> object:
 
 def test_hold_lasts_from_the_staleness_check_until_the_end(recovery: RecoveryHarness) -> None:
     def read_facts() -> PlanFacts:
-        assert recovery.plane.is_held
+        assert recovery.control_plane.is_held
         return recovery.read_facts()
 
     outcome = run_plan(recovery.plan, recovery.recovery_ports(), by=ALICE, read_facts=read_facts)
 
     assert recovery.is_recovered()
-    assert not recovery.plane.is_held
+    assert not recovery.control_plane.is_held
     assert outcome.warnings == ()
 
 
 def test_abort_keeps_the_hold_if_releasing_it_would_start_a_member(recovery: RecoveryHarness) -> None:
-    recovery.stop_at("place_data")
-    assert recovery.plane.is_held
+    recovery.run_until_node_fails("place_data")
+    assert recovery.control_plane.is_held
 
     outcome = recovery.abort()
 
-    assert recovery.plane.is_held
+    assert recovery.control_plane.is_held
     assert "etcd-dr recover release" in outcome.warnings[0]
 
 
@@ -55,31 +55,31 @@ def test_abort_keeps_the_hold_if_releasing_it_would_start_a_member(recovery: Rec
 def test_stale_plan_releases_only_a_hold_that_it_created(recovery: RecoveryHarness, was_held: bool) -> None:
     plan = recovery.plan
     changed = plan.facts.model_copy(update={"standing": "held"})
-    for node in recovery.plane.nodes:
+    for node in recovery.control_plane.nodes:
         node.is_running = True
-    recovery.plane.is_held = was_held
+    recovery.control_plane.is_held = was_held
 
     with pytest.raises(PlanStale):
         run_plan(plan, recovery.recovery_ports(), by=ALICE, read_facts=lambda: changed)
 
-    assert recovery.plane.is_held is was_held
+    assert recovery.control_plane.is_held is was_held
 
 
 def test_active_owner_blocks_the_run_without_invalidating_the_plan(recovery: RecoveryHarness) -> None:
-    recovery.plane.hold = raising(OwnerActive("not known to be paused"))
+    recovery.control_plane.hold = raising(OwnerActive("not known to be paused"))
     with pytest.raises(OwnerActive):
         recovery.run()
-    assert recovery.node_calls == {"look"}
+    assert recovery.node_calls == {"inspect"}
     assert not recovery.is_locked
 
-    del recovery.plane.hold
+    del recovery.control_plane.hold
     recovery.run()
 
     assert recovery.is_recovered()
 
 
 def test_failure_to_release_the_hold_is_only_a_warning(recovery: RecoveryHarness) -> None:
-    recovery.plane.release = raising(NodeUnreachable("the API is unreachable"))
+    recovery.control_plane.release = raising(NodeUnreachable("the API is unreachable"))
 
     assert "the API is unreachable" in recovery.run().warnings[0]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from builders.recovery import BOB, RecoveryHarness, entry_count
+from builders.recovery import BOB, RecoveryHarness, expected_entry_count
 from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.domain.recovery.journal import JournalEntry, JournalProgress, RecoveryState
 from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
@@ -78,7 +78,7 @@ def assert_another_machine_can_abort(recovery: RecoveryHarness, before: list[obj
 
 @pytest.mark.parametrize("has_data", [pytest.param(False, marks=pytest.mark.slow), True])
 def test_recovery_killed_after_any_entry_is_resumed(tmp_path: Path, has_data: bool, sample_size: int | None) -> None:
-    last = entry_count(make_recovery(tmp_path / "counted", has_data=has_data).plan)
+    last = expected_entry_count(make_recovery(tmp_path / "counted", has_data=has_data).plan)
     for number in sample_entries(range(1, last + 1), sample_size):
         recovery = make_recovery(tmp_path / f"after entry {number}", has_data=has_data)
         run_until_killed(recovery, number)
@@ -90,7 +90,7 @@ def test_recovery_killed_after_any_entry_is_resumed(tmp_path: Path, has_data: bo
 
 
 def test_recovery_killed_after_any_entry_but_the_last_is_aborted(tmp_path: Path, sample_size: int | None) -> None:
-    for number in sample_entries(range(1, entry_count(make_recovery(tmp_path / "counted").plan)), sample_size):
+    for number in sample_entries(range(1, expected_entry_count(make_recovery(tmp_path / "counted").plan)), sample_size):
         recovery = make_recovery(tmp_path / f"after entry {number}")
         before = recovery.node_states
         run_until_killed(recovery, number)
@@ -101,7 +101,7 @@ def test_recovery_killed_after_any_entry_but_the_last_is_aborted(tmp_path: Path,
 def test_abort_killed_after_any_entry_is_completed_by_another_abort(tmp_path: Path, sample_size: int | None) -> None:
     reference = make_recovery(tmp_path / "counted")
     before = reference.node_states
-    killed_at = entry_count(reference.plan) * 3 // 4
+    killed_at = expected_entry_count(reference.plan) * 3 // 4
     run_until_killed(reference, killed_at)
     assert_another_machine_can_abort(reference, before)
     last_entry = reference.journal[-1].number

@@ -29,36 +29,40 @@ def test_recovery_ends_by_running_a_test_pod(recovery: RecoveryHarness) -> None:
     assert report.recovery_seconds is not None
     assert report.kubernetes_seconds is not None
     assert report.kubernetes_seconds >= report.recovery_seconds
-    assert [node.kubelet_restarts for node in recovery.plane.nodes] == [2, 2, 2]  # before etcd starts, and after
-    assert {lease.holder for lease in recovery.kubernetes.leads.values()} == {""}
+    assert [node.kubelet_restarts for node in recovery.control_plane.nodes] == [
+        2,
+        2,
+        2,
+    ]  # before etcd starts, and after
+    assert {lease.holder for lease in recovery.kubernetes.leader_leases.values()} == {""}
     assert recovery.kubernetes.trials == {}
-    assert len(recovery.kubernetes.deleted) == 1
+    assert len(recovery.kubernetes.deleted_trials) == 1
 
 
 def test_tolerates_transient_failures_and_keeps_a_new_leader_lease(recovery: RecoveryHarness) -> None:
     """cp2's API server starts slowly. cp1, whose API server should start first, is briefly unreachable."""
-    recovery.kubernetes.failing[api_url("cp2")] = [ApiUnreachable("connection refused"), ("poststarthook/rbac",)]
-    recovery.plane.node("cp1").vanish("lift_fence")
-    recovery.kubernetes.leads["kube-scheduler"] = new_lease = LeaderLease(
+    recovery.kubernetes.failures[api_url("cp2")] = [ApiUnreachable("connection refused"), ("poststarthook/rbac",)]
+    recovery.control_plane.node("cp1").drop_connection("lift_fence")
+    recovery.kubernetes.leader_leases["kube-scheduler"] = new_lease = LeaderLease(
         "kube-scheduler", "new", recovery.kubernetes.write()
     )
 
     assert recovery.run().report.kubernetes_seconds is not None
     assert recovery.is_recovered()
-    assert recovery.kubernetes.leads["kube-scheduler"] == new_lease
+    assert recovery.kubernetes.leader_leases["kube-scheduler"] == new_lease
 
 
 def test_restarts_the_kubelet_again_if_the_first_api_server_starts_slowly(recovery: RecoveryHarness) -> None:
     """The kubelet's retry backoff would otherwise delay the first pod."""
-    recovery.kubernetes.failing[api_url("cp1")] = [ApiUnreachable("connection refused")] * 60
+    recovery.kubernetes.failures[api_url("cp1")] = [ApiUnreachable("connection refused")] * 60
 
     assert recovery.run().report.kubernetes["asked"] == "cp1"
-    assert [node.kubelet_restarts for node in recovery.plane.nodes] == [3, 2, 2]
+    assert [node.kubelet_restarts for node in recovery.control_plane.nodes] == [3, 2, 2]
 
 
 def test_report_has_fixes_for_an_unresponsive_kubelet_and_a_broken_webhook(recovery: RecoveryHarness) -> None:
-    recovery.kubernetes.heard["worker-7"] = 5
-    recovery.kubernetes.closed_webhooks = (WEBHOOK,)
+    recovery.kubernetes.heartbeat_revisions["worker-7"] = 5
+    recovery.kubernetes.unavailable_webhooks = (WEBHOOK,)
 
     report = recovery.run().report
 
@@ -70,10 +74,10 @@ def test_report_has_fixes_for_an_unresponsive_kubelet_and_a_broken_webhook(recov
 
 
 def test_error_has_a_fix_for_a_webhook_that_blocks_new_objects(recovery: RecoveryHarness) -> None:
-    recovery.kubernetes.closed_webhooks = (WEBHOOK.replace(is_missing=False),)
-    recovery.kubernetes.refuses = 'Internal error occurred: failed calling webhook "a.example"'
+    recovery.kubernetes.unavailable_webhooks = (WEBHOOK.replace(is_missing=False),)
+    recovery.kubernetes.create_rejection = 'Internal error occurred: failed calling webhook "a.example"'
 
-    error = recovery.fail()
+    error = recovery.run_expecting_failure()
 
     assert error.context["is_verified"] is True
     assert PATCH in error.next_step
@@ -83,10 +87,10 @@ def test_error_has_a_fix_for_a_webhook_that_blocks_new_objects(recovery: Recover
 def test_api_server_failure_is_not_reported_as_an_etcd_failure(recovery: RecoveryHarness, node: str) -> None:
     """The other API servers still start and the snapshot is still taken, even if the first API server fails."""
     expired = ApiUnreachable("certificate has expired", subject=api_url(node), context={"reason": "certificate"})
-    recovery.kubernetes.failing[api_url(node)] = [expired] * (2 if node == "cp1" else 1)
-    recovery.plane.node(node).writer_logs["kube-apiserver"] = ("x509: certificate has expired",)
+    recovery.kubernetes.failures[api_url(node)] = [expired] * (2 if node == "cp1" else 1)
+    recovery.control_plane.node(node).writer_logs["kube-apiserver"] = ("x509: certificate has expired",)
 
-    error = recovery.fail()
+    error = recovery.run_expecting_failure()
 
     assert f"await-api-server-{node}" in error.message
     assert "certificate has expired" in error.message
@@ -99,7 +103,7 @@ def test_api_server_failure_is_not_reported_as_an_etcd_failure(recovery: Recover
 
 def test_firewalled_api_servers_do_not_fail_the_recovery(recovery: RecoveryHarness) -> None:
     for url in map(api_url, NODES):
-        recovery.kubernetes.failing[url] = [
+        recovery.kubernetes.failures[url] = [
             ApiUnreachable("timed out", subject=url, context={"reason": "dropped"})
         ] * 1000
 
@@ -109,19 +113,19 @@ def test_firewalled_api_servers_do_not_fail_the_recovery(recovery: RecoveryHarne
     assert report.kubernetes_seconds is None
     assert all(f"{name}.example:6443" in str(report.kubernetes["not_asked"]) for name in NODES)
     # After the readiness check fails, no other requests are attempted.
-    assert {method for _, method in recovery.kubernetes.asked} == {"failing_ready_checks"}
+    assert {method for _, method in recovery.kubernetes.calls} == {"failing_ready_checks"}
 
 
 def test_expired_kubeconfig_is_reported_without_failing_the_recovery(recovery: RecoveryHarness) -> None:
     """kubeadm's certificates expire after a year. Waiting does not help, and Kubernetes may still work."""
     for url in map(api_url, NODES):
-        recovery.kubernetes.failing[url] = [ApiDenied("Unauthorized", subject=url, context={"status": 401})] * 1000
+        recovery.kubernetes.failures[url] = [ApiDenied("Unauthorized", subject=url, context={"status": 401})] * 1000
 
     assert "kubeadm certs renew admin.conf" in str(recovery.run().report.kubernetes["not_asked"])
 
 
 def test_recovery_succeeds_if_an_admission_policy_rejects_the_test_pod(recovery: RecoveryHarness) -> None:
-    recovery.kubernetes.policy = "only signed images run here"
+    recovery.kubernetes.pod_rejection = "only signed images run here"
 
     report = recovery.run().report
 
@@ -134,12 +138,12 @@ def test_stale_api_server_addresses_are_removed_before_an_api_server_starts(reco
 
     An address that was written after the restore belongs to a running API server.
     """
-    database = EtcdDatabase.of_keys(20)
+    database = EtcdDatabase.with_keys(20)
     dead = b"/registry/masterleases/10.0.0.8"
     alive = b"/registry/masterleases/10.0.0.9"
     for key in (dead, alive):
         database.put(key, b"k8s")
-    recovery.save(database)
+    recovery.save_snapshot(database)
     recovery.cluster.history.revision = 1 << 40  # Higher than the bumped revision.
     recovery.cluster.history.put(alive, b"k8s")
     plan = recovery.restore_plan()

@@ -34,7 +34,7 @@ from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.plan import AssessmentResult, PlanAuthor, plan_recovery, propose_recovery, read_log
 from etcd_dr.workflows.recovery.session import NO_CHOICE, RecoveryChoice, RecoveryOverview, RecoverySession
-from fakes.change_log import compared
+from fakes.change_log import with_log_comparison
 from fakes.changes import RecordedLog
 from fakes.codec import FakeEncoder
 from fakes.etcd_database import EtcdDatabase
@@ -71,7 +71,7 @@ def record_history(recovery: RecoveryHarness) -> History:
 
     def write(key: bytes, *, second: int) -> None:
         database.put(key, b"value of " + key)
-        log.follow(at=started_at + second * SECOND)
+        log.receive_changes(at=started_at + second * SECOND)
         log.store(until=started_at + (second + 5) * SECOND)
 
     write(SETTINGS, second=15)
@@ -150,7 +150,7 @@ def test_restores_to_the_end_of_the_log_if_all_members_are_lost(recovery: Recove
     assert outcome.report.verification["is_as_predicted"] is True
     assert outcome.report.real_loss_revisions is None  # The lost members may have had later writes.
     assert source_hash(recovery) == boltdb.hash_kv(recovery.database.to_bytes()).hash
-    for node in recovery.plane.nodes:
+    for node in recovery.control_plane.nodes:
         assert node.data is not None
         assert b"value of /registry/configmaps/shop/prices" in node.data.database
 
@@ -170,12 +170,12 @@ def test_takeover_builds_the_same_database_after_segments_are_merged(
     recovery: RecoveryHarness, history: History
 ) -> None:
     recovery.plan = make_plan(recovery)
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
     original_hash = source_hash(recovery)
     for key in segment_keys(recovery):
         recovery.store.delete(key)
     merged_log = RecordedLog(recovery.archive, recovery.snapshot, recovery.database, encoder=FakeEncoder())
-    merged_log.follow(at=history.time_at(35))
+    merged_log.receive_changes(at=history.time_at(35))
     merged_log.store(until=history.time_at(40))
 
     recovery.take_over()
@@ -222,7 +222,7 @@ def test_recommends_the_log_over_a_survivor_with_older_data(recovery: RecoveryHa
 def test_recorded_idle_time_after_the_snapshot_does_not_count_as_loss(
     recovery: RecoveryHarness, history: History
 ) -> None:
-    recovery.save(recovery.database)
+    recovery.save_snapshot(recovery.database)
     idle_until = recovery.snapshot.taken_at + 30 * SECOND
     history.log.store(until=idle_until)
 
@@ -299,10 +299,10 @@ def test_discarded_changes_include_writes_after_the_end_of_the_log(
     """Compacted writes cannot be listed. For a deletion in one namespace, a partial restore is suggested."""
     if is_kubernetes:
         recovery.database.put(b"/registry/namespaces/kube-system", b"k8s:enc:aescbc:v1:key1:")
-        recovery.save(recovery.database)
+        recovery.save_snapshot(recovery.database)
     history = record_history(recovery)
     recovery.start_members()
-    recovery.share(recovery.database)
+    recovery.set_database(recovery.database)
     recovery.cluster.commit((SETTINGS, None))
     mark_cluster_healthy(recovery)
 
@@ -339,7 +339,7 @@ def test_run_fails_before_stopping_etcd_if_a_segment_was_deleted(recovery: Recov
     plan = make_plan(recovery)
     recovery.store.delete(segment_keys(recovery)[-1])
 
-    assert "change log segments are no longer available" in str(recovery.fail(plan))
+    assert "change log segments are no longer available" in str(recovery.run_expecting_failure(plan))
     assert "stop_etcd" not in recovery.node_calls
 
 
@@ -347,11 +347,11 @@ def test_run_fails_before_stopping_etcd_if_a_segment_was_deleted(recovery: Recov
 def test_run_fails_if_a_later_snapshot_contradicts_the_log(recovery: RecoveryHarness) -> None:
     plan = make_plan(recovery)
     base = recovery.snapshot
-    recovery.save(recovery.database)
-    manifest = compared(recovery.snapshot, base, agrees=False).manifest
+    recovery.save_snapshot(recovery.database)
+    manifest = with_log_comparison(recovery.snapshot, base, agrees=False).manifest
     recovery.store.put(recovery.layout.manifest(recovery.snapshot.id), canonical_json(manifest), if_absent=False)
 
-    assert "does not reproduce the data in a later snapshot" in str(recovery.fail(plan))
+    assert "does not reproduce the data in a later snapshot" in str(recovery.run_expecting_failure(plan))
 
 
 def test_wizard_prompts_for_a_valid_time_and_confirms_the_rollback(recovery: RecoveryHarness, history: History) -> None:

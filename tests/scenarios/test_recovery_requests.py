@@ -40,7 +40,7 @@ def patch_spec(api: FakeRequestApi, **patch: object) -> None:
     [request] = api.list(RequestKind.RECOVERY).requests
     merged = spec_of(request).model_dump() | patch
     spec = RecoverySpec.model_validate({name: value for name, value in merged.items() if value is not None})
-    api.replace_as_it_is(replace(request, recovery_spec=spec))
+    api.store_unvalidated(replace(request, recovery_spec=spec))
 
 
 def approve_and_reconcile(api: FakeRequestApi, driver: ControllerDriver) -> None:
@@ -54,7 +54,7 @@ def event_reasons(api: FakeRequestApi) -> list[str]:
 
 
 def assert_not_started(recovery: RecoveryHarness) -> None:
-    assert recovery.node_calls <= {"look", "read_file", "is_etcd_running"}
+    assert recovery.node_calls <= {"inspect", "read_file", "is_etcd_running"}
     assert not recovery.is_locked
 
 
@@ -66,7 +66,7 @@ def test_runs_the_plan_after_its_digest_is_approved(
 
     driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
     assert_not_started(recovery)
-    assert not recovery.plane.is_held
+    assert not recovery.control_plane.is_held
     assert driver.details.plan.digest == str(recovery.plan.digest)
     assert not driver.session.journal().recovery_ids(), "`recover resume` could run the unapproved plan"
 
@@ -76,7 +76,7 @@ def test_runs_the_plan_after_its_digest_is_approved(
 
     driver.assert_phase(RequestPhase.COMPLETED)
     assert recovery.is_recovered()
-    assert not recovery.plane.is_held
+    assert not recovery.control_plane.is_held
     assert {step.state for step in driver.details.steps} == {"done"}
     assert driver.details.report.verified.startswith("HashKV")
     step_events = ["StepDone"] * len(recovery.plan.steps)
@@ -311,7 +311,7 @@ def test_hold_precedes_the_assessment_and_stays_while_a_pod_would_start_empty(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
     held_during_assessment = []
-    driver.on_next_assessment(lambda: held_during_assessment.append(recovery.plane.is_held))
+    driver.on_next_assessment(lambda: held_during_assessment.append(recovery.control_plane.is_held))
 
     create_request(api, hold=True)
     driver.reconcile()
@@ -319,17 +319,17 @@ def test_hold_precedes_the_assessment_and_stays_while_a_pod_would_start_empty(
     driver.reconcile()
 
     assert held_during_assessment == [True]
-    assert recovery.plane.is_held
+    assert recovery.control_plane.is_held
     assert "StaysHeld" in event_reasons(api)
 
-    for node in recovery.plane.nodes:
+    for node in recovery.control_plane.nodes:
         node.is_running = True
     patch_spec(api, hold=True)
     driver.reconcile()
     patch_spec(api, hold=False)
     driver.reconcile()
 
-    assert not recovery.plane.is_held
+    assert not recovery.control_plane.is_held
     assert "Released" in event_reasons(api)
 
 
@@ -401,19 +401,19 @@ def test_failed_recovery_keeps_the_hold_until_a_new_retry_or_abort(
 ) -> None:
     create_request(api, retry=1, hold=True)  # A retry that precedes the failure does not count.
     driver.reconcile()
-    recovery.plane.node("cp2").vanish("place_data")
+    recovery.control_plane.node("cp2").drop_connection("place_data")
     approve_and_reconcile(api, driver)
     patch_spec(api, hold=False)
     driver.reconcile()
     journal_length = len(recovery.journal)
 
     # Simulate a pod that was killed before it reported the failure.
-    api.replace_as_it_is(replace(driver.request, phase=RequestPhase.RUNNING))
+    api.store_unvalidated(replace(driver.request, phase=RequestPhase.RUNNING))
     driver.reconcile()
 
     driver.assert_phase(RequestPhase.FAILED, error_code="recovery.step_failed")
     assert len(recovery.journal) == journal_length
-    assert recovery.plane.is_held
+    assert recovery.control_plane.is_held
 
     patch_spec(api, **spec_patches(driver.details.next_step)[command_index])
     driver.reconcile()
@@ -435,7 +435,7 @@ def test_failed_verification_keeps_the_hold(
     driver.reconcile()
 
     driver.assert_phase(RequestPhase.FAILED, error_code="recovery.step_failed")
-    assert recovery.plane.is_held
+    assert recovery.control_plane.is_held
     assert "verify-cluster" in driver.request.failure.message
 
 
@@ -463,7 +463,7 @@ def test_abort_stops_and_reverts_a_running_recovery(
 def test_does_not_interfere_with_a_recovery_started_from_the_cli(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
 
     create_request(api, hold=True)
     driver.reconcile()

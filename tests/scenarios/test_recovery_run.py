@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from builders.recovery import ALICE, BOB, NODES, RecoveryHarness, when_done
+from builders.recovery import ALICE, BOB, NODES, RecoveryHarness, after_step
 from etcd_dr.domain.readiness.verdict import ReadinessFacts, evaluate_readiness
 from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.plan import PlanFacts
@@ -38,7 +38,7 @@ from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.recovery.execution import RecoveryStepDependencies
 from etcd_dr.workflows.recovery.run import abort_recovery, run_plan
 from etcd_dr.workflows.snapshots.catalog import read_catalog
-from fakes.signers import Person, signatures_of
+from fakes.signers import SigningUser, make_signatures
 
 
 def command(verb: str, recovery: RecoveryHarness) -> str:
@@ -79,7 +79,7 @@ def test_runs_and_journals_every_step_of_the_plan(recovery: RecoveryHarness) -> 
     completed_steps = " ".join(entry.step for entry in recovery.journal if entry.kind is EntryKind.DONE)
     assert completed_steps.rindex("fence-writers") < completed_steps.index("stop-etcd")
     assert completed_steps.rindex("verify-cluster") < completed_steps.index("lift-fence")
-    first, *others = recovery.restorer.orders
+    first, *others = recovery.restorer.requests
     assert first.database is None
     assert [request.database for request in others] == [first.data_dir / "member" / "snap" / "db"] * 2
 
@@ -88,7 +88,7 @@ def test_recovery_writes_a_report_and_deletes_unencrypted_databases(recovery: Re
     """The store also gets the plan, the journal, a snapshot of the new cluster and a marker with both cluster IDs."""
     plan = recovery.plan
     folder = f"{recovery.layout.recoveries}{recovery.plan.recovery_id}/"
-    for node in recovery.plane.nodes:
+    for node in recovery.control_plane.nodes:
         node.seconds_per_call = 0.5
         node.on_wait = recovery.clock.advance
 
@@ -139,7 +139,9 @@ def test_finished_recovery_counts_as_a_drill_and_cannot_be_rerun_or_aborted(reco
 def test_report_asks_to_sign_the_new_snapshot_if_the_signing_key_is_missing(recovery: RecoveryHarness) -> None:
     """Otherwise, the next recovery would skip the unsigned snapshot and restore older data."""
     plan = recovery.restore_plan()
-    recovery.store.signatures = signatures_of(recovery.directory, trusting=[Person(recovery.directory, "operator")])
+    recovery.store.signatures = make_signatures(
+        recovery.directory, trusting=[SigningUser(recovery.directory, "operator")]
+    )
 
     report = recovery.run(plan).report
 
@@ -168,10 +170,10 @@ def test_invalid_recipient_fails_the_first_step(recovery: RecoveryHarness) -> No
     """Otherwise, the error would appear only at the final snapshot. The hint explains how to skip that snapshot."""
     ports = recovery.recovery_ports()
 
-    error = recovery.fail(ports=replace(ports, tools=InvalidRecipientTools(ports.tools)))
+    error = recovery.run_expecting_failure(ports=replace(ports, tools=InvalidRecipientTools(ports.tools)))
 
     assert "invalid recipient" in error.message
-    assert recovery.node_calls <= {"look", "free_disk_bytes"}
+    assert recovery.node_calls <= {"inspect", "free_disk_bytes"}
     assert error.context["step"] == recovery.plan.steps[0].id
     assert f"{command('resume', recovery)} --without-store" in error.next_step
     recovery.resume()
@@ -185,7 +187,7 @@ def test_stale_plan_is_rejected_and_the_lock_is_released(recovery: RecoveryHarne
     with pytest.raises(PlanStale, match="m1"):
         recovery.run(plan)
 
-    assert recovery.node_calls == {"look"}
+    assert recovery.node_calls == {"inspect"}
     assert not recovery.is_locked
     assert [entry.kind for entry in recovery.journal] == [EntryKind.ABORTED]
 
@@ -221,7 +223,7 @@ def test_read_only_store_requires_the_without_store_option(recovery: RecoveryHar
     with pytest.raises(StoreDenied) as raised:
         recovery.run()
     assert "--without-store" in raised.value.next_step
-    assert recovery.node_calls == {"look"}
+    assert recovery.node_calls == {"inspect"}
 
     outcome = recovery.run(ports=recovery.recovery_ports(state="alone", without_store=True))
     assert outcome.state is RecoveryState.FINISHED
@@ -235,29 +237,29 @@ def test_read_only_store_requires_the_without_store_option(recovery: RecoveryHar
 
 def test_unreachable_node_stops_the_run_after_the_phase_and_resume_continues(recovery: RecoveryHarness) -> None:
     """The other steps of the phase finish. Nothing is downloaded, built or installed twice."""
-    error = recovery.stop_at("place_data")
+    error = recovery.run_until_node_fails("place_data")
 
     assert isinstance(error.__cause__, NodeUnreachable)
     assert error.context["is_verified"] is False
     assert "discards" not in error.next_step
     assert all(command(verb, recovery) in error.next_step for verb in ("resume", "abort"))
-    assert [node.data is not None for node in recovery.plane.nodes] == [True, False, True]
+    assert [node.data is not None for node in recovery.control_plane.nodes] == [True, False, True]
     assert recovery.is_locked
 
     before = download_count(recovery)
     recovery.resume()
     assert recovery.is_recovered()
-    assert recovery.plane.node("cp1").calls.count("place_data") == 1
+    assert recovery.control_plane.node("cp1").calls.count("place_data") == 1
     assert download_count(recovery) == before
-    assert len(recovery.restorer.orders) == len(NODES)
+    assert len(recovery.restorer.requests) == len(NODES)
 
 
 def test_steps_can_be_repeated_after_a_lost_response(recovery: RecoveryHarness) -> None:
     calls = ["fence_writers", "stop_etcd", "set_data_aside", "place_data", "start_etcd"]
     for call in calls:
-        recovery.plane.node("cp3").vanish(call, halfway=True)
+        recovery.control_plane.node("cp3").drop_connection(call, halfway=True)
 
-    steps = [recovery.fail().context["step"]]
+    steps = [recovery.run_expecting_failure().context["step"]]
     for _ in calls[1:]:
         with pytest.raises(StepFailed) as raised:
             recovery.resume()
@@ -273,19 +275,19 @@ def test_failed_restore_is_reported_once_and_retried_on_resume(recovery: Recover
     """The steps that wait for the restored database must not hang or repeat the error."""
     recovery.restorer.failures.append(ToolFailed("snapshot restore was ended by signal 9"))
 
-    error = str(recovery.fail())
+    error = str(recovery.run_expecting_failure())
 
     assert "signal 9" in error
     assert "in this phase also failed" not in error
-    assert recovery.restorer.orders == []
+    assert recovery.restorer.requests == []
     recovery.resume()
     assert recovery.is_recovered()
-    assert len(recovery.restorer.orders) == len(NODES)
+    assert len(recovery.restorer.requests) == len(NODES)
 
 
 @pytest.mark.slow
 def test_resume_downloads_the_snapshot_again_if_the_local_file_changed(recovery: RecoveryHarness) -> None:
-    recovery.stop_at("stop_etcd")
+    recovery.run_until_node_fails("stop_etcd")
     source = local_directory(recovery) / "work" / "source" / "snapshot.db"
     before = download_count(recovery)
     source.write_bytes(source.read_bytes()[:-1] + b"x")
@@ -302,10 +304,10 @@ def test_store_that_fails_during_the_run_catches_up_on_resume(recovery: Recovery
     """Only the last steps need the store. The cluster is serving by then, so the hint warns against an abort."""
 
     def disconnect_store() -> None:
-        recovery.store.faults.is_gone = True
+        recovery.store.faults.is_unreachable = True
 
-    error = recovery.fail(on_entry=when_done("stop-etcd", disconnect_store))
-    recovery.store.faults.is_gone = False
+    error = recovery.run_expecting_failure(on_entry=after_step("stop-etcd", disconnect_store))
+    recovery.store.faults.is_unreachable = False
     outcome = recovery.resume()
 
     assert "accept-cluster-id" in error.message
@@ -326,7 +328,7 @@ def assert_stopped_and_resumable(recovery: RecoveryHarness, error: Cancelled) ->
 
 def test_resumes_after_ctrl_c_between_steps(recovery: RecoveryHarness) -> None:
     with pytest.raises(Cancelled) as raised:
-        recovery.run(on_entry=when_done("set-data-aside", lambda: recovery.cancellation.cancel("SIGINT")))
+        recovery.run(on_entry=after_step("set-data-aside", lambda: recovery.cancellation.cancel("SIGINT")))
 
     assert_stopped_and_resumable(recovery, raised.value)
 
@@ -343,7 +345,7 @@ def test_resumes_after_ctrl_c_during_a_download(recovery: RecoveryHarness) -> No
 
 
 def test_resumes_after_ctrl_c_while_waiting_for_a_member(recovery: RecoveryHarness) -> None:
-    node = recovery.plane.node("cp3")
+    node = recovery.control_plane.node("cp3")
     start_member = node.on_start
     node.on_start = lambda _: recovery.cancellation.cancel("SIGINT")
 
@@ -394,8 +396,8 @@ def test_manual_step_shows_its_task_and_command(
 
 def test_another_user_can_read_the_status_and_must_take_over_explicitly(recovery: RecoveryHarness) -> None:
     """The second machine builds data only for the node that still needs it."""
-    recovery.stop_at("place_data")
-    recovery.restorer.orders.clear()
+    recovery.run_until_node_fails("place_data")
+    recovery.restorer.requests.clear()
 
     status = read_recovery(
         recovery.plan.recovery_id, recovery.recovery_ports(state="office").journal, archive=recovery.archive
@@ -413,7 +415,7 @@ def test_another_user_can_read_the_status_and_must_take_over_explicitly(recovery
     assert status.done_count == [step.state for step in status.steps].count("done") > 0
     assert "--take-over" in without_take_over.value.next_step
     assert any(ALICE in warning for warning in outcome.warnings)
-    assert [request.name for request in recovery.restorer.orders] == ["m2"]
+    assert [request.name for request in recovery.restorer.requests] == ["m2"]
     assert recovery.is_recovered()
 
 
@@ -421,7 +423,7 @@ def test_two_users_cannot_recover_a_cluster_concurrently(recovery: RecoveryHarne
     """The lock blocks a second plan. After a takeover, the first user cannot resume the original plan."""
     first = recovery.plan
     second = recovery.restore_plan()
-    recovery.stop_at("stop_etcd")
+    recovery.run_until_node_fails("stop_etcd")
 
     with pytest.raises(RecoveryLocked) as raised:
         recovery.run(second, ports=recovery.recovery_ports(state="third"), by=BOB)
@@ -431,7 +433,7 @@ def test_two_users_cannot_recover_a_cluster_concurrently(recovery: RecoveryHarne
     assert first.recovery_id in raised.value.next_step
 
     recovery.plan = first
-    recovery.plane.node("cp2").vanish("place_data")
+    recovery.control_plane.node("cp2").drop_connection("place_data")
     with pytest.raises(StepFailed):
         recovery.take_over()
     with pytest.raises((Busy, RecoveryLocked)):
@@ -455,9 +457,9 @@ def test_abort_releases_the_lock_of_a_run_that_never_stored_its_plan(recovery: R
 
 
 def test_resume_rejects_a_plan_that_was_modified_after_confirmation(recovery: RecoveryHarness) -> None:
-    recovery.stop_at("stop_etcd")
+    recovery.run_until_node_fails("stop_etcd")
     key = f"{recovery.layout.recoveries}{recovery.plan.recovery_id}/plan.json"
-    recovery.store.plant(key, recovery.store.body(key).replace(b"restore it", b"restore IT"))
+    recovery.store.add_object(key, recovery.store.body(key).replace(b"restore it", b"restore IT"))
 
     with pytest.raises(JournalDamaged, match="digest"):
         recovery.take_over()
@@ -467,9 +469,9 @@ def test_resume_rejects_a_plan_that_was_modified_after_confirmation(recovery: Re
 def test_survivor_that_was_set_aside_is_read_again_on_another_machine(recovery: RecoveryHarness) -> None:
     """The data directory is moved back only to be read. Without a NOSPACE alarm, defragmentation is skipped."""
     recovery.plan = recovery.rebuild_plan()
-    node = recovery.plane.node("cp1")
+    node = recovery.control_plane.node("cp1")
     before = node.data
-    recovery.stop_at("place_data", node="cp1")
+    recovery.run_until_node_fails("place_data", node="cp1")
 
     recovery.take_over()
 
@@ -486,20 +488,20 @@ def test_abort_restores_the_original_state_of_every_node(recovery: RecoveryHarne
     """The data that the recovery installed is set aside instead of deleted."""
     recovery.keep_old_data()
     before = recovery.node_states
-    recovery.stop_at("start_etcd", node="cp1")
+    recovery.run_until_node_fails("start_etcd", node="cp1")
 
     outcome = recovery.abort()
 
     assert recovery.node_states == before
     assert outcome.state is RecoveryState.ABORTED
     assert not recovery.is_locked
-    assert all(len(node.abandoned) == 1 for node in recovery.plane.nodes)
+    assert all(len(node.abandoned) == 1 for node in recovery.control_plane.nodes)
 
 
 def test_failed_abort_can_be_retried_and_hints_match_the_recovery_state(recovery: RecoveryHarness) -> None:
     first = recovery.plan
-    recovery.stop_at("start_etcd", node="cp1")
-    recovery.plane.node("cp2").vanish("revert_data")
+    recovery.run_until_node_fails("start_etcd", node="cp1")
+    recovery.control_plane.node("cp2").drop_connection("revert_data")
 
     under_way = run_expecting_usage_error(recovery)
     with pytest.raises(StepFailed) as abort_failure:

@@ -57,8 +57,8 @@ def test_damaged_snapshot_fails_before_any_node_is_changed(recovery: RecoveryHar
     plan = recovery.restore_plan()
     recovery.store.flip_bit(recovery.layout.data(recovery.snapshot.id), offset=500)
 
-    assert isinstance(recovery.fail(plan).__cause__, SnapshotDamaged)
-    assert recovery.node_calls == {"look", "free_disk_bytes"}
+    assert isinstance(recovery.run_expecting_failure(plan).__cause__, SnapshotDamaged)
+    assert recovery.node_calls == {"inspect", "free_disk_bytes"}
 
 
 @pytest.mark.parametrize(("platform", "count"), [("local", 2), ("systemd", 0)])
@@ -67,9 +67,9 @@ def test_snapshot_is_copied_early_for_members_that_cannot_share_one_file(
 ) -> None:
     recovery.restorer.failures = [None, None, RecoveryError("injected failure")]
 
-    recovery.fail(recovery.plan.model_copy(update={"platform": platform}))
+    recovery.run_expecting_failure(recovery.plan.model_copy(update={"platform": platform}))
 
-    first, second = recovery.restorer.orders
+    first, second = recovery.restorer.requests
     assert not first.early_copies
     assert [copy.read_bytes() for copy in second.early_copies] == [first.source.read_bytes()] * count
 
@@ -77,30 +77,30 @@ def test_snapshot_is_copied_early_for_members_that_cannot_share_one_file(
 def test_rebuild_rejects_a_damaged_survivor(recovery: RecoveryHarness) -> None:
     recovery.keep_data_of("cp1")
     intact = recovery.database.to_bytes()
-    recovery.plane.node("cp1").learn(database=intact[:8192] + bytes(4096) + intact[12288:])
+    recovery.control_plane.node("cp1").update_data(database=intact[:8192] + bytes(4096) + intact[12288:])
 
-    assert "damaged" in str(recovery.fail(recovery.rebuild_plan()))
-    assert recovery.restorer.orders == []
+    assert "damaged" in str(recovery.run_expecting_failure(recovery.rebuild_plan()))
+    assert recovery.restorer.requests == []
 
 
 @pytest.mark.slow
 def test_restarted_etcd_is_stopped_again_before_its_data_is_moved(recovery: RecoveryHarness) -> None:
     """The old process would keep writing to the moved directory and block the new member's port."""
-    node = recovery.plane.node("cp2")
+    node = recovery.control_plane.node("cp2")
 
     def restart_etcd(entry: JournalEntry) -> None:
         if entry.kind is EntryKind.INTENT and entry.step.endswith(("set-data-aside-cp2", "place-data-cp2")):
             node.is_running = True
 
     assert recovery.run(on_entry=restart_etcd).state is RecoveryState.FINISHED
-    calls = [call for call in node.calls if call != "look"]
+    calls = [call for call in node.calls if call != "inspect"]
     assert [calls[calls.index(moved) - 1] for moved in ("set_data_aside", "place_data")] == ["stop_etcd"] * 2
 
 
 @pytest.mark.slow
 def test_etcd_crash_at_startup_fails_fast_and_resume_starts_etcd_again(recovery: RecoveryHarness) -> None:
     """The error includes etcd's log. After the user fixes the cause, nothing else would restart etcd."""
-    node = recovery.plane.node("cp2")
+    node = recovery.control_plane.node("cp2")
     started_at = recovery.clock.monotonic()
     node.log_tail = ("panic: something",)
 
@@ -109,7 +109,7 @@ def test_etcd_crash_at_startup_fails_fast_and_resume_starts_etcd_again(recovery:
 
     node.on_start = crash
 
-    error = recovery.fail()
+    error = recovery.run_expecting_failure()
 
     assert isinstance(error.__cause__, NodeFault)
     assert error.__cause__.subject == "cp2"
@@ -122,21 +122,21 @@ def test_etcd_crash_at_startup_fails_fast_and_resume_starts_etcd_again(recovery:
 
 
 def test_waiting_for_the_cluster_times_out(recovery: RecoveryHarness) -> None:
-    recovery.plane.node("cp3").on_start = lambda node: None
+    recovery.control_plane.node("cp3").on_start = lambda node: None
 
-    assert "await-cluster" in str(recovery.fail())
+    assert "await-cluster" in str(recovery.run_expecting_failure())
     assert recovery.abort().state is RecoveryState.ABORTED
 
 
 def test_second_added_member_is_started_only_once_the_first_has_joined(recovery: RecoveryHarness) -> None:
     """A starting member queries the versions of its peers before it responds to their version queries."""
-    _, first, second = recovery.plane.nodes
+    _, first, second = recovery.control_plane.nodes
 
-    assert "await-joined-cp2" in str(recovery.fail(recovery.join_plan("cp2", "cp3")).context["step"])
+    assert "await-joined-cp2" in str(recovery.run_expecting_failure(recovery.join_plan("cp2", "cp3")).context["step"])
     assert first.is_running
     assert not second.is_running
 
-    first.learn(member_id=recovery.cluster.members[1].id)
+    first.update_data(member_id=recovery.cluster.members[1].id)
     recovery.resume()
     assert second.is_running
 
@@ -145,7 +145,7 @@ def test_second_added_member_is_started_only_once_the_first_has_joined(recovery:
 def test_diverged_member_fails_the_verification(recovery: RecoveryHarness) -> None:
     recovery.cluster["m3"].diverge()
 
-    error = recovery.fail()
+    error = recovery.run_expecting_failure()
 
     assert "verify-cluster" in str(error)
     assert isinstance(error.__cause__, VerificationFailed)
@@ -155,7 +155,7 @@ def test_diverged_member_fails_the_verification(recovery: RecoveryHarness) -> No
 @pytest.mark.slow
 def test_alarm_in_the_restored_data_fails_the_verification(recovery: RecoveryHarness) -> None:
     recovery.cluster.raised_alarms.append(Alarm(1, "NOSPACE"))
-    assert "NOSPACE" in str(recovery.fail())
+    assert "NOSPACE" in str(recovery.run_expecting_failure())
 
     recovery.cluster.raised_alarms.clear()
     recovery.resume()
@@ -192,7 +192,7 @@ def test_quota_error_explains_how_to_increase_the_quota(recovery: RecoveryHarnes
     error = EtcdError("mvcc: database space exceeded", subject=name, context={"reason": "no-space"})
     recovery.cluster[name].errors["put"] = error
 
-    next_step = recovery.fail().next_step
+    next_step = recovery.run_expecting_failure().next_step
 
     assert "--quota-backend-bytes" in next_step
     assert "alarm disarm" in next_step
@@ -201,14 +201,14 @@ def test_quota_error_explains_how_to_increase_the_quota(recovery: RecoveryHarnes
 def test_verification_retries_only_the_write_after_an_election(recovery: RecoveryHarness) -> None:
     """Up to 3.5.9, etcd cannot return the hash at its compact revision after a write."""
     hash_call_counts: list[int] = []
-    recovery.admins.cut_off.add("put")
+    recovery.admins.lost_responses.add("put")
 
     def count(entry: JournalEntry) -> None:
         if "verify-cluster" in entry.step:
             hash_call_counts.append([call for _, call in recovery.cluster.calls].count("hash_kv"))
 
     assert recovery.run(on_entry=count).state is RecoveryState.FINISHED
-    assert not recovery.admins.cut_off
+    assert not recovery.admins.lost_responses
     before, after = hash_call_counts
     assert after - before == len(recovery.cluster.members)
 
@@ -278,10 +278,10 @@ def test_interrupted_addition_and_promotion_are_not_repeated(
     recovery: RecoveryHarness, execution: RecoveryExecution
 ) -> None:
     """A request can take effect even though etcd reports a timeout."""
-    recovery.admins.cut_off |= {"add_learner", "promote"}
+    recovery.admins.lost_responses |= {"add_learner", "promote"}
 
     assert execute(ADD, execution) == {"member_id": format_etcd_id(learner_ids(recovery)[0]), "was_there": True}
-    recovery.admins.lagging.clear()
+    recovery.admins.lagging_learners.clear()
     execute(PROMOTE, execution)
 
     assert learner_ids(recovery) == []
@@ -292,10 +292,10 @@ def test_interrupted_addition_and_promotion_are_not_repeated(
 def test_learner_is_promoted_through_the_leader_if_authentication_is_enabled(
     recovery: RecoveryHarness, execution: RecoveryExecution, leader: str
 ) -> None:
-    recovery.admins.has_users = True
+    recovery.admins.is_auth_enabled = True
     recovery.cluster.leader = leader
     execute(ADD, execution)
-    recovery.admins.lagging.clear()
+    recovery.admins.lagging_learners.clear()
 
     execute(PROMOTE, execution)
 
@@ -319,7 +319,7 @@ def test_member_is_not_defragmented_in_place_of_another(
 
 def test_interrupted_removal_is_not_repeated(recovery: RecoveryHarness, execution: RecoveryExecution) -> None:
     member = recovery.cluster["m3"]
-    recovery.admins.cut_off.add("remove_member")
+    recovery.admins.lost_responses.add("remove_member")
 
     assert execute(removal_step(member), execution) == {"was_there": True}
     assert member not in recovery.cluster.members
@@ -330,7 +330,7 @@ def test_undo_removes_the_learner_despite_an_interrupted_request(
     recovery: RecoveryHarness, execution: RecoveryExecution
 ) -> None:
     execute(ADD, execution)
-    recovery.admins.cut_off.add("remove_member")
+    recovery.admins.lost_responses.add("remove_member")
 
     STEP_HANDLERS[ADD.kind].undo(ADD, execution)
 
@@ -342,15 +342,15 @@ def test_tolerates_a_membership_change_that_is_applied_late(
     recovery: RecoveryHarness, execution: RecoveryExecution, call: str
 ) -> None:
     """After an election, the change is not yet in the member list, but etcd rejects the retry as a duplicate."""
-    recovery.admins.late.add(call)
+    recovery.admins.delayed_calls.add(call)
 
     execute(ADD, execution)
-    recovery.admins.lagging.clear()
+    recovery.admins.lagging_learners.clear()
     execute(PROMOTE, execution)
-    [joined] = [member for member in recovery.cluster.members if member.row.peer_urls == PEER_URLS]
+    [joined] = [member for member in recovery.cluster.members if member.list_entry.peer_urls == PEER_URLS]
     facts = execute(removal_step(joined), execution)
 
-    assert not recovery.admins.under_way
+    assert not recovery.admins.pending_calls
     assert facts == {"was_there": True}
     assert len(recovery.cluster.members) == 3
 
@@ -378,7 +378,7 @@ def test_permission_error_takes_precedence_over_an_unreachable_member(
 
 
 def test_compaction_succeeds_despite_a_lost_response(recovery: RecoveryHarness, execution: RecoveryExecution) -> None:
-    recovery.admins.cut_off.add("compact")
+    recovery.admins.lost_responses.add("compact")
 
     facts = execute(CompactHistory(id="01-compact", phase=0, **STEP_TEXTS), execution)
 
@@ -406,7 +406,7 @@ def test_disarmed_alarm_is_recorded_despite_a_lost_response(
 ) -> None:
     """The retry finds no alarm, but the journal must still identify the alarm that was disarmed."""
     recovery.cluster.raised_alarms = [Alarm(recovery.cluster.members[0].id, "NOSPACE")]
-    recovery.admins.cut_off.add("disarm")
+    recovery.admins.lost_responses.add("disarm")
     step = DisarmAlarms(id="01-disarm", phase=0, alarms=("NOSPACE",), **STEP_TEXTS)
 
     facts = execute(step, execution)

@@ -27,7 +27,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.workflows.recovery import member_steps, talos_steps
 from etcd_dr.workflows.recovery.cluster_steps import await_members
-from fakes.talos import FakeNode
+from fakes.talos import FakeTalosNode
 from scenarios.talos_runner import CP1_ADDRESS, CP2_ADDRESS, TalosRunner
 
 STEP_FIELDS: dict[str, Any] = {"id": "1", "phase": 0, "title": "", "why": "", "check": ""}
@@ -51,8 +51,8 @@ def raises_exactly(error_type: type[EtcdDrError], message: str = "") -> Iterator
     assert message in raised.value.message
 
 
-def reject_calls(node: FakeNode, call: str, *, reason: str = "refused") -> None:
-    node.fail(call, node.refusal(call, reason, "etcdserver: no leader"))
+def reject_calls(node: FakeTalosNode, call: str, *, reason: str = "refused") -> None:
+    node.fail(call, node.api_error(call, reason, "etcdserver: no leader"))
 
 
 # Preflight repeats the planner's checks, because the plan may come from an earlier release.
@@ -66,7 +66,7 @@ def run_preflight(runner: TalosRunner, *later_steps: steps.Step) -> StepFacts:
         return runner.execute(talos_steps.preflight, step)
     finally:
         # Preflight must not change the node, or wait for a member list, which requires quorum.
-        assert {"Reset", "Reboot", "EtcdMemberList"}.isdisjoint(runner.cp1.asked)
+        assert {"Reset", "Reboot", "EtcdMemberList"}.isdisjoint(runner.cp1.calls)
 
 
 def test_preflight_accepts_a_container_that_needs_no_wipe_or_reboot(runner: TalosRunner) -> None:
@@ -103,7 +103,7 @@ def test_preflight_rejects_an_init_node_which_would_ignore_the_snapshot(runner: 
 
 
 def test_preflight_accepts_a_full_disk_that_will_be_wiped(runner: TalosRunner) -> None:
-    runner.cp1.var = FULL_DISK
+    runner.cp1.var_mount = FULL_DISK
 
     facts = run_preflight(runner, WIPE)
 
@@ -111,7 +111,7 @@ def test_preflight_accepts_a_full_disk_that_will_be_wiped(runner: TalosRunner) -
 
 
 def test_preflight_rejects_a_full_disk_that_will_not_be_wiped(runner: TalosRunner) -> None:
-    runner.cp1.var = FULL_DISK
+    runner.cp1.var_mount = FULL_DISK
 
     with raises_exactly(NodeFault, "on /var: the recovery requires") as raised:
         run_preflight(runner)
@@ -127,7 +127,7 @@ def test_wipe_is_confirmed_by_a_new_boot_id(runner: TalosRunner) -> None:
 
     assert facts["was_reset"] is True
     assert facts["boot_id"] == SECOND_BOOT_ID
-    assert runner.cp1.asked.count("Reset") == 1
+    assert runner.cp1.calls.count("Reset") == 1
 
 
 def test_wipe_skips_an_empty_node(runner: TalosRunner) -> None:
@@ -136,7 +136,7 @@ def test_wipe_skips_an_empty_node(runner: TalosRunner) -> None:
     facts = runner.execute(talos_steps.wipe, WIPE)
 
     assert facts["boot_id"] == SECOND_BOOT_ID
-    assert "Reset" not in runner.cp1.asked
+    assert "Reset" not in runner.cp1.calls
 
 
 def test_wipe_waits_for_the_reboot_after_a_lost_response(runner: TalosRunner) -> None:
@@ -146,7 +146,7 @@ def test_wipe_waits_for_the_reboot_after_a_lost_response(runner: TalosRunner) ->
     runner.execute(talos_steps.wipe, WIPE)
 
     assert runner.elapsed_seconds == 10
-    assert runner.cp1.asked.count("Reset") == 1
+    assert runner.cp1.calls.count("Reset") == 1
 
 
 def test_wipe_times_out_if_the_node_does_not_reboot(runner: TalosRunner) -> None:
@@ -156,7 +156,7 @@ def test_wipe_times_out_if_the_node_does_not_reboot(runner: TalosRunner) -> None
         runner.execute(talos_steps.wipe, WIPE)
 
     assert runner.elapsed_seconds == 60
-    assert runner.cp1.asked.count("Reset") == 1
+    assert runner.cp1.calls.count("Reset") == 1
 
 
 def test_wipe_times_out_if_the_data_is_on_another_partition(runner: TalosRunner) -> None:
@@ -165,7 +165,7 @@ def test_wipe_times_out_if_the_data_is_on_another_partition(runner: TalosRunner)
     with raises_exactly(MemberTimeout, "etcd is Running"):
         runner.execute(talos_steps.wipe, WIPE)
 
-    assert runner.cp1.asked.count("Reset") == 1
+    assert runner.cp1.calls.count("Reset") == 1
 
 
 # Waiting until a node is ready for the bootstrap
@@ -184,7 +184,7 @@ def test_empty_node_is_ready_immediately(runner: TalosRunner) -> None:
 
 def test_node_is_not_ready_while_etcd_is_running(runner: TalosRunner) -> None:
     runner.cp1.lose_data()
-    runner.cp1.serve()
+    runner.cp1.start_etcd()
 
     with raises_exactly(MemberTimeout, "etcd is Running"):
         runner.execute(talos_steps.await_ready, AWAIT_READY)
@@ -192,7 +192,7 @@ def test_node_is_not_ready_while_etcd_is_running(runner: TalosRunner) -> None:
 
 def test_node_is_not_ready_if_etcd_failed_and_left_data(runner: TalosRunner) -> None:
     runner.cp1.lose_data()
-    runner.cp1.serve()
+    runner.cp1.start_etcd()
     runner.cp1.stop_etcd("Failed", "crashed")
 
     with raises_exactly(MemberTimeout, "/var/lib/etcd is not empty"):
@@ -244,7 +244,7 @@ def test_bootstrap_restores_an_empty_node(runner: TalosRunner, bootstrap_step: s
 def test_bootstrap_skips_a_node_that_an_earlier_run_restored(
     runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
 ) -> None:
-    runner.cp1.serve()
+    runner.cp1.start_etcd()
 
     facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
 
@@ -338,7 +338,7 @@ def test_bootstrap_reports_the_restore_error_from_talos(
 def test_bootstrap_wipes_the_leftovers_of_a_failed_restore(
     runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
 ) -> None:
-    runner.cp1.serve()
+    runner.cp1.start_etcd()
     runner.cp1.stop_etcd("Failed", "error recovering from the snapshot")
 
     facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
@@ -350,7 +350,7 @@ def test_bootstrap_wipes_the_leftovers_of_a_failed_restore(
 def test_bootstrap_cannot_wipe_leftovers_in_a_container(
     runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
 ) -> None:
-    runner.cp1.serve()
+    runner.cp1.start_etcd()
     runner.cp1.stop_etcd("Failed", "error recovering from the snapshot")
     runner.cp1.mode = "container"
 
@@ -361,7 +361,7 @@ def test_bootstrap_cannot_wipe_leftovers_in_a_container(
 
 
 def test_bootstrap_fails_if_another_node_has_data(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
-    runner.cp3.serve()
+    runner.cp3.start_etcd()
 
     with raises_exactly(NodeFault, "this node still has etcd data"):
         runner.execute(talos_steps.bootstrap, bootstrap_step)
@@ -521,7 +521,7 @@ REMOVE_CP3 = steps.RemoveMember(
 
 
 def assert_cp3_removed_through_one_node(runner: TalosRunner) -> None:
-    [node] = [node for node in runner.nodes if "EtcdRemoveMemberByID" in node.asked]
+    [node] = [node for node in runner.nodes if "EtcdRemoveMemberByID" in node.calls]
     assert [member.id for member in node.members] == [0xA0, 0xA1]
 
 
@@ -546,7 +546,7 @@ def test_removal_skips_a_member_that_is_already_removed(runner: TalosRunner) -> 
 
 
 def test_removal_succeeds_if_an_election_interrupts_the_response(runner: TalosRunner) -> None:
-    runner.cp1.cut_off.add("EtcdRemoveMemberByID")
+    runner.cp1.lost_responses.add("EtcdRemoveMemberByID")
 
     facts = runner.execute(member_steps.remove_member, REMOVE_CP3)
 
@@ -573,7 +573,7 @@ def test_removal_times_out_without_a_leader(runner: TalosRunner) -> None:
     with raises_exactly(MemberTimeout, "no leader"):
         runner.execute(member_steps.remove_member, REMOVE_CP3)
 
-    assert not any("EtcdRemoveMemberByID" in node.asked for node in runner.nodes)
+    assert not any("EtcdRemoveMemberByID" in node.calls for node in runner.nodes)
 
 
 # Alarms, defragmentation and safety copies
@@ -584,7 +584,7 @@ DISARM_NOSPACE = steps.DisarmAlarms(kind="talos-disarm", kinds=("NOSPACE",), via
 @pytest.mark.parametrize("call", ["EtcdAlarmList", "EtcdAlarmDisarm"])
 def test_disarm_succeeds_if_an_election_interrupts_a_response(runner: TalosRunner, call: str) -> None:
     runner.cp1.alarms = (Alarm(0xA0, "NOSPACE"),)
-    runner.cp1.cut_off.add(call)
+    runner.cp1.lost_responses.add(call)
 
     facts = runner.execute(member_steps.disarm_alarms, DISARM_NOSPACE)
 

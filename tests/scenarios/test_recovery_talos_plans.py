@@ -35,7 +35,7 @@ def test_start_reboots_only_the_nodes_whose_etcd_is_down(runner: TalosRunner) ->
     outcome = runner.run(load_plan("talos-start"))
 
     assert outcome.state is RecoveryState.FINISHED
-    assert [node.asked.count("Reboot") for node in runner.nodes] == [1, 1, 0]
+    assert [node.calls.count("Reboot") for node in runner.nodes] == [1, 1, 0]
 
 
 def test_repair_ignores_a_learner_that_is_not_in_the_plan(runner: TalosRunner) -> None:
@@ -46,7 +46,7 @@ def test_repair_ignores_a_learner_that_is_not_in_the_plan(runner: TalosRunner) -
     outcome = runner.run(load_plan("talos-repair"))
 
     assert outcome.state is RecoveryState.FINISHED
-    assert [node.asked.count("EtcdDefragment") for node in runner.nodes] == [1, 1, 1]
+    assert [node.calls.count("EtcdDefragment") for node in runner.nodes] == [1, 1, 1]
     assert runner.cp2.alarms == ()
 
 

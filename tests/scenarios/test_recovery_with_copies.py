@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from builders.recovery import ALICE, BOB, OTHER_LOCK, RecoveryHarness, entry_count, when_done
+from builders.recovery import ALICE, BOB, OTHER_LOCK, RecoveryHarness, after_step, expected_entry_count
 from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock, RecoveryState
 from etcd_dr.errors import (
     Busy,
@@ -24,11 +24,11 @@ from etcd_dr.workflows.journal.status import read_recoveries
 from etcd_dr.workflows.journal.store import StoreJournal
 from etcd_dr.workflows.markers import read_combined_marker
 from etcd_dr.workflows.snapshots.catalog import read_catalog
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.object_store import FakeObjectStore
-from fakes.signers import Person, signatures_of
+from fakes.signers import SigningUser, make_signatures
 
-THIRD_LOCK = RecoveryLock(recovery_id="20260820T050000Z-00000000000c", by=ALICE, place="/state", since=MORNING)
+THIRD_LOCK = RecoveryLock(recovery_id="20260820T050000Z-00000000000c", by=ALICE, place="/state", since=START_TIME)
 
 
 @pytest.fixture
@@ -40,11 +40,11 @@ def recovery(recovery: RecoveryHarness) -> RecoveryHarness:
 
 
 def disconnect(store: FakeObjectStore) -> None:
-    store.faults.is_gone = True
+    store.faults.is_unreachable = True
 
 
 def reconnect(store: FakeObjectStore) -> None:
-    store.faults.is_gone = False
+    store.faults.is_unreachable = False
 
 
 def empty(store: FakeObjectStore) -> None:
@@ -54,11 +54,11 @@ def empty(store: FakeObjectStore) -> None:
 
 def overwrite_everything(store: FakeObjectStore) -> None:
     for key in [*store.keys, "backups/v1/prod/recoveries/lock.json"]:
-        store.plant(key, b"damaged")
+        store.add_object(key, b"damaged")
 
 
 def deny_access(store: FakeObjectStore) -> None:
-    store.close_folder("backups/", StoreDenied("access denied"))
+    store.fail_prefix("backups/", StoreDenied("access denied"))
 
 
 def break_downloads(store: FakeObjectStore) -> None:
@@ -69,14 +69,14 @@ def test_every_store_gets_the_lock_the_journal_and_the_new_cluster_id(recovery: 
     locks = []
 
     outcome = recovery.run(
-        on_entry=when_done("fetch-snapshot", lambda: locks.extend(map(read_lock, recovery.combined_archive.per_store)))
+        on_entry=after_step("fetch-snapshot", lambda: locks.extend(map(read_lock, recovery.combined_archive.per_store)))
     )
 
     assert outcome.warnings == ()
     assert [lock.recovery_id for lock in locks] == [recovery.plan.recovery_id] * 2
     for store in recovery.combined_archive.per_store:
         assert read_lock(store) is None
-        assert recovery.journal_length(store) == entry_count(recovery.plan)
+        assert recovery.journal_length(store) == expected_entry_count(recovery.plan)
         assert recovery.plan.expected.cluster_id in read_marker(store).etcd_cluster_ids
 
 
@@ -110,7 +110,7 @@ def test_store_that_fails_partway_is_tried_again_only_at_the_end(recovery: Recov
         disconnect(recovery.store)
         recovery.store.calls.clear()
 
-    outcome = recovery.run(on_entry=when_done("fetch-snapshot", fail))
+    outcome = recovery.run(on_entry=after_step("fetch-snapshot", fail))
 
     assert outcome.state == RecoveryState.FINISHED
     assert outcome.lag == 0
@@ -119,11 +119,11 @@ def test_store_that_fails_partway_is_tried_again_only_at_the_end(recovery: Recov
 
 def test_store_that_returns_before_the_end_is_updated_and_unlocked(recovery: RecoveryHarness) -> None:
     def interrupt(entry):
-        recovery.store.faults.is_gone = entry.number < 5
+        recovery.store.faults.is_unreachable = entry.number < 5
 
     recovery.run(on_entry=interrupt)
 
-    assert recovery.journal_length(recovery.main_archive) == entry_count(recovery.plan)
+    assert recovery.journal_length(recovery.main_archive) == expected_entry_count(recovery.plan)
     assert read_lock(recovery.main_archive) is None
 
 
@@ -200,7 +200,7 @@ def test_losing_the_race_for_the_second_store_releases_the_first(
 
 def test_recoveries_that_locked_different_stores_can_be_aborted_with_take_over(recovery: RecoveryHarness) -> None:
     disconnect(recovery.offsite_store)
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
     reconnect(recovery.offsite_store)
     acquire_lock(recovery.offsite_archive, OTHER_LOCK)
 
@@ -217,14 +217,14 @@ def test_recoveries_that_locked_different_stores_can_be_aborted_with_take_over(r
 def test_another_machine_resumes_from_the_copy(
     recovery: RecoveryHarness, fail: Callable[[FakeObjectStore], None]
 ) -> None:
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
     fail(recovery.store)
 
     assert recovery.take_over().state is RecoveryState.FINISHED
 
 
 def test_another_machine_aborts_from_the_copy(recovery: RecoveryHarness) -> None:
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
     disconnect(recovery.store)
 
     outcome = recovery.abort(ports=recovery.recovery_ports(state="office"), by=BOB, take_over=True)
@@ -234,9 +234,9 @@ def test_another_machine_aborts_from_the_copy(recovery: RecoveryHarness) -> None
 
 
 def test_unsigned_journal_in_the_copy_is_rejected(recovery: RecoveryHarness, tmp_path: Path) -> None:
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
     disconnect(recovery.store)
-    recovery.offsite_store.signatures = signatures_of(tmp_path, trusting=[Person(tmp_path, "owner")])
+    recovery.offsite_store.signatures = make_signatures(tmp_path, trusting=[SigningUser(tmp_path, "owner")])
 
     with pytest.raises(RecoveryNotVouched):
         recovery.take_over()
@@ -254,7 +254,7 @@ def test_stops_if_another_run_writes_to_the_journal_in_any_store(recovery: Recov
 @pytest.fixture
 def recovered(recovery: RecoveryHarness) -> RecoveryHarness:
     """A cluster whose main store was down when its recovery finished."""
-    recovery.run(on_entry=when_done("fetch-snapshot", lambda: disconnect(recovery.store)))
+    recovery.run(on_entry=after_step("fetch-snapshot", lambda: disconnect(recovery.store)))
     reconnect(recovery.store)
     assert read_lock(recovery.main_archive) is not None
     return recovery
@@ -279,7 +279,7 @@ def test_resuming_a_finished_recovery_cleans_up_the_store_that_was_down(recovere
     recovered.resume(state="office", by=BOB)
 
     assert read_lock(recovered.main_archive) is None
-    assert recovered.journal_length(recovered.main_archive) == entry_count(recovered.plan)
+    assert recovered.journal_length(recovered.main_archive) == expected_entry_count(recovered.plan)
 
 
 @pytest.mark.parametrize("fail", [disconnect, empty])
@@ -292,11 +292,11 @@ def test_fetch_jobs_use_the_copy_if_the_main_store_fails_after_the_download(
         urls.append(download.presigned.url)
         return 1
 
-    for node in recovery.plane.nodes:
+    for node in recovery.control_plane.nodes:
         node.min_fetch_bytes = 0
         node.place_fetched = place_fetched
 
-    recovery.run(on_entry=when_done("fetch-snapshot", lambda: fail(recovery.store)))
+    recovery.run(on_entry=after_step("fetch-snapshot", lambda: fail(recovery.store)))
 
     assert [recovery.offsite_archive.layout.data(recovery.snapshot.id) in url for url in urls] == [True] * 3
 
@@ -322,7 +322,7 @@ def test_recovery_is_taken_over_and_finished_with_only_an_immutable_store(
 ) -> None:
     make_immutable(recovery.offsite_store, monkeypatch)
     disconnect(recovery.store)
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
 
     outcome = recovery.take_over()
 
@@ -346,7 +346,7 @@ def test_immutable_store_can_be_locked_again(recovery: RecoveryHarness, monkeypa
 
 def test_take_over_does_not_resume_while_another_recovery_holds_a_store(recovery: RecoveryHarness) -> None:
     disconnect(recovery.offsite_store)
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
     reconnect(recovery.offsite_store)
     acquire_lock(recovery.offsite_archive, OTHER_LOCK)
 
@@ -362,8 +362,8 @@ def start_abort_in_the_copy(recovery: RecoveryHarness) -> None:
 
 
 def test_takeover_supersedes_the_longer_journal_of_the_earlier_run(recovery: RecoveryHarness, tmp_path: Path) -> None:
-    recovery.plane.node("cp2").vanish("place_data")
-    recovery.fail(on_entry=when_done("fetch-snapshot", lambda: disconnect(recovery.offsite_store)))
+    recovery.control_plane.node("cp2").drop_connection("place_data")
+    recovery.run_expecting_failure(on_entry=after_step("fetch-snapshot", lambda: disconnect(recovery.offsite_store)))
     reconnect(recovery.offsite_store)
     start_abort_in_the_copy(recovery)
 
@@ -377,7 +377,7 @@ def test_takeover_supersedes_the_longer_journal_of_the_earlier_run(recovery: Rec
 
 def test_stops_if_it_was_taken_over_in_a_store_that_it_could_not_reach(recovery: RecoveryHarness) -> None:
     def interrupt(entry):
-        recovery.offsite_store.faults.is_gone = entry.number < 5
+        recovery.offsite_store.faults.is_unreachable = entry.number < 5
         if entry.number == 5:
             start_abort_in_the_copy(recovery)
             recovery.clock.advance(600)
@@ -395,7 +395,7 @@ def test_warns_if_a_store_is_unlocked_but_its_journal_is_incomplete(
         raise StoreFull("quota exceeded")
 
     outcome = recovery.run(
-        on_entry=when_done("fetch-snapshot", lambda: monkeypatch.setattr(recovery.offsite_store, "put", reject))
+        on_entry=after_step("fetch-snapshot", lambda: monkeypatch.setattr(recovery.offsite_store, "put", reject))
     )
 
     [warning] = outcome.warnings
@@ -404,7 +404,7 @@ def test_warns_if_a_store_is_unlocked_but_its_journal_is_incomplete(
 
 
 def test_abort_warns_that_an_unreachable_store_may_record_more_steps(recovery: RecoveryHarness) -> None:
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
     disconnect(recovery.store)
 
     outcome = recovery.abort(ports=recovery.recovery_ports(state="office"), by=BOB, take_over=True)
@@ -415,8 +415,8 @@ def test_abort_warns_that_an_unreachable_store_may_record_more_steps(recovery: R
 def test_damaged_journal_is_reported_if_another_store_is_used_instead(
     recovery: RecoveryHarness, tmp_path: Path
 ) -> None:
-    recovery.stop_at("place_data")
-    recovery.store.plant(max(key for key in recovery.store.keys if "/journal/" in key), b"damaged")
+    recovery.run_until_node_fails("place_data")
+    recovery.store.add_object(max(key for key in recovery.store.keys if "/journal/" in key), b"damaged")
 
     entries = recovery_journal(recovery.combined_archive, "prod", state_dir=tmp_path / "office").entries(
         recovery.plan.recovery_id

@@ -27,7 +27,7 @@ def make_copy_foreign(recovery: RecoveryHarness) -> None:
             recovery.offsite_store.lose(key)
     own = recovery.snapshot.manifest
     other = own.replace(id=own.id[:-4] + "ffff")
-    recovery.offsite_store.plant(
+    recovery.offsite_store.add_object(
         recovery.offsite_archive.layout.data(other.snapshot_id),
         recovery.store.body(recovery.main_archive.layout.data(own.snapshot_id)),
     )
@@ -61,14 +61,14 @@ def test_later_run_does_not_write_to_the_foreign_copy(
     recovery: RecoveryHarness, finish: Callable[[RecoveryHarness], RecoveryOutcome]
 ) -> None:
     make_copy_foreign(recovery)
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
 
     assert finish(recovery).state.is_terminal
     assert writes_to_copy(recovery) == []
 
 
 def test_journal_that_was_started_in_the_copy_is_completed(recovery: RecoveryHarness) -> None:
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
     make_copy_foreign(recovery)
 
     recovery.take_over()

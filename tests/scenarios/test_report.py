@@ -16,8 +16,8 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.web.monthly_report import render_report
 from etcd_dr.workflows.readiness.report import read_month
-from fakes.catalog import moment, snapshot
-from fakes.objectives import drilled
+from fakes.catalog import snapshot, utc_time
+from fakes.objectives import with_passed_drill
 from scenarios.documented_json import differences, examples
 
 HOUR = timedelta(hours=1)
@@ -30,13 +30,13 @@ SNAPSHOT = snapshot("2026-10-14 23:00", plain=b"x")
 
 def env_with_hourly_backups(start: str, end: str, *outages: tuple[str, str]) -> FakeEnvironment:
     """Store hourly snapshots except during the outages, then prune to one per day. The current date is November 12."""
-    env = FakeEnvironment(now=moment("2026-11-12 09:00"))
-    marker = ClusterMarker(cluster="prod", etcd_cluster_ids=("1",), created_at=moment(start), created_by="operator")
-    env.store.plant(env.layout.marker, canonical_json(marker))
-    for hour in range((moment(end) - moment(start)) // HOUR):
-        taken_at = moment(start) + hour * HOUR
-        if not any(moment(since) < taken_at < moment(until) for since, until in outages):
-            env.plant(snapshot(taken_at, plain=b"x"))
+    env = FakeEnvironment(now=utc_time("2026-11-12 09:00"))
+    marker = ClusterMarker(cluster="prod", etcd_cluster_ids=("1",), created_at=utc_time(start), created_by="operator")
+    env.store.add_object(env.layout.marker, canonical_json(marker))
+    for hour in range((utc_time(end) - utc_time(start)) // HOUR):
+        taken_at = utc_time(start) + hour * HOUR
+        if not any(utc_time(since) < taken_at < utc_time(until) for since, until in outages):
+            env.add_stored_snapshot(snapshot(taken_at, plain=b"x"))
     env.apply_retention(RetentionPolicy(keep_daily=60))
     return env
 
@@ -46,9 +46,9 @@ def build_report(env: FakeEnvironment, month: Month) -> MonthlyReport:
 
 
 def snapshot_drilled_at(at: str, *, seconds: float, result: VerificationResult = VerificationResult.PASSED) -> Snapshot:
-    *verifications, drill = drilled(SNAPSHOT, seconds=seconds).verifications
+    *verifications, drill = with_passed_drill(SNAPSHOT, seconds=seconds).verifications
     return Snapshot.of(
-        SNAPSHOT.manifest, (*verifications, drill.replace(at=moment(at), result=result, detail="it does not start"))
+        SNAPSHOT.manifest, (*verifications, drill.replace(at=utc_time(at), result=result, detail="it does not start"))
     )
 
 
@@ -61,15 +61,15 @@ def test_reports_complete_gaps_but_counts_only_the_time_within_the_month() -> No
         ("2026-10-24 22:00", "2026-10-25 05:00"),
         ("2026-10-31 20:00", "2026-11-01 08:00"),
     )
-    env.plant(snapshot_drilled_at("2026-10-15 09:00", seconds=200))
+    env.add_stored_snapshot(snapshot_drilled_at("2026-10-15 09:00", seconds=200))
     month = Month(2026, 10, "Europe/Berlin")
 
     report = build_report(env, month)
 
     assert [(gap.start, gap.end, gap.length / HOUR) for gap in report.gaps] == [
-        (moment("2026-09-30 20:00"), moment("2026-10-01 04:00"), 6),
-        (moment("2026-10-25 00:00"), moment("2026-10-25 05:00"), 5),
-        (moment("2026-10-31 22:00"), moment("2026-11-01 08:00"), 1),
+        (utc_time("2026-09-30 20:00"), utc_time("2026-10-01 04:00"), 6),
+        (utc_time("2026-10-25 00:00"), utc_time("2026-10-25 05:00"), 5),
+        (utc_time("2026-10-31 22:00"), utc_time("2026-11-01 08:00"), 1),
     ]
     assert report.history.missed / HOUR == 12
     assert report.history.until - report.history.since == month.end - month.start
@@ -101,8 +101,8 @@ def test_reports_complete_gaps_but_counts_only_the_time_within_the_month() -> No
 
 def test_reports_every_drill_of_a_snapshot() -> None:
     env = env_with_hourly_backups("2026-10-14 20:00", "2026-10-15 04:00")
-    env.plant(snapshot_drilled_at("2026-10-15 08:00", seconds=1000, result=VerificationResult.FAILED))
-    env.plant(snapshot_drilled_at("2026-10-15 09:00", seconds=200))
+    env.add_stored_snapshot(snapshot_drilled_at("2026-10-15 08:00", seconds=1000, result=VerificationResult.FAILED))
+    env.add_stored_snapshot(snapshot_drilled_at("2026-10-15 09:00", seconds=200))
 
     report = build_report(env, Month(2026, 10))
 
@@ -117,7 +117,7 @@ def test_periods_without_removal_records_are_unknown_rather_than_gaps() -> None:
         if key.startswith(env.layout.removed):
             env.store.lose(key)
         elif key.endswith("manifest.json"):
-            env.store.plant(key, env.store.get(key, limit_bytes=1 << 20).replace(b'"previous":[],', b""))
+            env.store.add_object(key, env.store.get(key, limit_bytes=1 << 20).replace(b'"previous":[],', b""))
 
     report = build_report(env, Month(2026, 9))
 
@@ -130,7 +130,7 @@ def test_escapes_text_from_the_store_in_html_but_not_in_json() -> None:
     """Write access to the bucket must not allow injecting markup into an audit report."""
     env = env_with_hourly_backups("2026-10-14 20:00", "2026-10-15 00:00")
     malicious = "<script>alert(1)</script>\x1b[2J\u202e"
-    env.plant(
+    env.add_stored_snapshot(
         Snapshot.of(
             SNAPSHOT.manifest.replace(source=SNAPSHOT.manifest.source.replace(etcd_version=malicious)),
             SNAPSHOT.verifications,

@@ -16,8 +16,8 @@ from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from etcd_dr.operator.requests import RequestDependencies, RequestWatch
 from etcd_dr.operator.status import StatusBoard
 from fakes.leadership import FakeLeadership
+from fakes.polling import eventually
 from fakes.request_api import FakeRequestApi
-from fakes.until import until
 
 API_UNREACHABLE = ApiUnreachable("connection refused", subject="https://api")
 
@@ -64,7 +64,7 @@ def request_snapshot(api: FakeRequestApi, name: str) -> RequestResource:
 
 def wait_for_requests(watch: RequestWatch, changed: Event, names: set[str]) -> None:
     """Wait until the watch has signaled a change and has cached exactly these requests."""
-    until(lambda: changed.is_set() and {resource.name for resource in watch.resources()} == names)
+    eventually(lambda: changed.is_set() and {resource.name for resource in watch.resources()} == names)
     changed.clear()
 
 
@@ -88,9 +88,9 @@ def test_follows_changes_and_lists_again_if_the_history_has_expired(
 
     with api._mutex:
         request_snapshot(api, "third")
-        api.forget_history()
+        api.expire_history()
     wait_for_requests(watch, changed, {"second", "third"})
-    assert env.events.of("requests.unheard") == []
+    assert env.events.named("requests.unheard") == []
 
 
 @pytest.mark.parametrize(
@@ -109,14 +109,14 @@ def test_logs_a_failure_once_and_recovers(
     request_snapshot(api, "waiting")
     api.failure = error
     watch.start()
-    until(lambda: api.failures_met >= 2)
+    eventually(lambda: api.failed_calls >= 2)
     assert followed_metric(registry) == 0
 
     api.failure = None
 
     wait_for_requests(watch, changed, {"waiting"})
-    until(lambda: env.events.of("requests.heard_again") and followed_metric(registry) == 1)
-    [event] = env.events.of("requests.unheard")
+    eventually(lambda: env.events.named("requests.heard_again") and followed_metric(registry) == 1)
+    [event] = env.events.named("requests.unheard")
     assert ("bug" in str(event.fields.get("next_step"))) is is_bug
 
 

@@ -30,7 +30,7 @@ from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from etcd_dr.operator.requests import RequestController, RequestDependencies
 from etcd_dr.ports.context import Cancellation
 from fakes.request_api import FakeRequestApi
-from fakes.toolset import GivenToolset
+from fakes.toolset import FakeToolset
 
 TTL = timedelta(days=1)
 API_UNREACHABLE = ApiUnreachable("connection refused", subject="https://api")
@@ -101,7 +101,7 @@ class RequestDriver:
         """Call `action` when the next snapshot starts, after its request has been claimed."""
         operator = self._operator
 
-        def tools(cancellation: Cancellation) -> GivenToolset:
+        def tools(cancellation: Cancellation) -> FakeToolset:
             operator.scope.tools = operator.tools
             action()
             return operator.tools(cancellation)
@@ -144,7 +144,7 @@ def request_drill(api: FakeRequestApi, *, selector: str = "") -> RequestResource
 
 def bump_resource_version(api: FakeRequestApi, request: RequestResource) -> None:
     """Simulate an unrelated edit, such as a new label."""
-    api.replace_as_it_is(api.now(request))
+    api.store_unvalidated(api.current(request))
 
 
 def snapshot_resource_names(api: FakeRequestApi) -> list[str]:
@@ -222,7 +222,7 @@ def test_repeated_reconciliation_and_edits_do_not_rerun_a_request(
     bump_resource_version(api, request)
     driver.run(rounds=4)
 
-    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert_completed(operator, api.current(request), snapshot_count=1)
 
 
 def test_lagging_watch_does_not_rerun_a_request(
@@ -234,7 +234,7 @@ def test_lagging_watch_does_not_rerun_a_request(
     driver.reconcile()
     driver.reconcile()
 
-    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert_completed(operator, api.current(request), snapshot_count=1)
 
 
 def test_skips_a_request_that_another_process_claims_first(
@@ -246,7 +246,7 @@ def test_skips_a_request_that_another_process_claims_first(
 
     driver.reconcile()
 
-    request = api.now(request)
+    request = api.current(request)
     assert request.phase is RequestPhase.RUNNING
     assert request.claimed_by == "other-process"
     assert request.failure is None
@@ -261,7 +261,7 @@ def test_runs_a_request_if_the_response_to_its_own_claim_was_lost(
 
     driver.run()
 
-    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert_completed(operator, api.current(request), snapshot_count=1)
 
 
 def test_reports_the_result_if_the_request_is_edited_while_it_runs(
@@ -272,21 +272,21 @@ def test_reports_the_result_if_the_request_is_edited_while_it_runs(
 
     driver.run()
 
-    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert_completed(operator, api.current(request), snapshot_count=1)
 
 
 def test_recreated_request_with_the_same_name_gets_its_own_snapshot(
     operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
 ) -> None:
     original = request_snapshot(api)
-    driver.during_next_snapshot(lambda: api.delete(api.now(original)))
+    driver.during_next_snapshot(lambda: api.delete(api.current(original)))
     driver.run(rounds=1)
 
     recreated = request_snapshot(api, original.name)
     operator.clock.advance(60)
     driver.run()
 
-    assert_completed(operator, api.now(recreated), snapshot_count=2)
+    assert_completed(operator, api.current(recreated), snapshot_count=2)
 
 
 def test_crash_after_the_commit_is_resolved_from_the_store(
@@ -300,7 +300,7 @@ def test_crash_after_the_commit_is_resolved_from_the_store(
     api.failure = None
     driver.run()
 
-    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert_completed(operator, api.current(request), snapshot_count=1)
 
 
 def test_crash_before_the_commit_fails_the_request(
@@ -311,7 +311,7 @@ def test_crash_before_the_commit_fails_the_request(
 
     driver.run()
 
-    assert_failed(api.now(request), code="interrupted")
+    assert_failed(api.current(request), code="interrupted")
     assert operator.catalog.snapshots == ()
 
 
@@ -323,8 +323,8 @@ def test_shutdown_returns_a_running_request_to_pending(
 
     driver.run(rounds=1)
 
-    assert api.now(request).phase is RequestPhase.PENDING
-    assert api.now(request).failure is None
+    assert api.current(request).phase is RequestPhase.PENDING
+    assert api.current(request).failure is None
     assert operator.catalog.snapshots == ()
 
 
@@ -338,7 +338,7 @@ def test_next_process_runs_a_request_that_was_released_at_shutdown(
     driver.restart()
     driver.run()
 
-    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert_completed(operator, api.current(request), snapshot_count=1)
 
 
 def test_failed_request_reports_the_error_code(
@@ -349,7 +349,7 @@ def test_failed_request_reports_the_error_code(
 
     driver.run()
 
-    assert_failed(api.now(request), code="etcd.no_usable_member")
+    assert_failed(api.current(request), code="etcd.no_usable_member")
     assert operator.catalog.snapshots == ()
     assert operator.metric("etcd_dr_snapshot_total", result="failure") == 1
 
@@ -379,7 +379,7 @@ def test_rejects_an_invalid_spec_that_the_api_server_did_not_validate(
     api: FakeRequestApi, driver: RequestDriver
 ) -> None:
     request = request_snapshot(api)
-    api.replace_as_it_is(replace(request, malformed="spec.pin is not a boolean"))
+    api.store_unvalidated(replace(request, malformed="spec.pin is not a boolean"))
 
     driver.run()
 
@@ -393,13 +393,13 @@ def test_reports_the_result_after_an_api_outage(
     driver.fail_api_during_next_snapshot(API_UNREACHABLE)
     driver.run(rounds=1)
     driver.reconcile()
-    assert api.now(request).phase is RequestPhase.RUNNING
+    assert api.current(request).phase is RequestPhase.RUNNING
     assert operator.metric("etcd_dr_requests_unreported") == 1
 
     api.failure = None
     driver.run()
 
-    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert_completed(operator, api.current(request), snapshot_count=1)
     assert operator.metric("etcd_dr_requests_unreported") == 0
 
 
@@ -426,8 +426,8 @@ def test_failed_claim_is_logged_and_retried(
     api.failure = None
     driver.run()
 
-    assert_completed(operator, api.now(request), snapshot_count=1)
-    assert expected_text in str(operator.events.of("request.waits")[0].fields[log_field])
+    assert_completed(operator, api.current(request), snapshot_count=1)
+    assert expected_text in str(operator.events.named("request.waits")[0].fields[log_field])
 
 
 def test_unexpected_error_in_the_status_update_is_logged_and_retried(
@@ -441,8 +441,8 @@ def test_unexpected_error_in_the_status_update_is_logged_and_retried(
     api.failure = None
     driver.run()
 
-    assert_completed(operator, api.now(request), snapshot_count=1)
-    assert "bug" in str(operator.events.of("request.waits")[0].fields["next_step"])
+    assert_completed(operator, api.current(request), snapshot_count=1)
+    assert "bug" in str(operator.events.named("request.waits")[0].fields["next_step"])
 
 
 def test_deletes_a_finished_request_after_its_ttl_but_keeps_the_snapshot(
@@ -470,12 +470,12 @@ def test_later_drill_updates_only_the_verification_level_of_a_request(
 ) -> None:
     request = request_snapshot(api)
     driver.run()
-    before = api.now(request)
+    before = api.current(request)
 
     request_drill(api)
     driver.run(rounds=3)
 
-    after = api.now(request)
+    after = api.current(request)
     assert after.result.proven == "restorable"
     assert after.phase is before.phase
     assert after.finished_at == before.finished_at
@@ -488,7 +488,7 @@ def test_each_of_the_three_newest_snapshots_has_exactly_one_resource(
     operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
 ) -> None:
     for _ in range(5):
-        operator.take()
+        operator.take_snapshot()
     request = request_snapshot(api)
     operator.clock.advance(60)
 
@@ -501,7 +501,7 @@ def test_records_are_a_cache_of_the_store(
     operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
 ) -> None:
     for _ in range(3):
-        operator.take()
+        operator.take_snapshot()
     operator.controller.refresh()
     driver.run()
     records = api.list(RequestKind.SNAPSHOT).requests
@@ -536,13 +536,13 @@ def test_records_are_a_cache_of_the_store(
 def test_drill_request_restores_the_stored_snapshot(
     operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
 ) -> None:
-    operator.take()
+    operator.take_snapshot()
     request = request_drill(api)
 
     driver.run()
 
     status = api.statuses[request.name]
-    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert_completed(operator, api.current(request), snapshot_count=1)
     assert status.result.result == "passed"
     assert status.result.rto_seconds is not None
     assert operator.drill_origins() == [VerificationOrigin.STORED_OBJECT]
@@ -552,14 +552,14 @@ def test_drill_request_restores_the_stored_snapshot(
 def test_drill_request_completes_even_if_the_result_cannot_be_stored(
     operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
 ) -> None:
-    operator.take()
+    operator.take_snapshot()
     operator.store.fail("put", StoreFull("quota exceeded"))
     request = request_drill(api)
 
     driver.run()
 
     status = api.statuses[request.name]
-    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert_completed(operator, api.current(request), snapshot_count=1)
     assert status.result.result == "passed"
     assert status.result.rto_seconds is not None
     assert operator.drill_origins() == []
@@ -569,7 +569,7 @@ def test_drill_request_completes_even_if_the_result_cannot_be_stored(
 def test_drill_request_takes_a_new_snapshot_without_an_identity(
     operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
 ) -> None:
-    operator.take()
+    operator.take_snapshot()
     operator.remove_identity()
     operator.clock.advance(60)
     request = request_drill(api)
@@ -577,7 +577,7 @@ def test_drill_request_takes_a_new_snapshot_without_an_identity(
     driver.run()
 
     status = api.statuses[request.name]
-    assert_completed(operator, api.now(request), snapshot_count=2)
+    assert_completed(operator, api.current(request), snapshot_count=2)
     assert status.result.result == "passed"
     assert operator.drill_origins() == [VerificationOrigin.SCRATCH]
     assert not reports_unsaved_result(status)
@@ -592,5 +592,5 @@ def test_drill_request_for_an_unknown_snapshot_fails(
 
     driver.run()
 
-    assert_failed(api.now(request), code="snapshot.not_found")
+    assert_failed(api.current(request), code="snapshot.not_found")
     assert len(operator.catalog.snapshots) == 1

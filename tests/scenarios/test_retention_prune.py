@@ -31,11 +31,11 @@ from etcd_dr.workflows.snapshots.removal import (
 )
 from etcd_dr.workflows.snapshots.retention import RetentionOutcome
 from etcd_dr.workflows.snapshots.sweep import SweepOutcome, sweep_uploads
-from fakes.catalog import moment, snapshot
+from fakes.catalog import snapshot, utc_time
 from fakes.object_store import FakeObjectStore
 
 DAY = timedelta(days=1)
-NOON = moment("2026-08-20 12:00")
+NOON = utc_time("2026-08-20 12:00")
 LOCK_EXPIRY = NOON + 30 * DAY
 KEEP_TWO = RetentionPolicy(keep_daily=2)
 
@@ -55,7 +55,7 @@ def empty_env() -> FakeEnvironment:
 def env(empty_env: FakeEnvironment) -> FakeEnvironment:
     """A store with one verified snapshot per day from August 17 to 20."""
     for daily in SNAPSHOTS:
-        empty_env.plant(daily)
+        empty_env.add_stored_snapshot(daily)
     return empty_env
 
 
@@ -119,7 +119,7 @@ def test_removes_the_snapshots_that_the_policy_does_not_keep(env: FakeEnvironmen
     assert_removed_only(env, outcome, [AUG_17, AUG_18])
     assert locked_ids(outcome) == []
     assert outcome.failure is None
-    assert env.events.of("retention.applied")
+    assert env.events.named("retention.applied")
 
 
 OLDEST_SNAPSHOT_KEYS = [
@@ -138,7 +138,7 @@ def test_keeps_a_snapshot_with_a_locked_object(env: FakeEnvironment, key: str) -
     assert locked_ids(outcome) == [AUG_17.id]
     assert outcome.locked[0].lock.until == LOCK_EXPIRY
     assert outcome.failure is None
-    assert env.events.of("retention.locked")[0].fields["locked_until"] == format_rfc3339_exact(LOCK_EXPIRY)
+    assert env.events.named("retention.locked")[0].fields["locked_until"] == format_rfc3339_exact(LOCK_EXPIRY)
 
 
 def test_ignores_an_expired_lock(env: FakeEnvironment) -> None:
@@ -149,7 +149,7 @@ def test_ignores_an_expired_lock(env: FakeEnvironment) -> None:
     assert_removed_only(env, outcome, [AUG_17, AUG_18])
     assert locked_ids(outcome) == []
     assert outcome.failure is None
-    assert env.events.of("retention.applied")
+    assert env.events.named("retention.applied")
 
 
 @pytest.mark.parametrize("key", OLDEST_SNAPSHOT_KEYS)
@@ -162,7 +162,7 @@ def test_keeps_a_snapshot_with_an_object_under_legal_hold(env: FakeEnvironment, 
     assert_removed_only(env, outcome, [AUG_18])
     assert locked_ids(outcome) == [AUG_17.id]
     assert outcome.failure is None
-    assert env.events.of("retention.locked")
+    assert env.events.named("retention.locked")
 
 
 def test_continues_after_a_denied_deletion(env: FakeEnvironment) -> None:
@@ -173,18 +173,18 @@ def test_continues_after_a_denied_deletion(env: FakeEnvironment) -> None:
     assert_removed_only(env, outcome, [AUG_18])
     assert locked_ids(outcome) == []
     assert isinstance(outcome.failure, StoreDenied)
-    assert env.events.of("retention.refused")[0].fields["error_code"] == "store.denied"
+    assert env.events.named("retention.refused")[0].fields["error_code"] == "store.denied"
 
 
 def test_snapshot_stays_listed_if_deleting_its_data_is_denied(env: FakeEnvironment) -> None:
-    env.store.refuse_deletion(env.layout.data(AUG_17.id), StoreDenied("not allowed"))
+    env.store.fail_deletion(env.layout.data(AUG_17.id), StoreDenied("not allowed"))
 
     outcome = env.apply_retention(KEEP_TWO)
 
     assert_removed_only(env, outcome, [AUG_18])
     assert locked_ids(outcome) == []
     assert isinstance(outcome.failure, StoreDenied)
-    assert env.events.of("retention.refused")[0].fields["error_code"] == "store.denied"
+    assert env.events.named("retention.refused")[0].fields["error_code"] == "store.denied"
 
 
 def test_deletes_without_removal_records_if_writes_are_denied(env: FakeEnvironment) -> None:
@@ -195,7 +195,7 @@ def test_deletes_without_removal_records_if_writes_are_denied(env: FakeEnvironme
     assert_removed_only(env, outcome, [AUG_17, AUG_18], has_records=False)
     assert locked_ids(outcome) == []
     assert outcome.failure is None
-    assert env.events.of("removal.not_recorded")[0].fields["error_code"] == "store.denied"
+    assert env.events.named("removal.not_recorded")[0].fields["error_code"] == "store.denied"
 
 
 def test_writes_the_removal_record_after_the_deletion_if_the_store_is_full(env: FakeEnvironment) -> None:
@@ -207,7 +207,7 @@ def test_writes_the_removal_record_after_the_deletion_if_the_store_is_full(env: 
     assert_removed_only(env, outcome, [AUG_17, AUG_18])
     assert locked_ids(outcome) == []
     assert outcome.failure is None
-    assert env.events.of("retention.applied")
+    assert env.events.named("retention.applied")
 
 
 def test_full_store_keeps_the_manifest_of_data_under_legal_hold(env: FakeEnvironment) -> None:
@@ -220,12 +220,12 @@ def test_full_store_keeps_the_manifest_of_data_under_legal_hold(env: FakeEnviron
     assert_removed_only(env, outcome, [])
     assert locked_ids(outcome) == [AUG_17.id, AUG_18.id]
     assert outcome.failure is None
-    assert env.events.of("retention.locked")
+    assert env.events.named("retention.locked")
 
 
 def test_respects_a_pin_that_is_added_after_the_catalog_was_read(env: FakeEnvironment) -> None:
     catalog = env.catalog
-    env.store.plant(env.layout.pin(AUG_17.id), b"not even JSON")
+    env.store.add_object(env.layout.pin(AUG_17.id), b"not even JSON")
 
     outcome = env.apply_retention(RetentionPolicy(keep_daily=3), catalog=catalog)
 
@@ -294,11 +294,13 @@ def test_never_deletes_foreign_unreadable_or_uncommitted_snapshots(env: FakeEnvi
     """Another cluster's snapshots are safe under their own prefix, and also if they were copied under ours."""
     own_keys = set(env.store.keys)
     for day in ("2026-08-01", "2026-08-02"):
-        env.plant(snapshot(day, cluster="staging"), layout=ClusterLayout(prefix="backups", cluster="staging"))
-    copied = env.plant(snapshot("2026-08-03", cluster="staging"))
+        env.add_stored_snapshot(
+            snapshot(day, cluster="staging"), layout=ClusterLayout(prefix="backups", cluster="staging")
+        )
+    copied = env.add_stored_snapshot(snapshot("2026-08-03", cluster="staging"))
     broken = "20260101T000000Z-aaaaaaaaaaaa"
-    env.store.plant(f"{env.layout.snapshots}{broken}/manifest.json", b"{")
-    env.store.plant(f"{env.layout.snapshots}20260102T000000Z-bbbbbbbbbbbb/data", b"data")
+    env.store.add_object(f"{env.layout.snapshots}{broken}/manifest.json", b"{")
+    env.store.add_object(f"{env.layout.snapshots}20260102T000000Z-bbbbbbbbbbbb/data", b"data")
     foreign_keys = set(env.store.keys) - own_keys
 
     outcome = env.apply_retention(RetentionPolicy(keep_daily=1))
@@ -345,8 +347,8 @@ def test_cannot_pin_or_unpin_a_missing_snapshot() -> None:
 def test_pin_fails_and_is_removed_if_the_snapshot_is_deleted_concurrently() -> None:
     env = FakeEnvironment(now=NOON)
     env.store = FakeObjectStore(now=env.clock.now, object_lock=True, put_if_absent=False)
-    env.plant(AUG_20)
-    env.store.faults.between_look_and_put = lambda _: env.store.lose(env.layout.manifest(AUG_20.id))
+    env.add_stored_snapshot(AUG_20)
+    env.store.faults.between_check_and_put = lambda _: env.store.lose(env.layout.manifest(AUG_20.id))
 
     with pytest.raises(SnapshotNotFound):
         pin(env, AUG_20)
@@ -360,7 +362,7 @@ def test_delete_removes_all_objects_and_is_idempotent(env: FakeEnvironment) -> N
 
     assert env.stored_snapshot_ids == [AUG_17.id, AUG_18.id, AUG_20.id]
     assert stored_keys(env, AUG_19) == []
-    assert env.events.of("snapshot.deleted")[0].level == "warning"
+    assert env.events.named("snapshot.deleted")[0].level == "warning"
 
 
 @pytest.mark.parametrize(
@@ -369,7 +371,7 @@ def test_delete_removes_all_objects_and_is_idempotent(env: FakeEnvironment) -> N
 )
 def test_deleting_a_protected_snapshot_requires_force(env: FakeEnvironment, target: Snapshot, hint: str) -> None:
     """A newer damaged snapshot is not a replacement. The pin must be read from the store, because `target` is stale."""
-    env.plant(snapshot("2026-08-20 09:00", state="damaged"))
+    env.add_stored_snapshot(snapshot("2026-08-20 09:00", state="damaged"))
     pin(env, AUG_18)
 
     with pytest.raises(UsageError) as caught:
@@ -391,8 +393,8 @@ def test_force_does_not_delete_a_locked_snapshot(env: FakeEnvironment) -> None:
     assert env.store.keys == keys_before
 
 
-OLD = moment("2026-08-19 03:00")
-RECENT = moment("2026-08-20 11:00")
+OLD = utc_time("2026-08-19 03:00")
+RECENT = utc_time("2026-08-20 11:00")
 
 
 def sweep(env: FakeEnvironment, *, dry_run: bool = False) -> SweepOutcome:
@@ -402,13 +404,13 @@ def sweep(env: FakeEnvironment, *, dry_run: bool = False) -> SweepOutcome:
 def add_orphaned_data(env: FakeEnvironment, taken_at: str = "2026-08-19 03:00", *, at: datetime = OLD) -> SnapshotId:
     """Store the data of a snapshot whose process crashed before it wrote the manifest."""
     snapshot_id = snapshot(taken_at).id
-    env.store.plant(env.layout.data(snapshot_id), b"x", modified_at=at)
+    env.store.add_object(env.layout.data(snapshot_id), b"x", modified_at=at)
     return snapshot_id
 
 
 def test_sweep_removes_old_orphaned_data_except_in_a_dry_run(empty_env: FakeEnvironment) -> None:
     snapshot_id = add_orphaned_data(empty_env)
-    empty_env.store.plant(f"{empty_env.layout.verifications(snapshot_id)}stored-x.json", b"x", modified_at=OLD)
+    empty_env.store.add_object(f"{empty_env.layout.verifications(snapshot_id)}stored-x.json", b"x", modified_at=OLD)
 
     preview = sweep(empty_env, dry_run=True)
 
@@ -426,8 +428,8 @@ def test_sweep_removes_old_orphaned_data_except_in_a_dry_run(empty_env: FakeEnvi
 def test_sweep_aborts_only_old_unfinished_uploads(empty_env: FakeEnvironment) -> None:
     """Uploaded parts cost money until they are aborted, but only the age distinguishes them from an active upload."""
     active_key = empty_env.layout.data(add_orphaned_data(empty_env, "2026-08-20 11:00", at=RECENT))
-    empty_env.store.plant_unfinished(active_key, begun_at=RECENT)
-    empty_env.store.plant_unfinished(empty_env.layout.data(snapshot("2026-08-19 03:00").id), begun_at=OLD)
+    empty_env.store.add_unfinished_upload(active_key, started_at=RECENT)
+    empty_env.store.add_unfinished_upload(empty_env.layout.data(snapshot("2026-08-19 03:00").id), started_at=OLD)
 
     outcome = sweep(empty_env)
 
@@ -438,14 +440,14 @@ def test_sweep_aborts_only_old_unfinished_uploads(empty_env: FakeEnvironment) ->
 
 def test_sweep_ignores_snapshots_and_foreign_objects(empty_env: FakeEnvironment) -> None:
     """A folder with a manifest is a snapshot, even if it is old, damaged or unreadable."""
-    empty_env.plant(snapshot("2026-01-01 03:00", state="damaged"))
-    empty_env.store.plant(empty_env.layout.manifest(add_orphaned_data(empty_env)), b"garbled", modified_at=OLD)
+    empty_env.add_stored_snapshot(snapshot("2026-01-01 03:00", state="damaged"))
+    empty_env.store.add_object(empty_env.layout.manifest(add_orphaned_data(empty_env)), b"garbled", modified_at=OLD)
     for key in (
         f"{empty_env.layout.snapshots}notes/readme",
         "backups/v1/staging/snapshots/20260819T030000Z-0123456789ab/data",
     ):
-        empty_env.store.plant(key, b"x", modified_at=OLD)
-        empty_env.store.plant_unfinished(key, begun_at=OLD)
+        empty_env.store.add_object(key, b"x", modified_at=OLD)
+        empty_env.store.add_unfinished_upload(key, started_at=OLD)
     before = empty_env.store.keys
 
     assert sweep(empty_env) == SweepOutcome((), (), ())
@@ -459,7 +461,7 @@ def test_sweep_keeps_a_snapshot_that_is_committed_after_the_listing(empty_env: F
 
     def list_then_commit(prefix: str) -> object:
         entries = list(original_list(prefix))
-        empty_env.store.plant(empty_env.layout.manifest(snapshot_id), b"{}")
+        empty_env.store.add_object(empty_env.layout.manifest(snapshot_id), b"{}")
         return iter(entries)
 
     empty_env.store.list = list_then_commit  # type: ignore[method-assign, assignment]
@@ -471,7 +473,7 @@ def test_sweep_keeps_a_snapshot_that_is_committed_after_the_listing(empty_env: F
 def test_sweep_reports_a_locked_leftover_and_continues(empty_env: FakeEnvironment) -> None:
     locked = add_orphaned_data(empty_env, "2026-08-18 03:00")
     other = add_orphaned_data(empty_env)
-    empty_env.store.lock(empty_env.layout.data(locked), until=moment("2026-12-01 00:00"))
+    empty_env.store.lock(empty_env.layout.data(locked), until=utc_time("2026-12-01 00:00"))
 
     outcome = sweep(empty_env)
 

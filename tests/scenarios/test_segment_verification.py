@@ -9,7 +9,7 @@ import pytest
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.errors import StoreFull
 from fakes.leadership import FakeLeadership
-from fakes.signers import Person, signatures_of
+from fakes.signers import SigningUser, make_signatures
 from scenarios.copied_cluster import running_cluster
 from scenarios.operator_with_copies import OperatorWithCopies
 
@@ -22,7 +22,7 @@ TINY_FRACTION = 1e-12  # The rotation never reaches a segment.
 def operator(tmp_path: Path, request: pytest.FixtureRequest) -> OperatorWithCopies:
     operator = OperatorWithCopies(tmp_path)
     if request.param == "signed":
-        owner = Person(tmp_path, "owner")
+        owner = SigningUser(tmp_path, "owner")
         for store in operator.stores.values():
             store.signatures = owner.signatures(trusting=[owner])
     operator.restart(changes=RECORDING)
@@ -32,7 +32,7 @@ def operator(tmp_path: Path, request: pytest.FixtureRequest) -> OperatorWithCopi
 
 def record_garbage(operator: OperatorWithCopies) -> str:
     key = operator.record_segment().key(operator.layout)
-    operator.stores["main"].plant(key, b"garbage")
+    operator.stores["main"].add_object(key, b"garbage")
     return key
 
 
@@ -94,7 +94,7 @@ def test_header_with_an_invalid_signature_is_reported_in_the_next_run(operator: 
     operator.verify()
     key = operator.record_segment().key(operator.layout)
     store = operator.stores["main"]
-    store.plant(key, store.body(key).replace(b"prod", b"edited", 1))
+    store.add_object(key, store.body(key).replace(b"prod", b"edited", 1))
 
     operator.verify()
 
@@ -108,7 +108,7 @@ def test_segment_from_before_the_current_signing_key_is_not_damage(
 ) -> None:
     store = operator.stores["main"]
     current = store.signatures
-    store.signatures = signatures_of(tmp_path, signing=Person(tmp_path, "old") if has_old_key else None)
+    store.signatures = make_signatures(tmp_path, signing=SigningUser(tmp_path, "old") if has_old_key else None)
     operator.record_segment()
     store.signatures = current
 
@@ -118,9 +118,9 @@ def test_segment_from_before_the_current_signing_key_is_not_damage(
 
 
 def test_verify_command_reports_an_overwritten_segment_if_signatures_are_required(tmp_path: Path) -> None:
-    owner = Person(tmp_path, "owner")
+    owner = SigningUser(tmp_path, "owner")
     with running_cluster(tmp_path) as cluster:
-        cluster.config["trust"] = {"signers": [owner.line], "signing_key": str(owner.key_file)}
+        cluster.config["trust"] = {"signers": [owner.public_key_line], "signing_key": str(owner.key_file)}
         cluster.save()
         segment = tmp_path / "main" / cluster.record_change()
         segment.write_bytes(b"garbage")

@@ -12,9 +12,9 @@ import pytest
 
 from builders.command_line import CommandLine
 from etcd_dr.errors import ConfigError, UsageError
-from fakes.signers import Person
-from scenarios.bucket_world import saved_file
+from fakes.signers import SigningUser
 from scenarios.documented_json import differences, examples
+from scenarios.signed_store import write_snapshot_file
 
 CONFIG = """
 stores: [{name: main, directory: {path: %s/store}}]
@@ -44,7 +44,7 @@ def generate_signing_key(cli: CommandLine, name: str) -> tuple[Path, str]:
 
 def import_snapshot(cli: CommandLine, id_prefix: str, *arguments: object) -> dict[str, Any]:
     """Import a snapshot and return its JSON result. `id_prefix` is a time in January."""
-    file = saved_file(cli.directory / f"{id_prefix}.db", 10 + int(id_prefix[6:8]))
+    file = write_snapshot_file(cli.directory / f"{id_prefix}.db", 10 + int(id_prefix[6:8]))
     result = cli("snapshot", "import", file, *arguments, "-o", "json")
     assert result.status == 0, result.err
     return dict(result.document["imported"][0])
@@ -155,16 +155,16 @@ def test_kit_lists_the_signers_and_verifies_signatures_without_etcd_dr(cli: Comm
 
 
 @pytest.fixture
-def owner(cli: CommandLine) -> Person:
+def owner(cli: CommandLine) -> SigningUser:
     """Import three unsigned snapshots, and then configure a trusted signer."""
     for id_prefix in ID_PREFIXES:
         import_snapshot(cli, id_prefix)
-    owner = Person(cli.directory, "owner")
-    configure_trust(cli, f'signers: ["{owner.line}"], signing_key: {owner.key_file}')
+    owner = SigningUser(cli.directory, "owner")
+    configure_trust(cli, f'signers: ["{owner.public_key_line}"], signing_key: {owner.key_file}')
     return owner
 
 
-def test_sign_all_skips_a_damaged_snapshot_and_continues(cli: CommandLine, owner: Person) -> None:
+def test_sign_all_skips_a_damaged_snapshot_and_continues(cli: CommandLine, owner: SigningUser) -> None:
     """--all does not select a snapshot whose manifest was modified after signing."""
     body = stored_path(cli, ID_PREFIXES[1], "data").read_bytes()
     stored_path(cli, ID_PREFIXES[1], "data").write_bytes(body[:200] + bytes([body[200] ^ 1]) + body[201:])
@@ -192,7 +192,7 @@ def test_sign_all_skips_a_damaged_snapshot_and_continues(cli: CommandLine, owner
     assert "skipped" in fetched.err
 
 
-def test_sign_all_acknowledges_snapshots_removed_by_an_older_release(cli: CommandLine, owner: Person) -> None:
+def test_sign_all_acknowledges_snapshots_removed_by_an_older_release(cli: CommandLine, owner: SigningUser) -> None:
     """After a rollback or a period without the key, enabling signatures again must leave no findings."""
     for id_prefix in ("20260120T000000Z", "20260125T000000Z"):
         import_snapshot(cli, id_prefix)
@@ -202,14 +202,14 @@ def test_sign_all_acknowledges_snapshots_removed_by_an_older_release(cli: Comman
     before = cli("snapshot", "list", "-o", "json").document
     configure_trust(cli, f"signing_key: {owner.key_file}")
     result = cli("snapshot", "sign", "--all", "--yes", "-o", "json")
-    after = cli("snapshot", "list", "--signer", owner.line, "-o", "json").document
+    after = cli("snapshot", "list", "--signer", owner.public_key_line, "-o", "json").document
 
     assert [entry["snapshot_id"] for entry in before["vanished"]] == result.document["removed"] == [removed.name]
     assert after["vanished"] == []
     assert after["unsigned"] == []
 
 
-def test_snapshot_saved_without_the_signing_key_suggests_signing_it(cli: CommandLine, owner: Person) -> None:
+def test_snapshot_saved_without_the_signing_key_suggests_signing_it(cli: CommandLine, owner: SigningUser) -> None:
     """A laptop, for example, may have only the public keys. The unsigned snapshot must be trusted by its ID."""
     owner.key_file.unlink()
     saved = import_snapshot(cli, "20260120T000000Z")
@@ -228,7 +228,7 @@ def test_snapshot_saved_without_the_signing_key_suggests_signing_it(cli: Command
     assert cli("snapshot", "fetch", unsigned_id, "--trust-unsigned", unsigned_id, "--to", file).status == 0
 
 
-def test_manifest_modified_after_signing_is_not_trusted(cli: CommandLine, owner: Person) -> None:
+def test_manifest_modified_after_signing_is_not_trusted(cli: CommandLine, owner: SigningUser) -> None:
     assert cli("snapshot", "sign", ID_PREFIXES[2], "--yes").status == 0
     again = cli("snapshot", "sign", ID_PREFIXES[2], "--yes")
     change_manifest(cli, ID_PREFIXES[2])
@@ -239,8 +239,8 @@ def test_manifest_modified_after_signing_is_not_trusted(cli: CommandLine, owner:
     assert rejected.error["code"] == "snapshot.not_vouched"
 
 
-def test_sign_requires_a_signing_key_and_exactly_one_selection(cli: CommandLine, owner: Person) -> None:
-    configure_trust(cli, f'signers: ["{owner.line}"]')
+def test_sign_requires_a_signing_key_and_exactly_one_selection(cli: CommandLine, owner: SigningUser) -> None:
+    configure_trust(cli, f'signers: ["{owner.public_key_line}"]')
 
     for arguments, error in (((), UsageError), ((ID_PREFIXES[0], "--all"), UsageError), (("--all",), ConfigError)):
         result = cli("snapshot", "sign", *arguments, "--yes")

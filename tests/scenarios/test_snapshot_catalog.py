@@ -17,16 +17,16 @@ from etcd_dr.domain.snapshots.verification import VerificationLevel, Verificatio
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown, StoreUnreachable
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import commit_snapshot
-from fakes.catalog import daily_snapshots, hourly_snapshots, moment, snapshot
+from fakes.catalog import daily_snapshots, hourly_snapshots, snapshot, utc_time
 
 
 @pytest.fixture
 def env() -> FakeEnvironment:
-    return FakeEnvironment(now=moment("2026-08-20 12:00"))
+    return FakeEnvironment(now=utc_time("2026-08-20 12:00"))
 
 
 def store_all(env: FakeEnvironment, snapshots: list[Snapshot]) -> list[Snapshot]:
-    return [env.plant(s) for s in snapshots]
+    return [env.add_stored_snapshot(s) for s in snapshots]
 
 
 def pop_request_counts(env: FakeEnvironment) -> Counter[str]:
@@ -41,12 +41,12 @@ def test_lists_snapshots_oldest_first_with_verifications_pins_and_data_presence(
 ) -> None:
     """To be safe, an unreadable pin still counts as a pin."""
     assert env.catalog.snapshots == ()
-    pinned = env.plant(snapshot("2026-08-17", pinned=True))
-    stored = env.plant(snapshot("2026-08-16", state="stored"))
-    garbled = env.plant(snapshot("2026-08-18 03:00", plain=b"x" * 10))
-    lost = env.plant(snapshot("2026-08-19 03:00", plain=b"x" * 10))
-    truncated = env.plant(snapshot("2026-08-20 03:00", plain=b"x" * 10))
-    env.store.plant(env.layout.pin(garbled.id), b"garbled")
+    pinned = env.add_stored_snapshot(snapshot("2026-08-17", pinned=True))
+    stored = env.add_stored_snapshot(snapshot("2026-08-16", state="stored"))
+    garbled = env.add_stored_snapshot(snapshot("2026-08-18 03:00", plain=b"x" * 10))
+    lost = env.add_stored_snapshot(snapshot("2026-08-19 03:00", plain=b"x" * 10))
+    truncated = env.add_stored_snapshot(snapshot("2026-08-20 03:00", plain=b"x" * 10))
+    env.store.add_object(env.layout.pin(garbled.id), b"garbled")
     env.store.lose(env.layout.data(lost.id))
     env.store.truncate(env.layout.data(truncated.id), size_bytes=3)
 
@@ -65,8 +65,8 @@ def test_lists_snapshots_oldest_first_with_verifications_pins_and_data_presence(
 @pytest.mark.parametrize(("first", "second"), [("000000000001", "ffffffffffff"), ("ffffffffffff", "000000000001")])
 def test_orders_snapshots_from_the_same_second_by_finish_time(env: FakeEnvironment, first: str, second: str) -> None:
     """IDs cannot order them, because an ID consists of a time in seconds and a random token."""
-    older = env.plant(snapshot("2026-08-20 03:00", token=first, minutes=0.003))
-    newer = env.plant(snapshot("2026-08-20 03:00", token=second, minutes=0.012))
+    older = env.add_stored_snapshot(snapshot("2026-08-20 03:00", token=first, minutes=0.003))
+    newer = env.add_stored_snapshot(snapshot("2026-08-20 03:00", token=second, minutes=0.012))
 
     catalog = env.catalog
     newest_only = read_catalog(env.archive, newest=1)
@@ -141,9 +141,9 @@ NEVER_LISTED = ["..", f"{ID}\x1b[31m", "x" * 900]
     ["not-a-snapshot", ID.replace("0820", "0230"), f"\u0662\u0660{ID[2:]}", ID.upper(), "x" * 200, *NEVER_LISTED],
 )
 def test_reports_an_invalid_folder_name_in_escaped_form(env: FakeEnvironment, name: str) -> None:
-    intact = env.plant(snapshot("2026-08-20"))
+    intact = env.add_stored_snapshot(snapshot("2026-08-20"))
     for part in ("manifest.json", "data"):
-        env.store.plant(f"{env.layout.snapshots}{name}/{part}", b"{}")
+        env.store.add_object(f"{env.layout.snapshots}{name}/{part}", b"{}")
 
     unreadable = env.catalog.unreadable
 
@@ -164,13 +164,13 @@ BAD_MANIFESTS = [
     pytest.param(b"\xff\xfe\x00", ManifestInvalid.code, "", id="not UTF-8"),
     pytest.param(b"x" * (2 << 20), "store", "", id="huge"),
     pytest.param(
-        canonical_json(snapshot(moment("2026-08-19")).manifest),
+        canonical_json(snapshot(utc_time("2026-08-19")).manifest),
         ManifestInvalid.code,
         "",
         id="belongs to another snapshot",
     ),
     pytest.param(
-        canonical_json(snapshot(moment("2026-08-20"), cluster="edge").manifest),
+        canonical_json(snapshot(utc_time("2026-08-20"), cluster="edge").manifest),
         ManifestInvalid.code,
         "edge",
         id="belongs to another cluster",
@@ -182,9 +182,9 @@ BAD_MANIFESTS = [
 def test_invalid_manifest_does_not_hide_other_snapshots(
     env: FakeEnvironment, body: bytes, code: str, reason: str
 ) -> None:
-    intact = env.plant(snapshot("2026-08-19"))
-    bad = env.plant(snapshot("2026-08-20"))
-    env.store.plant(env.layout.manifest(bad.id), body)
+    intact = env.add_stored_snapshot(snapshot("2026-08-19"))
+    bad = env.add_stored_snapshot(snapshot("2026-08-20"))
+    env.store.add_object(env.layout.manifest(bad.id), body)
 
     assert env.stored_snapshot_ids == [intact.id]
     [entry] = env.catalog.unreadable
@@ -194,12 +194,12 @@ def test_invalid_manifest_does_not_hide_other_snapshots(
 
 
 def test_invalid_verification_does_not_hide_the_snapshot_or_other_verifications(env: FakeEnvironment) -> None:
-    intact = env.plant(snapshot("2026-08-20 03:00"))
-    env.store.plant(f"{env.layout.verifications(intact.id)}stored-20260820T040000Z-ffffffffffff.json", b"garbled")
-    env.store.plant(
+    intact = env.add_stored_snapshot(snapshot("2026-08-20 03:00"))
+    env.store.add_object(f"{env.layout.verifications(intact.id)}stored-20260820T040000Z-ffffffffffff.json", b"garbled")
+    env.store.add_object(
         f"{env.layout.verifications(intact.id)}intact-20260820T040000Z-ffffffffffff.json", b'{"version": 9}'
     )
-    env.store.plant(f"{env.layout.verifications(intact.id)}notes.txt", b"hello")
+    env.store.add_object(f"{env.layout.verifications(intact.id)}notes.txt", b"hello")
 
     catalog = env.catalog
 
@@ -210,21 +210,21 @@ def test_invalid_verification_does_not_hide_the_snapshot_or_other_verifications(
 def test_folder_without_manifest_is_uncommitted(env: FakeEnvironment) -> None:
     """Its age distinguishes an active upload from an abandoned upload."""
     uncommitted = snapshot("2026-08-20 03:00")
-    env.store.plant(env.layout.data(uncommitted.id), b"x" * 10, modified_at=moment("2026-08-20 03:01"))
+    env.store.add_object(env.layout.data(uncommitted.id), b"x" * 10, modified_at=utc_time("2026-08-20 03:01"))
 
     [entry] = env.catalog.uncommitted
 
     assert entry.name == str(uncommitted.id)
     assert entry.size_bytes == 10
     assert entry.object_count == 1
-    assert not entry.is_stale(now=moment("2026-08-20 04:00"), grace=timedelta(hours=24))
-    assert entry.is_stale(now=moment("2026-08-21 04:00"), grace=timedelta(hours=24))
+    assert not entry.is_stale(now=utc_time("2026-08-20 04:00"), grace=timedelta(hours=24))
+    assert entry.is_stale(now=utc_time("2026-08-21 04:00"), grace=timedelta(hours=24))
 
 
 def test_omits_a_snapshot_that_is_deleted_after_the_listing(env: FakeEnvironment) -> None:
     """Another process can apply retention at any time."""
-    deleted = env.plant(snapshot("2026-08-20 03:00"))
-    intact = env.plant(snapshot("2026-08-20 04:00"))
+    deleted = env.add_stored_snapshot(snapshot("2026-08-20 03:00"))
+    intact = env.add_stored_snapshot(snapshot("2026-08-20 04:00"))
     listing = list(env.store.list(env.layout.snapshots))
     env.store.lose(env.layout.manifest(deleted.id))
     env.store.list = lambda prefix: iter(listing)  # type: ignore[method-assign]  # the stale listing
@@ -238,18 +238,18 @@ def test_omits_a_snapshot_that_is_deleted_after_the_listing(env: FakeEnvironment
 def add_verification(
     env: FakeEnvironment, target: Snapshot, result: VerificationResult, *, at: str, token: str = "0" * 12
 ) -> None:
-    verification = target.newest_verifications[VerificationLevel.STORED].replace(at=moment(at), result=result)
+    verification = target.newest_verifications[VerificationLevel.STORED].replace(at=utc_time(at), result=result)
     name = VerificationName(verification.level, verification.at, token)
-    env.store.plant(f"{env.layout.verifications(target.id)}{name}", canonical_json(verification))
+    env.store.add_object(f"{env.layout.verifications(target.id)}{name}", canonical_json(verification))
 
 
 def test_reads_only_up_to_the_newest_conclusive_verification_of_a_level(env: FakeEnvironment) -> None:
     """Daily verification must not make a snapshot more expensive to list."""
-    stored = env.plant(snapshot("2026-08-01"))
+    stored = env.add_stored_snapshot(snapshot("2026-08-01"))
     for day in range(2, 20):
         add_verification(env, stored, VerificationResult.PASSED, at=f"2026-08-{day:02}")
 
-    assert env.catalog.snapshots[0].newest_verifications[VerificationLevel.STORED].at == moment("2026-08-19")
+    assert env.catalog.snapshots[0].newest_verifications[VerificationLevel.STORED].at == utc_time("2026-08-19")
     assert pop_request_counts(env)["get"] == 3
 
     add_verification(env, stored, VerificationResult.INCONCLUSIVE, at="2026-08-20")
@@ -259,7 +259,7 @@ def test_reads_only_up_to_the_newest_conclusive_verification_of_a_level(env: Fak
 
 @pytest.mark.parametrize("failed_token", ["000000000001", "ffffffffffff"])
 def test_later_verification_in_the_same_second_takes_precedence(env: FakeEnvironment, failed_token: str) -> None:
-    stored = env.plant(snapshot("2026-08-20"))
+    stored = env.add_stored_snapshot(snapshot("2026-08-20"))
     add_verification(env, stored, VerificationResult.PASSED, at="2026-08-20 04:00:00.2", token="8" * 12)
     add_verification(env, stored, VerificationResult.FAILED, at="2026-08-20 04:00:00.7", token=failed_token)
 
@@ -288,7 +288,7 @@ def test_verifications_embedded_in_the_manifest_are_only_a_cache(env: FakeEnviro
     """A copy in an unknown format is read from its object instead. A copy whose object was deleted is ignored."""
     committed = snapshot("2026-08-20 03:00")
     key = env.layout.manifest(committed.id)
-    env.store.plant(env.layout.data(committed.id), b"")
+    env.store.add_object(env.layout.data(committed.id), b"")
     commit_snapshot(env.archive, committed.manifest, committed.verifications)
     env.store.calls.clear()
 
@@ -297,10 +297,10 @@ def test_verifications_embedded_in_the_manifest_are_only_a_cache(env: FakeEnviro
     assert [object_key for operation, object_key in env.store.calls if operation == "get"] == [key]
 
     copies = {name: {"version": 1, "level": "notarised"} for name in listed.manifest.proofs_at_commit}
-    env.store.plant(key, canonical_json(listed.manifest.replace(proofs_at_commit=copies)))
+    env.store.add_object(key, canonical_json(listed.manifest.replace(proofs_at_commit=copies)))
     assert env.catalog.snapshots[0].verifications == listed.verifications
 
-    env.store.plant(key, canonical_json(listed.manifest))
+    env.store.add_object(key, canonical_json(listed.manifest))
     for verification_key in [object_key for object_key in env.store.keys if "/proofs/" in object_key]:
         env.store.lose(verification_key)
     assert env.catalog.snapshots[0].verifications == ()

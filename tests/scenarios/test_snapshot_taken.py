@@ -47,10 +47,10 @@ def consistency_check(outcome: SnapshotOutcome) -> Verification:
 
 def test_commits_three_verifications_and_writes_the_manifest_last(env: FakeEnvironment) -> None:
     """The run also logs one event and releases all connections, streams, uploads and scratch files."""
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     [snapshot] = env.catalog.snapshots
-    [event] = env.events.of("snapshot.committed")
+    [event] = env.events.named("snapshot.committed")
     folder = env.layout.folder(snapshot.id)
     writes = [key for operation, key in env.store.calls if operation in ("commit", "put") and key.startswith(folder)]
     assert snapshot.id == outcome.snapshot.id
@@ -69,7 +69,7 @@ def test_commits_three_verifications_and_writes_the_manifest_last(env: FakeEnvir
     assert event.fields["snapshot_id"] == str(snapshot.id)
     assert event.fields["revision"] == env.database.revision
     assert event.fields["proven"] == "consistent"
-    assert env.scratch.left_behind == list(env.store.unfinished_uploads("")) == []
+    assert env.scratch.leftover_files == list(env.store.unfinished_uploads("")) == []
     assert not +env.cluster.open_connections
     assert not +env.cluster.open_streams
 
@@ -77,7 +77,7 @@ def test_commits_three_verifications_and_writes_the_manifest_last(env: FakeEnvir
 def test_manifest_contains_the_facts_required_for_recovery(env: FakeEnvironment) -> None:
     plain = snapshot_file(env.database.to_bytes())
 
-    manifest = env.take(labels={"site": "fra"}).snapshot.manifest
+    manifest = env.take_snapshot(labels={"site": "fra"}).snapshot.manifest
 
     stored = env.store.body(env.layout.data(manifest.snapshot_id))
     database = manifest.database
@@ -120,7 +120,7 @@ def time_out_hash_requests(env: FakeEnvironment, *names: str) -> None:
 
 
 def test_prefers_followers_to_the_leader(env: FakeEnvironment) -> None:
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m2")
     assert_witnesses(env, outcome, ["m2", "m3"])
@@ -128,16 +128,16 @@ def test_prefers_followers_to_the_leader(env: FakeEnvironment) -> None:
 
 def test_prefers_a_learner_because_it_does_not_vote(env: FakeEnvironment) -> None:
     env.cluster.add_learner("l1")
-    env.share(env.database)
+    env.set_database(env.database)
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "l1")
     assert_witnesses(env, outcome, ["m2", "m3"])
 
 
 def test_uses_the_requested_member_even_if_it_is_the_leader(env: FakeEnvironment) -> None:
-    outcome = env.take(endpoint=env.cluster["m1"].endpoint)
+    outcome = env.take_snapshot(endpoint=env.cluster["m1"].endpoint)
 
     assert_taken_from(env, outcome, "m1")
     assert_witnesses(env, outcome, ["m2", "m3"])
@@ -147,7 +147,7 @@ def test_tolerates_a_leader_change(env: FakeEnvironment) -> None:
     for member in env.cluster.members:
         member.leader_changes = 1
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m2")
     assert_witnesses(env, outcome, ["m2", "m3"])
@@ -156,7 +156,7 @@ def test_tolerates_a_leader_change(env: FakeEnvironment) -> None:
 def test_single_member_is_its_own_witness(env: FakeEnvironment) -> None:
     env.cluster.members = [env.cluster["m1"]]
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m1")
     assert_witnesses(env, outcome, ["m1"])
@@ -165,7 +165,7 @@ def test_single_member_is_its_own_witness(env: FakeEnvironment) -> None:
 def test_discovers_witnesses_that_are_not_configured(env: FakeEnvironment) -> None:
     env.connector = FakeEtcdConnector(env.cluster, endpoints=[env.cluster["m2"].endpoint])
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m2")
     assert_witnesses(env, outcome, ["m2", "m3"])
@@ -174,7 +174,7 @@ def test_discovers_witnesses_that_are_not_configured(env: FakeEnvironment) -> No
 def test_leader_is_a_witness_if_the_other_follower_is_down(env: FakeEnvironment) -> None:
     env.cluster.stop("m3")
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m2")
     assert_witnesses(env, outcome, ["m1", "m2"])
@@ -183,7 +183,7 @@ def test_leader_is_a_witness_if_the_other_follower_is_down(env: FakeEnvironment)
 def test_later_writes_do_not_affect_the_hash_comparison(env: FakeEnvironment) -> None:
     env.store.on_first_chunk("read", lambda: env.cluster.write(500))
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m2")
     assert_witnesses(env, outcome, ["m2", "m3"])
@@ -192,7 +192,7 @@ def test_later_writes_do_not_affect_the_hash_comparison(env: FakeEnvironment) ->
 def test_works_with_in_memory_scratch_space(env: FakeEnvironment) -> None:
     env.scratch = MemoryScratch(limit_bytes=1_000_000)
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m2")
     assert_witnesses(env, outcome, ["m2", "m3"])
@@ -201,7 +201,7 @@ def test_works_with_in_memory_scratch_space(env: FakeEnvironment) -> None:
 def test_only_one_other_follower_hashes_a_large_database(env: FakeEnvironment) -> None:
     env.limits = SnapshotLimits(hash_max_bytes=1000)
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m2")
     assert_witnesses(env, outcome, ["m3"])
@@ -211,7 +211,7 @@ def test_inconclusive_check_of_a_large_database_mentions_the_size_setting(env: F
     env.limits = SnapshotLimits(hash_max_bytes=1000)
     time_out_hash_requests(env, "m2", "m3")
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m2")
     assert consistency_check(outcome).result is VerificationResult.INCONCLUSIVE
@@ -221,7 +221,7 @@ def test_inconclusive_check_of_a_large_database_mentions_the_size_setting(env: F
 def test_keeps_the_snapshot_if_all_hash_requests_time_out(env: FakeEnvironment) -> None:
     time_out_hash_requests(env, "m1", "m2", "m3")
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m2")
     assert consistency_check(outcome).result is VerificationResult.INCONCLUSIVE
@@ -231,7 +231,7 @@ def test_keeps_the_snapshot_if_all_hash_requests_time_out(env: FakeEnvironment) 
 def test_saves_the_last_surviving_member(env: FakeEnvironment) -> None:
     env.cluster.stop("m1", "m2")
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m3", has_quorum=False)
     assert consistency_check(outcome).result is VerificationResult.INCONCLUSIVE
@@ -243,7 +243,7 @@ def test_uses_the_highest_applied_index_without_quorum(env: FakeEnvironment) -> 
         member.is_partitioned = True
     env.cluster["m2"].raft_applied_index = 5
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert_taken_from(env, outcome, "m3", has_quorum=False)
     assert_witnesses(env, outcome, ["m2", "m3"])
@@ -253,7 +253,7 @@ def test_skips_a_member_that_is_busy_with_another_operation(env: FakeEnvironment
     member = env.cluster["m2"]
 
     with env.guard.hold(env.cluster.cluster_id, member.id, operation="a defragmentation", subject=member.endpoint):
-        outcome = env.take()
+        outcome = env.take_snapshot()
 
     assert outcome.source.observed.label == "m3"
     assert [failed.code for failed in outcome.failed_attempts] == [Busy.code]
@@ -262,17 +262,17 @@ def test_skips_a_member_that_is_busy_with_another_operation(env: FakeEnvironment
 def test_manifest_records_an_unconditional_commit(env: FakeEnvironment) -> None:
     env.store = FakeObjectStore(put_if_absent=False, now=env.clock.now)
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert outcome.snapshot.manifest.commit == "unconditional"
-    assert env.events.of("store.unconditional_commit")
+    assert env.events.named("store.unconditional_commit")
 
 
 def test_stores_the_raw_file_without_compression_and_encryption(env: FakeEnvironment) -> None:
     """etcdutl can restore this object directly."""
     env.encoder = FakeEncoder(compress=False)
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     stored = env.store.body(env.layout.data(outcome.snapshot.id))
     assert stored == snapshot_file(env.database.to_bytes())
@@ -303,7 +303,7 @@ def test_slow_store_does_not_hold_the_stream_open(env: FakeEnvironment) -> None:
     env.connector.client_class = WatchedMember
     env.store.faults.on_chunk = block_until_stream_closes
 
-    env.take()
+    env.take_snapshot()
 
     assert streams_open_at_first_write == [0]
 
@@ -317,7 +317,7 @@ def test_hashes_the_file_with_the_compact_revision_of_the_witness(env: FakeEnvir
 
     env.connector.client_class = Compacting
 
-    verification = consistency_check(env.take())
+    verification = consistency_check(env.take_snapshot())
 
     assert verification.passed
     assert any(w.compact_revision == env.database.revision - 50 for w in verification.witnesses)
@@ -334,7 +334,7 @@ def test_early_witness_suffices_after_a_compaction_past_the_snapshot(env: FakeEn
 
     env.connector.client_class = Racing
 
-    verification = consistency_check(env.take())
+    verification = consistency_check(env.take_snapshot())
 
     assert verification.passed
     assert [(w.member, w.revision) for w in verification.witnesses] == [("m3", env.database.revision)]
@@ -368,7 +368,7 @@ def test_early_witness_retries_its_read_after_a_leader_change(env: FakeEnvironme
     env.connector.client_class = Elected
     env.progress = CompactedAfterwards()
 
-    verification = consistency_check(env.take())
+    verification = consistency_check(env.take_snapshot())
 
     assert verification.passed, verification.detail
     assert env.cluster["m3"].leader_changes == 0
@@ -388,7 +388,7 @@ def test_lagging_witness_catches_up_with_a_linearizable_read(env: FakeEnvironmen
     lagging.revision = lagging_revision
     env.connector.client_class = CatchingUp
 
-    verification = consistency_check(env.take())
+    verification = consistency_check(env.take_snapshot())
 
     assert verification.passed
     assert "m3" in {w.member for w in verification.witnesses}
@@ -399,10 +399,10 @@ def test_repeats_the_request_if_etcd_returns_a_cached_compaction_hash(env: FakeE
 
     This hash is based on the previous compact revision, so it cannot be compared.
     """
-    database = EtcdDatabase.of_keys(300)
+    database = EtcdDatabase.with_keys(300)
     database.put(b"/registry/pods/default/pod-000001", b"changed")
     database.compact(database.revision)
-    env.share(database)
+    env.set_database(database)
 
     class Remembering(FakeEtcdMember):
         def hash_kv(self, *, revision: int, deadline: float) -> HashKv:
@@ -412,7 +412,7 @@ def test_repeats_the_request_if_etcd_returns_a_cached_compaction_hash(env: FakeE
 
     env.connector.client_class = Remembering
 
-    verification = consistency_check(env.take())
+    verification = consistency_check(env.take_snapshot())
 
     assert verification.passed
     assert {w.compact_revision for w in verification.witnesses} == {database.compact_revision}
@@ -421,7 +421,7 @@ def test_repeats_the_request_if_etcd_returns_a_cached_compaction_hash(env: FakeE
 def test_hash_comparison_can_be_disabled(env: FakeEnvironment) -> None:
     env.limits = SnapshotLimits(hash_live_members=False)
 
-    outcome = env.take()
+    outcome = env.take_snapshot()
 
     assert VerificationLevel.CONSISTENT not in outcome.snapshot.newest_verifications
     assert not any(method == "hash_kv" for _, method in env.cluster.calls)

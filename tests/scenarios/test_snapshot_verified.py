@@ -40,7 +40,7 @@ def env(tmp_path: Path) -> FakeEnvironment:
 
 @pytest.fixture
 def snapshot(env: FakeEnvironment) -> Snapshot:
-    return env.take().snapshot
+    return env.take_snapshot().snapshot
 
 
 def results(outcome: VerifyOutcome) -> list[tuple[VerificationLevel, VerificationResult]]:
@@ -61,17 +61,17 @@ def test_records_new_verifications_unless_recording_is_disabled(env: FakeEnviron
     intact = env.catalog.snapshots[0].newest_verifications[VerificationLevel.INTACT]
     assert results(outcome) == [STORED_PASSED, INTACT_PASSED]
     assert outcome.skipped == ()
-    assert env.scratch.left_behind == []
+    assert env.scratch.leftover_files == []
     assert intact.made_from == VerificationOrigin.STORED_OBJECT
     assert intact.at > snapshot.taken_at
 
 
 def test_stored_level_requires_no_identity_or_scratch_space(env: FakeEnvironment, snapshot: Snapshot) -> None:
     env.decoder = FakeDecoder(identities=())
-    expected_before = len(env.scratch.expected)
+    expected_before = len(env.scratch.requested_sizes)
 
     assert results(env.verify(snapshot, up_to=VerificationLevel.STORED)) == [STORED_PASSED]
-    assert len(env.scratch.expected) == expected_before
+    assert len(env.scratch.requested_sizes) == expected_before
 
 
 def assert_marked_as_damaged(env: FakeEnvironment, outcome: VerifyOutcome, *, finding: str) -> None:
@@ -81,7 +81,7 @@ def assert_marked_as_damaged(env: FakeEnvironment, outcome: VerifyOutcome, *, fi
     assert [skipped.level for skipped in outcome.skipped] == [VerificationLevel.INTACT]
     assert env.catalog.snapshots[0].is_damaged
     assert env.catalog.snapshots[0].level is None
-    assert env.events.of("snapshot.verified")[0].level == "error"
+    assert env.events.named("snapshot.verified")[0].level == "error"
 
 
 def test_detects_a_flipped_bit(env: FakeEnvironment, snapshot: Snapshot) -> None:
@@ -111,9 +111,9 @@ def test_detects_a_missing_object(env: FakeEnvironment, snapshot: Snapshot) -> N
 def test_detects_the_data_of_another_snapshot(env: FakeEnvironment, snapshot: Snapshot) -> None:
     """The object is a valid snapshot, but it does not match the manifest."""
     env.database.put(b"/registry/pods/default/new", b"new")
-    env.share(env.database)
-    other = env.take().snapshot
-    env.store.plant(env.layout.data(snapshot.id), env.store.body(env.layout.data(other.id)))
+    env.set_database(env.database)
+    other = env.take_snapshot().snapshot
+    env.store.add_object(env.layout.data(snapshot.id), env.store.body(env.layout.data(other.id)))
 
     outcome = env.verify(snapshot)
 
@@ -252,13 +252,13 @@ def test_cancellation_leaves_no_scratch_files(env: FakeEnvironment, snapshot: Sn
     with pytest.raises(Cancelled):
         env.verify(snapshot)
 
-    assert env.scratch.left_behind == []
+    assert env.scratch.leftover_files == []
 
 
 def test_verification_adds_the_expectations_that_an_older_manifest_lacks(env: FakeEnvironment) -> None:
     """Every new verification must repeat them, because the catalog reads only the newest verification."""
-    env.share(replace(env.database, users={"root": fake_hash("before")}))
-    taken = env.take().snapshot
+    env.set_database(replace(env.database, users={"root": fake_hash("before")}))
+    taken = env.take_snapshot().snapshot
     older = taken.with_records(manifest=taken.manifest.replace(expects=None))
 
     first = env.verify(older).snapshot

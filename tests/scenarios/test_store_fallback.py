@@ -29,21 +29,21 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.drill import DrillOutcome, drill_restore
 from etcd_dr.workflows.transfer import fetch_snapshot
 from fakes.changes import RecordedLog
+from fakes.member_host import FakeMemberHost
 from fakes.object_store import FakeObjectStore
 from fakes.restorer import FakeRestorer
-from fakes.throwaway_member import FakeMemberHost
-from fakes.toolset import GivenToolset
+from fakes.toolset import FakeToolset
 from scenarios.recorded_cluster import RecordedCluster
 
 Fault = Callable[[Archive, str], None]
 
 
 def disconnect(archive: Archive, _path: str = "") -> None:
-    archive.store.faults.is_gone = True
+    archive.store.faults.is_unreachable = True
 
 
 def deny(archive: Archive, _path: str) -> None:
-    archive.store.close_folder(archive.layout.root, StoreDenied("access denied"))
+    archive.store.fail_prefix(archive.layout.root, StoreDenied("access denied"))
 
 
 def delete(archive: Archive, path: str) -> None:
@@ -58,7 +58,7 @@ def corrupt(archive: Archive, path: str) -> None:
 
 def truncate(archive: Archive, path: str) -> None:
     key = archive.layout.root + path
-    archive.store.plant(key, archive.store.get(key, limit_bytes=1 << 20)[:-20])
+    archive.store.add_object(key, archive.store.get(key, limit_bytes=1 << 20)[:-20])
 
 
 def interrupt(archive: Archive, path: str) -> None:
@@ -66,12 +66,12 @@ def interrupt(archive: Archive, path: str) -> None:
 
 
 @dataclass(frozen=True, kw_only=True)
-class ArchiveToolset(GivenToolset):
-    given_archive: Archive
+class ArchiveToolset(FakeToolset):
+    archive_override: Archive
 
     @property
     def archive(self) -> Archive:
-        return self.given_archive
+        return self.archive_override
 
 
 class TwoStores:
@@ -97,7 +97,7 @@ class TwoStores:
     def _create_store(self, name: str) -> Archive:
         store = FakeObjectStore(now=self.source.env.clock.now, chunk_bytes=256)
         for key in self.source.env.store.keys:
-            store.plant(
+            store.add_object(
                 key.replace(self.source.env.layout.prefix, name, 1), self.source.env.store.get(key, limit_bytes=1 << 20)
             )
         return Archive(store, ClusterLayout(name, "prod"), self.source.env.context, name=name)
@@ -121,7 +121,7 @@ class TwoStores:
 
     def drill(self, archive: Archive, **options: bool) -> DrillOutcome:
         dependencies = ArchiveToolset(
-            given_archive=archive,
+            archive_override=archive,
             context=archive.context,
             decoder=self.source.env.decoder,
             files=AtomicFileSink(),
@@ -132,7 +132,7 @@ class TwoStores:
         return drill_restore(self.snapshot, dependencies=dependencies, settings=DrillSection(sample_keys=5), **options)
 
     def reported_stores(self, event: str) -> list[object]:
-        return [entry.fields["store"] for entry in self.source.env.events.of(event)]
+        return [entry.fields["store"] for entry in self.source.env.events.named(event)]
 
 
 @pytest.fixture
@@ -170,7 +170,7 @@ def test_a_command_contacts_and_reports_an_unreachable_store_once(stores: TwoSto
 def test_a_service_uses_a_store_again_after_its_outage(stores: TwoStores) -> None:
     disconnect(stores.main)
     read_catalog(stores.archive)
-    stores.main.store.faults.is_gone = False
+    stores.main.store.faults.is_unreachable = False
     stores.source.env.clock.advance(61)
 
     assert read_catalog(stores.archive).stores[0].failure is None
@@ -181,7 +181,7 @@ def test_a_read_can_be_retried_immediately_after_all_stores_were_unreachable(sto
     disconnect(stores.offsite)
     with pytest.raises(StoreUnreachable, match=r"store main: .*store offsite: "):
         read_catalog(stores.archive)
-    stores.offsite.store.faults.is_gone = False
+    stores.offsite.store.faults.is_unreachable = False
 
     assert read_catalog(stores.archive).newest_verified is not None
 
@@ -202,7 +202,7 @@ def test_ignores_a_store_of_another_kubernetes_cluster_with_the_same_etcd_cluste
     delete(stores.main, "changes/")
     for store in stores.archive.per_store:
         delete(store, "snapshots/")
-        manifest = stores.source.env.take().snapshot.manifest
+        manifest = stores.source.env.take_snapshot().snapshot.manifest
         expects = manifest.expects.replace(content=ClusterFingerprint(namespaces=(store.name,)))
         store.write(store.layout.manifest(manifest.snapshot_id), manifest.replace(expects=expects))
 
@@ -279,7 +279,7 @@ def test_replays_a_change_log_that_is_complete_in_neither_store(stores: TwoStore
 
 def test_replays_unmerged_segments_if_the_store_with_the_merged_segment_fails(stores: TwoStores) -> None:
     merged = RecordedLog(stores.main, stores.snapshot, stores.source.env.database, encoder=stores.source.env.encoder)
-    merged.follow(at=stores.source.written_at)
+    merged.receive_changes(at=stores.source.written_at)
     merged.store(until=stores.snapshot.taken_at + timedelta(seconds=20))
     replay = stores.plan_replay()
     disconnect(stores.main)

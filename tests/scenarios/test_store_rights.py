@@ -59,7 +59,7 @@ def test_recovery_uses_the_documented_permissions_and_writes_only_to_its_prefix(
 
 def test_verification_uses_the_documented_permissions(env: FakeEnvironment) -> None:
     """No write permission is required if the result is not recorded."""
-    snapshot = env.take().snapshot
+    snapshot = env.take_snapshot().snapshot
     env.store.calls.clear()
 
     _ = env.catalog
@@ -70,7 +70,7 @@ def test_verification_uses_the_documented_permissions(env: FakeEnvironment) -> N
 
 def test_taking_snapshots_uses_the_documented_policy(env: FakeEnvironment) -> None:
     """This includes cleaning up interrupted uploads. Permissions to read the bucket's settings are optional."""
-    env.take()
+    env.take_snapshot()
     sweep_uploads(env.archive, grace=timedelta(0))
 
     policy = re.search(r"```json\n(.*?)```", PAGE.read_text(), re.DOTALL)

@@ -24,14 +24,14 @@ from etcd_dr.workflows.changes.record import find_resume_point
 from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
 from etcd_dr.workflows.snapshots.removal import check_deletable
 from etcd_dr.workflows.snapshots.retention import RetentionOutcome, apply_retention
-from fakes.catalog import moment, snapshot
-from fakes.change_log import compared
+from fakes.catalog import snapshot, utc_time
+from fakes.change_log import with_log_comparison
 from fakes.codec import FakeEncoder
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
-from fakes.signers import Person
+from fakes.signers import SigningUser
 
-NOON = moment("2026-08-20 12:00")
+NOON = utc_time("2026-08-20 12:00")
 MINUTE = timedelta(minutes=1)
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)
@@ -46,11 +46,13 @@ class StoredLog:
     Revisions are Unix times in seconds. If `signer` is given, it signs the segments and is the only trusted signer.
     """
 
-    def __init__(self, *, days: int = 6, signer: Person | None = None) -> None:
+    def __init__(self, *, days: int = 6, signer: SigningUser | None = None) -> None:
         self.env = FakeEnvironment(now=NOON)
         self.store = FakeObjectStore(now=self.env.clock.now, object_lock=True)
         self.env.store = self.store
-        self.snapshots = [self.env.plant(snapshot(NOON - number * 6 * HOUR)) for number in range(4 * days, -1, -1)]
+        self.snapshots = [
+            self.env.add_stored_snapshot(snapshot(NOON - number * 6 * HOUR)) for number in range(4 * days, -1, -1)
+        ]
         # The snapshots are unsigned, so read the catalog before signatures are required.
         self._unsigned_catalog = self.env.catalog
         if signer is not None:
@@ -77,7 +79,9 @@ class StoredLog:
         )
         return segment
 
-    def record_as(self, signer: Person, since: datetime, until: datetime, *, first: int = 0, last: int = 0) -> Segment:
+    def record_as(
+        self, signer: SigningUser, since: datetime, until: datetime, *, first: int = 0, last: int = 0
+    ) -> Segment:
         original = self.store.signatures
         self.store.signatures = signer.signatures()
         segment = self.record(since, until, first=first, last=last)
@@ -88,7 +92,7 @@ class StoredLog:
         return segment.key(self.env.layout)
 
     def copy(self, source: Segment, destination: Segment) -> None:
-        self.store.plant(self.key(destination), self.store.body(self.key(source)))
+        self.store.add_object(self.key(destination), self.store.body(self.key(source)))
 
     def prune(
         self, *, changes: ChangesSection = RECORDING_ENABLED, dry_run: bool = False, **policy: int
@@ -138,7 +142,7 @@ def test_prune_skips_a_locked_segment_and_reports_a_denied_deletion() -> None:
     assert log.list_segments()[0] == oldest
 
     log.env.clock.advance(2 * DAY.total_seconds())
-    log.store.refuse_deletion(log.key(oldest), StoreDenied("access denied"))
+    log.store.fail_deletion(log.key(oldest), StoreDenied("access denied"))
     assert isinstance(log.prune(keep_last=100).failure, StoreDenied)
     assert log.prune().failure is None
 
@@ -161,7 +165,7 @@ def test_prune_keeps_the_parts_of_a_damaged_merged_segment() -> None:
     parts = log.list_segments()[-8:]
     intact = log.record(parts[0].name.since, parts[3].name.until)
     damaged = log.record(parts[4].name.since, parts[7].name.until)
-    log.store.plant(log.key(damaged), b"{}\n")
+    log.store.add_object(log.key(damaged), b"{}\n")
 
     log.prune(keep_last=100)
 
@@ -172,7 +176,7 @@ def test_prune_keeps_the_parts_of_a_damaged_merged_segment() -> None:
 def test_rejects_deleting_a_snapshot_that_invalidates_part_of_the_log() -> None:
     """Without the snapshot, the invalid part would be trusted again."""
     log = StoredLog(days=1)
-    mismatched = compared(log.snapshots[3], log.snapshots[0], agrees=False)
+    mismatched = with_log_comparison(log.snapshots[3], log.snapshots[0], agrees=False)
 
     with pytest.raises(UsageError, match="marks part of the change log as invalid"):
         check_deletable(log.env.archive, mismatched, log.env.catalog)
@@ -180,17 +184,17 @@ def test_rejects_deleting_a_snapshot_that_invalidates_part_of_the_log() -> None:
 
 
 @pytest.fixture
-def owner(tmp_path: Path) -> Person:
-    return Person(tmp_path, "owner")
+def owner(tmp_path: Path) -> SigningUser:
+    return SigningUser(tmp_path, "owner")
 
 
 @pytest.fixture
-def attacker(tmp_path: Path) -> Person:
-    return Person(tmp_path, "attacker")
+def attacker(tmp_path: Path) -> SigningUser:
+    return SigningUser(tmp_path, "attacker")
 
 
 @pytest.fixture
-def signed(owner: Person) -> StoredLog:
+def signed(owner: SigningUser) -> StoredLog:
     return StoredLog(days=2, signer=owner)
 
 
@@ -202,7 +206,7 @@ def assert_forgery_is_ignored(log: StoredLog) -> None:
     assert set(log.genuine_segments) <= set(log.list_segments())
 
 
-def test_ignores_an_untrusted_segment_that_fills_a_gap(signed: StoredLog, attacker: Person) -> None:
+def test_ignores_an_untrusted_segment_that_fills_a_gap(signed: StoredLog, attacker: SigningUser) -> None:
     lost = signed.genuine_segments.pop(3)
     signed.store.lose(signed.key(lost))
     signed.record_as(attacker, lost.name.since, lost.name.until)
@@ -212,36 +216,36 @@ def test_ignores_an_untrusted_segment_that_fills_a_gap(signed: StoredLog, attack
 
 def test_ignores_a_segment_that_was_overwritten(signed: StoredLog) -> None:
     overwritten = signed.genuine_segments.pop(3)
-    signed.store.plant(signed.key(overwritten), b'{"version":1}\nanything')
+    signed.store.add_object(signed.key(overwritten), b'{"version":1}\nanything')
 
     assert_forgery_is_ignored(signed)
 
 
-def test_ignores_an_untrusted_segment_that_extends_into_the_future(signed: StoredLog, attacker: Person) -> None:
+def test_ignores_an_untrusted_segment_that_extends_into_the_future(signed: StoredLog, attacker: SigningUser) -> None:
     signed.record_as(attacker, NOON, NOON + 900 * DAY)
 
     assert_forgery_is_ignored(signed)
 
 
-def test_ignores_an_untrusted_segment_that_spans_the_entire_log(signed: StoredLog, attacker: Person) -> None:
+def test_ignores_an_untrusted_segment_that_spans_the_entire_log(signed: StoredLog, attacker: SigningUser) -> None:
     signed.record_as(attacker, NOON - 2 * DAY, NOON, last=HUGE_REVISION)
 
     assert_forgery_is_ignored(signed)
 
 
-def test_ignores_an_untrusted_segment_that_backdates_all_revisions(signed: StoredLog, attacker: Person) -> None:
+def test_ignores_an_untrusted_segment_that_backdates_all_revisions(signed: StoredLog, attacker: SigningUser) -> None:
     signed.record_as(attacker, NOON - 900 * DAY, NOON - 899 * DAY, first=1, last=HUGE_REVISION)
 
     assert_forgery_is_ignored(signed)
 
 
-def test_ignores_an_untrusted_empty_segment(signed: StoredLog, attacker: Person) -> None:
+def test_ignores_an_untrusted_empty_segment(signed: StoredLog, attacker: SigningUser) -> None:
     signed.record_as(attacker, NOON, NOON + DAY, first=NEXT_REVISION, last=NEXT_REVISION - 1)
 
     assert_forgery_is_ignored(signed)
 
 
-def test_ignores_untrusted_segments_that_supersede_one_another(signed: StoredLog, attacker: Person) -> None:
+def test_ignores_untrusted_segments_that_supersede_one_another(signed: StoredLog, attacker: SigningUser) -> None:
     for hours in range(1, 20):
         signed.record_as(attacker, NOON - 2 * DAY, NOON + hours * HOUR)
 
@@ -268,12 +272,14 @@ def test_ignores_a_signed_segment_copied_from_another_cluster(signed: StoredLog)
     signed.env.layout = staging
     segment = signed.record(NOON, NOON + HOUR)
     signed.env.layout = production
-    signed.store.plant(segment.key(production), signed.store.body(segment.key(staging)))
+    signed.store.add_object(segment.key(production), signed.store.body(segment.key(staging)))
 
     assert_forgery_is_ignored(signed)
 
 
-def test_reads_segment_headers_once_and_only_if_signatures_are_required(signed: StoredLog, attacker: Person) -> None:
+def test_reads_segment_headers_once_and_only_if_signatures_are_required(
+    signed: StoredLog, attacker: SigningUser
+) -> None:
     """The operator reads the log every few minutes. Without signatures, every writer to the bucket is trusted."""
     signed.record_as(attacker, NOON, NOON + DAY)
     first = signed.read()
@@ -301,11 +307,11 @@ def test_verifies_a_day_of_chained_segments_with_few_requests(signed: StoredLog)
 
     signed.env.clock.advance(1)
     key = signed.key(signed.genuine_segments[-44])
-    signed.store.plant(key, signed.store.body(key).replace(b"prod", b"test"))
+    signed.store.add_object(key, signed.store.body(key).replace(b"prod", b"test"))
     assert len(signed.read().spans) == 2
 
 
-def test_skips_an_unreadable_segment_but_fails_if_all_are_unreadable(signed: StoredLog, owner: Person) -> None:
+def test_skips_an_unreadable_segment_but_fails_if_all_are_unreadable(signed: StoredLog, owner: SigningUser) -> None:
     unreadable = [signed.key(signed.genuine_segments.pop(3))]
 
     def fail_read(_: str, key: str) -> None:
@@ -322,7 +328,7 @@ def test_skips_an_unreadable_segment_but_fails_if_all_are_unreadable(signed: Sto
         signed.read()
 
 
-def test_recorder_overwrites_an_untrusted_segment_with_the_same_name(signed: StoredLog, attacker: Person) -> None:
+def test_recorder_overwrites_an_untrusted_segment_with_the_same_name(signed: StoredLog, attacker: SigningUser) -> None:
     """Segment names are predictable while a cluster is idle, so an attacker could occupy the next name."""
     guessed = signed.record_as(attacker, NOON, NOON + MINUTE)
 

@@ -27,7 +27,7 @@ from etcd_dr.workflows.recovery.plan import AssessPorts, assess_cluster
 from etcd_dr.workflows.recovery.talos_steps import ReadOnlyTalosControlPlane
 from fakes.context import fake_context
 from fakes.health_report import health_report
-from fakes.talos import FakeFleet, FakePorts, observer_of
+from fakes.talos import FakeFleet, FakePorts, make_talos_observer
 
 NODE_1, NODE_2, NODE_3 = (f"10.0.0.{number}:50000" for number in (1, 2, 3))
 
@@ -43,7 +43,7 @@ class CommandResults:
     @classmethod
     def collect(cls, fleet: FakeFleet) -> CommandResults:
         clock = SystemClock()
-        observer = observer_of(fleet, clock=clock)
+        observer = make_talos_observer(fleet, clock=clock)
         etcd = EtcdCheckOptions(observer.observe)
         plane = ReadOnlyTalosControlPlane(fleet, call_deadline=60.0)
         ports = AssessPorts(fake_context(clock=clock), observer=observer, control_plane=plane)
@@ -76,7 +76,7 @@ def damaged_fleet() -> FakeFleet:
     The second node has a full disk, a full database and a leftover force-new-cluster flag.
     """
     fleet = FakeFleet.healthy(3)
-    fleet[NODE_2].var = MountUsage("/var", 50 << 30, 1 << 20)
+    fleet[NODE_2].var_mount = MountUsage("/var", 50 << 30, 1 << 20)
     fleet[NODE_1].alarms = fleet[NODE_2].alarms = (Alarm(0xA1, "NOSPACE"),)
     spec = {"name": "talos-2", "advertisedAddresses": ["10.0.0.2"], "extraArgs": {"force-new-cluster": "true"}}
     fleet[NODE_2].publish(ETCD_SPEC, "etcd", spec)
@@ -188,7 +188,7 @@ def test_doctor_uses_the_configured_thresholds() -> None:
     status = fleet[NODE_2].status
     assert status is not None
     fleet[NODE_2].status = replace(status, raft_index=status.raft_index + 600)
-    etcd = EtcdCheckOptions(observer_of(fleet, clock=clock).observe, Thresholds(applied_lag_warning=500))
+    etcd = EtcdCheckOptions(make_talos_observer(fleet, clock=clock).observe, Thresholds(applied_lag_warning=500))
 
     observation = examine_talos(fleet, fleet.nodes(), probe=FakePorts(True), clock=clock, deadline=60.0, etcd=etcd)
 

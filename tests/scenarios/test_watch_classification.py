@@ -16,11 +16,11 @@ import zstandard
 
 from etcd_dr.config.cluster import WatchSection
 from etcd_dr.errors import StoreError
-from fakes.backup_files import flipped, snapshot_bytes, tarred, zipped
+from fakes.backup_files import flip_bit, snapshot_bytes, tar_archive, zip_archive
 from scenarios.external_backups import HOUR_SECONDS, BackupDirectory, ExternalBackupMonitor
 
 SNAPSHOT = snapshot_bytes(300)
-DAMAGED = flipped(SNAPSHOT, len(SNAPSHOT) // 2)
+DAMAGED = flip_bit(SNAPSHOT, len(SNAPSHOT) // 2)
 CERTIFICATE = b"-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"
 PKI = {"pki/ca.crt": CERTIFICATE, "pki/etcd/ca.crt": CERTIFICATE}
 ERROR = b"Error: context deadline exceeded\n"
@@ -41,7 +41,7 @@ def monitor(tmp_path: Path) -> ExternalBackupMonitor:
 def backups(tmp_path: Path) -> BackupDirectory:
     """A directory with one good backup that is two hours old."""
     backups = BackupDirectory(tmp_path)
-    add_file(backups, "prod-1.tar.gz", gzip.compress(tarred({"etcd.db": SNAPSHOT, **PKI})), hours_ago=2)
+    add_file(backups, "prod-1.tar.gz", gzip.compress(tar_archive({"etcd.db": SNAPSHOT, **PKI})), hours_ago=2)
     return backups
 
 
@@ -65,15 +65,15 @@ FAILED_BACKUPS = {
     "job.log": truncated(SNAPSHOT),
     "download.part": truncated(SNAPSHOT),
     "gzip.tmp": truncated(gzip.compress(SNAPSHOT)),
-    "gzip-checksum.tmp": flipped(gzip.compress(SNAPSHOT), -6),
+    "gzip-checksum.tmp": flip_bit(gzip.compress(SNAPSHOT), -6),
     "zstd.tmp": zstandard.compress(DAMAGED),
     "xz.tmp": truncated(lzma.compress(SNAPSHOT, preset=0)),
-    "zip.tmp": truncated(zipped({"data": SNAPSHOT})),
-    "zip-data.tmp": flipped(zipped({"data": SNAPSHOT}), 1000),
-    "tar.tmp": truncated(tarred({"data": SNAPSHOT})),
-    "pki.tgz": gzip.compress(tarred({"noise": NOISE, "data": SNAPSHOT}))[:-300],
-    "nested.tmp": tarred({**PKI, "data.gz": gzip.compress(DAMAGED)}),
-    "two-databases.tmp": tarred({"main": SNAPSHOT, "events": SNAPSHOT}),
+    "zip.tmp": truncated(zip_archive({"data": SNAPSHOT})),
+    "zip-data.tmp": flip_bit(zip_archive({"data": SNAPSHOT}), 1000),
+    "tar.tmp": truncated(tar_archive({"data": SNAPSHOT})),
+    "pki.tgz": gzip.compress(tar_archive({"noise": NOISE, "data": SNAPSHOT}))[:-300],
+    "nested.tmp": tar_archive({**PKI, "data.gz": gzip.compress(DAMAGED)}),
+    "two-databases.tmp": tar_archive({"main": SNAPSHOT, "events": SNAPSHOT}),
     "truncated.zst": truncated(zstandard.compress(SNAPSHOT)),
     "truncated.bz2": truncated(bz2.compress(SNAPSHOT)),
     "fri.db": ERROR,
@@ -82,10 +82,10 @@ FAILED_BACKUPS = {
     "mon.db.gz": gzip.compress(b""),
     "tue.snap": bytes(8192),
     "etcd-manual": ERROR,
-    "etcd-manual.zip": zipped({"snapshot.db": b"", **PKI}),
+    "etcd-manual.zip": zip_archive({"snapshot.db": b"", **PKI}),
     "manual.tar.gz": b"",
     "manual.db.age": ENCRYPTED,
-    "prod-2.tar.gz": gzip.compress(tarred(PKI)),
+    "prod-2.tar.gz": gzip.compress(tar_archive(PKI)),
 }
 
 
@@ -101,10 +101,10 @@ def test_failed_backup_is_reported(backups: BackupDirectory, name: str) -> None:
 
 
 UNRELATED_FILES = {
-    "etcd-pki-20260820.tar.gz": gzip.compress(tarred(PKI)),
-    "etcd-kubernetes.tar.gz": gzip.compress(tarred({"noise": NOISE, **PKI})),
-    "backup-extras.zip": zipped(PKI),
-    "backup-extras.tar.zst": zstandard.compress(tarred({"ca.crt": CERTIFICATE})),
+    "etcd-pki-20260820.tar.gz": gzip.compress(tar_archive(PKI)),
+    "etcd-kubernetes.tar.gz": gzip.compress(tar_archive({"noise": NOISE, **PKI})),
+    "backup-extras.zip": zip_archive(PKI),
+    "backup-extras.tar.zst": zstandard.compress(tar_archive({"ca.crt": CERTIFICATE})),
     "etcd-certs.tar.gz.age": ENCRYPTED,
     "etcd-ca": CERTIFICATE,
     "etcd-client.p12": NOISE[:2000],
@@ -141,7 +141,7 @@ def test_unrelated_file_is_counted_as_skipped(backups: BackupDirectory, name: st
 
 
 def test_text_output_names_skipped_files(backups: BackupDirectory) -> None:
-    add_file(backups, "etcd-pki.zip", zipped(PKI))
+    add_file(backups, "etcd-pki.zip", zip_archive(PKI))
 
     assert "skipped 1 file: archives without an etcd database (etcd-pki.zip)" in backups.cli("watch", backups.path).out
 
@@ -176,7 +176,7 @@ def test_skipped_files_do_not_use_up_the_read_limit(tmp_path: Path) -> None:
     backups = BackupDirectory(tmp_path)
     for number in range(1, 6):
         add_file(backups, f"etcd-{number}.db", snapshot_bytes(60 - number), hours_ago=10 + number)
-        add_file(backups, f"etcd-pki-{number}.zip", zipped(PKI), hours_ago=number)
+        add_file(backups, f"etcd-pki-{number}.zip", zip_archive(PKI), hours_ago=number)
         add_file(backups, f"etcd-{number}.log", ERROR, hours_ago=number)
 
     document = watch(backups, "--newest", "2")
@@ -218,14 +218,14 @@ def test_file_with_an_ordinary_name_is_read_again_after_a_store_error(monitor: E
 def test_classification_of_an_earlier_release_is_replaced(monitor: ExternalBackupMonitor) -> None:
     monitor.add_file("prod-1.db", hours_ago=3)
     monitor.add_file("before-upgrade.db", DAMAGED, hours_ago=2)
-    monitor.add_file("etcd-pki.tar.gz", gzip.compress(tarred(PKI)), hours_ago=1)
+    monitor.add_file("etcd-pki.tar.gz", gzip.compress(tar_archive(PKI)), hours_ago=1)
     monitor.scan()
     key = monitor.layout.root + "watched.json"
     ledger = json.loads(monitor.result_store.body(key))
     for record in ledger["bad"]:
         del record["content"]
         record["is_backup"] = record["name"].startswith("etcd")
-    monitor.result_store.plant(key, json.dumps(ledger).encode())
+    monitor.result_store.add_object(key, json.dumps(ledger).encode())
 
     monitor.restart()
     monitor.scan(minutes_later=5)

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.hints import hint_commands
-from fakes.backup_files import flipped, snapshot_bytes
+from fakes.backup_files import flip_bit, snapshot_bytes
 from real.peers.age_plugin import install
 from scenarios.documented_json import differences, examples
 from scenarios.external_backups import DEFAULT_MODIFIED_AT, HOUR_SECONDS, BackupDirectory
-from scenarios.file_traces import file_traces
+from scenarios.file_state import read_file_state
 
 
 @pytest.fixture
@@ -27,14 +27,14 @@ def test_watch_needs_only_a_read_only_directory(backups: BackupDirectory) -> Non
     for hours in (48, 36, 24, 12):
         backups.write_k3s_backup(hours_ago=hours)
     backups.path.chmod(0o555)
-    before = file_traces(backups.path)
+    before = read_file_state(backups.path)
 
     result = backups.cli("watch", backups.path)
     document = backups.cli("watch", backups.path, "-o", "json").document
 
     assert result.status == 0, result.err
     assert result.out.startswith("GOOD: the newest good backup is 12.0 hours old (4 of 4 checked backups intact)\n")
-    assert file_traces(backups.path) == before
+    assert read_file_state(backups.path) == before
     assert [file["proven"] for file in document["files"]] == ["intact"] * 4
     assert list(differences(examples()["watch"], document)) == []
 
@@ -177,7 +177,7 @@ def test_import_continues_after_a_rejected_file(backups: BackupDirectory) -> Non
 
 def test_status_and_import_agree_on_a_wrong_trailer(backups: BackupDirectory) -> None:
     """Only the checksum trailer can detect a flipped bit in a value."""
-    file = backups.write("etcd-1602776135.db", flipped(snapshot_bytes(), -1))
+    file = backups.write("etcd-1602776135.db", flip_bit(snapshot_bytes(), -1))
 
     assert backups.cli("snapshot", "status", file).status == backups.import_files(file).status == 65
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from fakes.backup_files import flipped, snapshot_bytes, tarred, zipped
+from fakes.backup_files import flip_bit, snapshot_bytes, tar_archive, zip_archive
 from scenarios.external_backups import HOUR_SECONDS, BackupDirectory
 
 SNAPSHOT = snapshot_bytes()
@@ -19,7 +19,7 @@ PADDED_FILES = {
     "it's a block.db": PADDED,
     "message first.db": b'Defaulted container "etcd"\n' + PADDED,
     "compressed.db.gz": gzip.compress(PADDED),
-    "archive.tar.gz": gzip.compress(tarred({"README": b"nightly\n", "etcd.db": PADDED})),
+    "archive.tar.gz": gzip.compress(tar_archive({"README": b"nightly\n", "etcd.db": PADDED})),
 }
 
 
@@ -47,7 +47,7 @@ def test_status_gives_a_command_that_writes_a_private_clean_copy(tmp_path: Path,
 
 def test_command_for_a_zip_archive_starts_from_the_extracted_file(tmp_path: Path) -> None:
     backups = BackupDirectory(tmp_path)
-    path = backups.write("etcd.zip", zipped({"etcd.db": PADDED}))
+    path = backups.write("etcd.zip", zip_archive({"etcd.db": PADDED}))
 
     [warning] = backups.cli("snapshot", "status", path, "-o", "json").document["warnings"]
 
@@ -55,7 +55,7 @@ def test_command_for_a_zip_archive_starts_from_the_extracted_file(tmp_path: Path
 
 
 @pytest.mark.parametrize(
-    "body", [SNAPSHOT, gzip.compress(SNAPSHOT) + b"\n", flipped(PADDED, 20_000)], ids=["clean", "gzip", "damaged"]
+    "body", [SNAPSHOT, gzip.compress(SNAPSHOT) + b"\n", flip_bit(PADDED, 20_000)], ids=["clean", "gzip", "damaged"]
 )
 def test_status_does_not_warn_if_a_clean_copy_would_not_help(tmp_path: Path, body: bytes) -> None:
     backups = BackupDirectory(tmp_path)

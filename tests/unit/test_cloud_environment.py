@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from cloud_environment import NO_CLOUD_ACCESS, isolate_environment
-from real.programs import printed
+from real.programs import run_checked
 
 # The audit hook exits before the operation starts, so even a failing test sends nothing.
 FIND_DEFAULT_CREDENTIALS = """
@@ -39,4 +39,4 @@ def test_cloud_variables_of_the_user_are_removed(monkeypatch):
 
 @pytest.mark.slow
 def test_child_process_finds_no_default_credentials_and_opens_no_connection():
-    assert printed(sys.executable, "-c", FIND_DEFAULT_CREDENTIALS) == ""
+    assert run_checked(sys.executable, "-c", FIND_DEFAULT_CREDENTIALS) == ""

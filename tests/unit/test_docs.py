@@ -17,7 +17,7 @@ import pytest
 import yaml
 from pydantic import ValidationError
 
-from builders.command_line import Stream
+from builders.command_line import FakeStream
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.cli import program
 from etcd_dr.cli.process import Process
@@ -162,7 +162,7 @@ def _parse_error(arguments: list[str]) -> str:
     words = ["1" if re.fullmatch(r"[A-Z][A-Z-]*|…", word) else word for word in arguments]
     if "--help" in words:
         return ""
-    call = program.ProgramCall(Process({}, Stream(), Stream(), Stream(), ()), words)
+    call = program.ProgramCall(Process({}, FakeStream(), FakeStream(), FakeStream(), ()), words)
     try:
         program.parse(call)
     except click.UsageError as error:

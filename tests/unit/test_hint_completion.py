@@ -12,7 +12,7 @@ from etcd_dr.commands import GlobalOptions
 from etcd_dr.domain.operator.requests import RequestKind, RequestResource
 from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import ShellCommand, hint
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 KEY_OPTIONS = {"recipient": ["age1x"], "identity": [Path("key")], "no_encryption": True}
 WITH_OPTIONS = HintCompleter(
@@ -155,7 +155,7 @@ def test_punctuation_in_a_command_does_not_hide_its_options() -> None:
 
 def test_commands_of_an_operator_are_run_in_its_pod() -> None:
     """The machine that created the request has no access to the members or the store."""
-    request = RequestResource(kind=RequestKind.SNAPSHOT, cluster="prod", uid="1", version="1", created_at=MORNING)
+    request = RequestResource(kind=RequestKind.SNAPSHOT, cluster="prod", uid="1", version="1", created_at=START_TIME)
     text = hint("Check the cluster:", ShellCommand("etcd-dr health"), ShellCommand("kubectl get pods"), "Then retry.")
 
     in_pod = wrap_in_kubectl_exec(text, replace(request, claimed_by="dr-6c9f_token"), "kubectl --namespace backup")

@@ -29,7 +29,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.clock import FakeClock
 from fakes.context import fake_context
-from fakes.etcd_section import authority_in, etcd_section
+from fakes.etcd_section import create_authority, etcd_section
 
 RECIPIENT = "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2"
 OPEN_DIRECTORY_STORE = """
@@ -62,7 +62,7 @@ def test_store_is_of_the_configured_kind(tmp_path: Path) -> None:
 
 
 def test_grpc_client_and_http_probe_use_the_same_tls_files(tmp_path: Path) -> None:
-    tls = authority_in(tmp_path).issue("client", serves=False)
+    tls = create_authority(tmp_path).issue("client", serves=False)
     section = etcd_section(["https://h:2379"], tls, server_name="etcd")
 
     material = read_tls_material(section)

@@ -68,7 +68,7 @@ class KubeadmCluster:
     def import_image(self, name: str, image: Path) -> None:
         """Import an image archive into a machine's containerd."""
         with image.open("rb") as archive:
-            self.machine(name).run("ctr", "-n", "k8s.io", "images", "import", "--digests=false", "-", said=archive)
+            self.machine(name).run("ctr", "-n", "k8s.io", "images", "import", "--digests=false", "-", stdin=archive)
 
     def init(self, name: str) -> None:
         """Run `kubeadm init` on this machine."""
@@ -139,7 +139,7 @@ class KubeadmCluster:
         self.machines.pop(name).power_off()
         self.machine(name)
 
-    def forget_node(self, name: str) -> None:
+    def delete_node(self, name: str) -> None:
         """Delete a Node object, so that kubeadm allows another machine to join with the same name."""
         other = next(candidate for candidate in self.machines if candidate != name)
         self.kubectl("delete", "node", name, node=other)
@@ -152,12 +152,12 @@ class KubeadmCluster:
         path.write_text(admin_config.replace(API_NAME, machine.address))
         return path
 
-    def kubectl(self, *args: str | Path, node: str = "cp1", said: str | None = None, seconds: float = 120) -> str:
+    def kubectl(self, *args: str | Path, node: str = "cp1", stdin: str | None = None, seconds: float = 120) -> str:
         """Run kubectl on the test host, and return its standard output."""
         program = self._kit.programs / "kubectl"
-        return self.network.run(program, f"--kubeconfig={self.kubeconfig(node)}", *args, said=said, seconds=seconds)
+        return self.network.run(program, f"--kubeconfig={self.kubeconfig(node)}", *args, stdin=stdin, seconds=seconds)
 
-    def ask(self, *args: str, node: str = "cp1") -> dict[str, Any]:
+    def get_json(self, *args: str, node: str = "cp1") -> dict[str, Any]:
         """Return the parsed output of `kubectl get`, or an empty dictionary if the command fails."""
         try:
             resource: dict[str, Any] = json.loads(
@@ -179,7 +179,7 @@ class KubeadmCluster:
 
         wait_for(f"{node}: an API server that is ready", is_ready, seconds=seconds, every=1)
 
-    def wait_until_it_works(self, *, seconds: float = 300) -> None:
+    def wait_until_pods_run(self, *, seconds: float = 300) -> None:
         """Create a pod on each running node through that node's API server, and wait until all of the pods run."""
         name = f"new-{secrets.token_hex(4)}"
         nodes = [machine.name for machine in self.machines.values() if machine.is_on]
@@ -192,13 +192,13 @@ class KubeadmCluster:
             }
             pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": f"{name}-{node}"}, "spec": spec}
             try:
-                self.kubectl("apply", "--request-timeout=10s", "-f", "-", node=node, said=json.dumps(pod))
+                self.kubectl("apply", "--request-timeout=10s", "-f", "-", node=node, stdin=json.dumps(pod))
             except CommandFailed:
                 return False
             return True
 
         def is_running(node: str) -> bool:
-            return bool(self.ask("pod", f"{name}-{node}", node=node).get("status", {}).get("phase") == "Running")
+            return bool(self.get_json("pod", f"{name}-{node}", node=node).get("status", {}).get("phase") == "Running")
 
         for node in nodes:
             wait_for(f"{node}: an API server that accepts a pod", partial(is_created, node), seconds=seconds, every=1)
@@ -210,7 +210,7 @@ class KubeadmCluster:
         data = {key: base64.b64encode(value).decode() for key, value in values.items()}
         metadata = {"name": name, "namespace": namespace}
         document = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}
-        self.kubectl("apply", "-f", "-", said=json.dumps(document))
+        self.kubectl("apply", "-f", "-", stdin=json.dumps(document))
 
     def _kubeadm(
         self, machine: Machine, verb: str, *documents: dict[str, Any], options: list[str] | None = None

@@ -16,13 +16,13 @@ from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import Network
 from real.kubeadm.protected import ProtectedCluster
 from real.kubeadm.sites import KubeadmSite, Site, SystemdSite
-from real.kubeadm.store import WeedBeside
+from real.kubeadm.store import ExternalS3Server
 from real.peers.local_cluster import EtcdBinaries
 from tools import kubeadm
 from tools.image_archive import build_archive_from_checkout
 
 
-def why_not() -> str:
+def kubeadm_skip_reason() -> str:
     """Return the reason why nodes cannot be started, or an empty string if they can."""
     if reason := kubeadm.missing_requirement(os.environ):
         return reason
@@ -32,9 +32,9 @@ def why_not() -> str:
 
 
 @pytest.fixture(scope="session")
-def kubeadm_kit() -> kubeadm.KubeadmAssets:
+def kubeadm_assets() -> kubeadm.KubeadmAssets:
     """The Kubernetes programs and the node image."""
-    reason = why_not()
+    reason = kubeadm_skip_reason()
     kit = kubeadm.find(os.environ)
     if reason or kit is None:
         pytest.skip(reason)
@@ -60,16 +60,16 @@ def _cluster(network: Network, kit: kubeadm.KubeadmAssets, etcd: EtcdBinaries, *
 
 @pytest.fixture
 def kubeadm_cluster(
-    kubeadm_kit: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries
+    kubeadm_assets: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries
 ) -> Iterator[Callable[[int], KubeadmCluster]]:
     """Return a function that creates a cluster with this number of nodes. Each node takes about 30 seconds."""
     with _network() as network:
-        yield lambda size: _cluster(network, kubeadm_kit, kube_etcd, size=size)
+        yield lambda size: _cluster(network, kubeadm_assets, kube_etcd, size=size)
 
 
 @pytest.fixture(scope="session")
 def release_archive(
-    kubeadm_kit: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries, tmp_path_factory: pytest.TempPathFactory
+    kubeadm_assets: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries, tmp_path_factory: pytest.TempPathFactory
 ) -> Path:
     """The archive that users install, built from this checkout."""
     programs = [path for path in (kube_etcd.etcd, kube_etcd.etcdctl, kube_etcd.etcdutl) if path is not None]
@@ -78,16 +78,16 @@ def release_archive(
 
 @pytest.fixture
 def make_site(
-    kubeadm_kit: kubeadm.KubeadmAssets,
+    kubeadm_assets: kubeadm.KubeadmAssets,
     kube_etcd: EtcdBinaries,
     release_archive: Path,
     stock_program: Callable[[str], Path],
 ) -> Iterator[Callable[..., Site]]:
     """Create one KubeadmSite or SystemdSite with this number of nodes."""
-    with _network() as network, WeedBeside(network.directory / "store", network) as store:
+    with _network() as network, ExternalS3Server(network.directory / "store", network) as store:
 
         def create(site_type: type[KubeadmSite | SystemdSite], size: int) -> Site:
-            site = site_type(network, store, kit=kubeadm_kit, archive=release_archive, zstd=stock_program("zstd"))
+            site = site_type(network, store, kit=kubeadm_assets, archive=release_archive, zstd=stock_program("zstd"))
             site.create(size, kube_etcd)
             return site
 
@@ -99,7 +99,7 @@ def protected(
     size: int, *, kit: kubeadm.KubeadmAssets, etcd: EtcdBinaries, helm: Path, cron: str = "* * * * *"
 ) -> Iterator[ProtectedCluster]:
     """Yield a cluster that has the chart installed and uses an external S3 server."""
-    with _network() as network, WeedBeside(network.directory / "store", network) as store:
+    with _network() as network, ExternalS3Server(network.directory / "store", network) as store:
         cluster = ProtectedCluster(_cluster(network, kit, etcd, size=size), store, helm=helm, etcd=etcd)
         cluster.install(cron=cron)
         yield cluster
@@ -107,9 +107,9 @@ def protected(
 
 @pytest.fixture(scope="session")
 def _protected(
-    kubeadm_kit: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries, stock_program: Callable[[str], Path]
+    kubeadm_assets: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries, stock_program: Callable[[str], Path]
 ) -> Callable[..., contextlib.AbstractContextManager[ProtectedCluster]]:
-    return partial(protected, kit=kubeadm_kit, etcd=kube_etcd, helm=stock_program("helm"))
+    return partial(protected, kit=kubeadm_assets, etcd=kube_etcd, helm=stock_program("helm"))
 
 
 @pytest.fixture
@@ -130,10 +130,10 @@ class _ReusableCluster:
         self._cluster: ProtectedCluster | None = None
 
     def acquire(self) -> ProtectedCluster:
-        if self._cluster is None or not self._cluster.is_whole:
+        if self._cluster is None or not self._cluster.is_healthy:
             self.stack.close()
             self._cluster = self.stack.enter_context(self._make(3))
-        self._cluster.is_whole = False
+        self._cluster.is_healthy = False
         return self._cluster
 
 
@@ -156,16 +156,18 @@ def three_nodes(_reusable_cluster: _ReusableCluster) -> ProtectedCluster:
 
 
 @pytest.fixture(scope="session")
-def pods_node(kubeadm_kit: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries) -> Iterator[KubeadmCluster]:
+def pods_node(kubeadm_assets: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries) -> Iterator[KubeadmCluster]:
     """One node that all tests of etcd in pods share. Each test uses a separate namespace."""
     with _network() as network:
-        yield pods.node_for_pods(network, kit=kubeadm_kit, etcd=kube_etcd)
+        yield pods.node_for_pods(network, kit=kubeadm_assets, etcd=kube_etcd)
 
 
 @pytest.fixture
 def pods_set(
     pods_node: KubeadmCluster, kube_etcd: EtcdBinaries, tmp_path: Path
-) -> Iterator[Callable[..., pods.EtcdSet]]:
+) -> Iterator[Callable[..., pods.EtcdStatefulSet]]:
     """Return a function that starts an etcd StatefulSet and a writing client: `pods_set(reclaim="Delete")`."""
     with contextlib.ExitStack() as stack:
-        yield lambda **settings: stack.enter_context(pods.EtcdSet(pods_node, tmp_path, etcd=kube_etcd, **settings))
+        yield lambda **settings: stack.enter_context(
+            pods.EtcdStatefulSet(pods_node, tmp_path, etcd=kube_etcd, **settings)
+        )

@@ -123,9 +123,9 @@ class Network:
         """The prefix that runs a command on the test host."""
         return ["nsenter", f"--net={self.namespace}"]
 
-    def run(self, *args: str | Path, said: str | None = None, seconds: float = 600) -> str:
+    def run(self, *args: str | Path, stdin: str | None = None, seconds: float = 600) -> str:
         """Run a program on the test host, and return its standard output. Raises CommandFailed."""
-        return run_checked([*self.enter, *args], said=said, seconds=seconds)
+        return run_checked([*self.enter, *args], stdin=stdin, seconds=seconds)
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
@@ -196,9 +196,9 @@ class Machine:
             self._network.run("ip", "link", "delete", self.name)
         _remove_cgroups(self._cgroup)
 
-    def run(self, *args: str | Path, said: str | IO[bytes] | None = None, seconds: float = 600) -> str:
+    def run(self, *args: str | Path, stdin: str | IO[bytes] | None = None, seconds: float = 600) -> str:
         """Run a program on the machine as root, and return its standard output. Raises CommandFailed."""
-        return run_checked([*self.enter(), *args], said=said, seconds=seconds)
+        return run_checked([*self.enter(), *args], stdin=stdin, seconds=seconds)
 
     def attempt(self, *args: str | Path, seconds: float = 60) -> subprocess.CompletedProcess[str]:
         """Run a program on the machine as root, without checking its exit status."""
@@ -268,15 +268,15 @@ def _copy_containerd_state(source: Path, target: Path) -> None:
         shutil.copy2(source / database, target / database)
 
 
-def run_checked(command: Sequence[str | Path], *, said: str | IO[bytes] | None = None, seconds: float = 600) -> str:
+def run_checked(command: Sequence[str | Path], *, stdin: str | IO[bytes] | None = None, seconds: float = 600) -> str:
     """Run a program with a string or an open file as its input, and return its standard output.
 
     Raises CommandFailed.
     """
     result = subprocess.run(
         command,
-        input=said.encode() if isinstance(said, str) else None,
-        stdin=None if isinstance(said, str) else said or subprocess.DEVNULL,
+        input=stdin.encode() if isinstance(stdin, str) else None,
+        stdin=None if isinstance(stdin, str) else stdin or subprocess.DEVNULL,
         capture_output=True,
         check=False,
         timeout=seconds,

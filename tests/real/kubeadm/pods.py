@@ -32,10 +32,10 @@ import yaml
 from cloud_environment import NO_CLOUD_ACCESS
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import Network, run_checked, wait_for
-from real.kubeadm.store import WeedBeside
-from real.peers.local_cluster import EtcdBinaries, encoded
+from real.kubeadm.store import ExternalS3Server
+from real.peers.local_cluster import EtcdBinaries, to_base64
 from real.peers.s3_server import ADMIN
-from real.slow_machine import PATIENT, SLOWNESS_IS_NO_FINDING
+from real.slow_machine import HIGH_LATENCY_THRESHOLDS, LONG_HEALTH_TIMEOUTS
 from real.store_settings import key_files
 from tools.container_image import pack_programs
 from tools.kubeadm import KubeadmAssets
@@ -108,7 +108,7 @@ class Client:
     def put(self) -> None:
         key = f"/orders/{secrets.token_hex(8)}"
         with contextlib.suppress(OSError, http.client.HTTPException):
-            self._call("put", key=encoded(key.encode()), value=encoded(key.encode()))
+            self._call("put", key=to_base64(key.encode()), value=to_base64(key.encode()))
             self.acknowledged.append(key)
 
     def wait_for_writes(self, count: int = 3) -> None:
@@ -118,7 +118,7 @@ class Client:
     def missing(self, keys: Iterable[str]) -> list[str]:
         """Return the keys that are missing from etcd or have the wrong value."""
         expected = list(keys)  # copied first, because the client may still append to the list
-        response = self._call("range", seconds=60, key=encoded(b"/orders/"), range_end=encoded(b"/orders0"))
+        response = self._call("range", seconds=60, key=to_base64(b"/orders/"), range_end=to_base64(b"/orders0"))
         stored = {base64.b64decode(kv["key"]).decode() for kv in response.get("kvs", ()) if kv["key"] == kv["value"]}
         return [key for key in expected if key not in stored]
 
@@ -138,7 +138,7 @@ class Client:
             return json.load(response)
 
 
-class EtcdSet:
+class EtcdStatefulSet:
     """The StatefulSet `etcd` in its own namespace.
 
     `directory` contains the CLI's configuration, kubeconfig, store and state.
@@ -232,12 +232,12 @@ class EtcdSet:
     def configuration(self) -> dict[str, Any]:
         pods = {"statefulset": f"{self.namespace}/etcd", "keeper_image": UTILITY_IMAGE}
         cluster = {"name": "shop", "store": "s", "control_plane": {"platform": "pods", "pods": pods}}
-        cluster |= {"health": PATIENT | {"thresholds": SLOWNESS_IS_NO_FINDING}}
+        cluster |= {"health": LONG_HEALTH_TIMEOUTS | {"thresholds": HIGH_LATENCY_THRESHOLDS}}
         store = {"name": "s", "directory": {"path": str(self.directory / "store")}}
         (self.directory / "store").mkdir(exist_ok=True)
         return {"clusters": [cluster], "stores": [store], "encryption": {"enabled": False}}
 
-    def use_bucket(self, store: WeedBeside) -> dict[str, Any]:
+    def use_bucket(self, store: ExternalS3Server) -> dict[str, Any]:
         """Configure the CLI to store encrypted snapshots in a bucket, and return the configuration."""
         root = self.directory
         config = self.configuration()
@@ -254,9 +254,9 @@ class EtcdSet:
         command = [*self.cluster.network.enter, *(program or [Path(sys.prefix) / "bin" / "etcd-dr"]), *args]
         return subprocess.run(command, env=environ, cwd=self.directory, capture_output=True, text=True, check=False)
 
-    def kubectl(self, *args: str, said: str | None = None) -> str:
+    def kubectl(self, *args: str, stdin: str | None = None) -> str:
         """Run kubectl in the namespace, as the cluster's administrator."""
-        return self.cluster.kubectl("--namespace", self.namespace, *args, said=said, seconds=600)
+        return self.cluster.kubectl("--namespace", self.namespace, *args, stdin=stdin, seconds=600)
 
     def get(self, *args: str) -> Any:
         return json.loads(self.kubectl("get", *args, "-o", "json"))
@@ -303,7 +303,7 @@ class EtcdSet:
             self.kubectl("delete", "persistentvolumes", *volumes)
 
     def _apply(self, documents: Iterable[dict[str, Any]]) -> None:
-        self.kubectl("apply", "-f", "-", said=yaml.safe_dump_all(documents))
+        self.kubectl("apply", "-f", "-", stdin=yaml.safe_dump_all(documents))
 
     def _manifests(self, **overrides: str) -> dict[str, Any]:
         values = {"POLICY": "Parallel", "DISK": "", **self._placeholders, **overrides}

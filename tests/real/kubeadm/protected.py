@@ -14,13 +14,13 @@ from typing import Any
 import yaml
 
 from etcd_dr.errors import PlanStale
-from real.chart_rig import CHART, EXAMPLES
+from real.helm_chart import CHART, EXAMPLES
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import wait_for
-from real.kubeadm.store import WeedBeside
+from real.kubeadm.store import ExternalS3Server
 from real.peers.local_cluster import EtcdBinaries
 from real.peers.s3_server import ADMIN
-from real.slow_machine import SLOWNESS_IS_NO_FINDING
+from real.slow_machine import HIGH_LATENCY_THRESHOLDS
 from tools.image_archive import build_from_checkout
 from tools.node_disk import REGISTRY
 
@@ -37,10 +37,10 @@ class ProtectedCluster:
     credentials and private key.
     """
 
-    def __init__(self, cluster: KubeadmCluster, store: WeedBeside, *, helm: Path, etcd: EtcdBinaries) -> None:
+    def __init__(self, cluster: KubeadmCluster, store: ExternalS3Server, *, helm: Path, etcd: EtcdBinaries) -> None:
         self.cluster = cluster
         self.network = cluster.network
-        self.is_whole = False
+        self.is_healthy = False
         self.kit = self.network.directory / "kit"
         self.kit.mkdir()
         self._helm = helm
@@ -102,11 +102,11 @@ class ProtectedCluster:
 
         wait_for(f"the change log to reach {until}", is_stored, seconds=seconds, every=5)
 
-    def wait_until_whole(self) -> None:
+    def wait_until_healthy(self) -> None:
         """Wait until new pods run on every node and the operator has resumed its snapshots without intervention."""
-        self.cluster.wait_until_it_works()
+        self.cluster.wait_until_pods_run()
         self.wait_for_snapshot()
-        self.is_whole = True
+        self.is_healthy = True
 
     def snapshots(self) -> list[dict[str, Any]]:
         """Return the snapshots that `snapshot list` reports on the test host."""
@@ -169,7 +169,7 @@ class ProtectedCluster:
         cluster["etcd"]["endpoints"] = [f"https://{m.address}:2379" for m in self.cluster.machines.values()]
         cluster["schedule"] = {"cron": cron}
         cluster["changes"] = {"enabled": True, "interval": "2s"}
-        cluster["health"] = {"timeout": "10s", "thresholds": SLOWNESS_IS_NO_FINDING}
+        cluster["health"] = {"timeout": "10s", "thresholds": HIGH_LATENCY_THRESHOLDS}
         store["s3"] |= {"bucket": _BUCKET, "endpoint": self._store.endpoint, "region": "us-east-1"}
         config["encryption"] = {"recipients": [self._recipient]}
         del values["metrics"]  # there is no Prometheus operator

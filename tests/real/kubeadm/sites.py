@@ -12,7 +12,7 @@ from etcd_dr import __version__
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import Machine, Network, wait_for
-from real.kubeadm.store import WeedBeside
+from real.kubeadm.store import ExternalS3Server
 from real.kubeadm.user import User
 from real.peers.local_cluster import EtcdBinaries
 from real.readme_sandbox import CHECK_INSTALLATION, INSTALL, PROTECT_WITH_HELM, RESTORE
@@ -32,7 +32,7 @@ class Site:
 
     machines: list[Machine]
 
-    def __init__(self, network: Network, store: WeedBeside, *, kit: KubeadmAssets, archive: Path, zstd: Path):
+    def __init__(self, network: Network, store: ExternalS3Server, *, kit: KubeadmAssets, archive: Path, zstd: Path):
         self.network = network
         self.store = store
         self._kit = kit

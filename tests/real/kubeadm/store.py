@@ -8,7 +8,7 @@ from real.kubeadm.machines import TEST_HOST_ADDRESS, Network
 from real.peers.weed import WeedS3
 
 
-class WeedBeside(WeedS3):
+class ExternalS3Server(WeedS3):
     """SeaweedFS at an address that nodes and pods can reach. The test process must connect through `Network.call`."""
 
     def __init__(self, directory: Path, network: Network) -> None:
@@ -24,7 +24,7 @@ class WeedBeside(WeedS3):
         return [*self._network.enter, *(addresses.get(str(arg), arg) for arg in super().command_line())]
 
     def make_bucket(self, name: str, *, object_lock: bool = False) -> str:
-        return self._network.call(lambda: super(WeedBeside, self).make_bucket(name, object_lock=object_lock))
+        return self._network.call(lambda: super(ExternalS3Server, self).make_bucket(name, object_lock=object_lock))
 
     def is_ready(self) -> bool:
         return self._network.call(super().is_ready)

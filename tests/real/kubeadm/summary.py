@@ -8,7 +8,7 @@ _USES_NODES = ("uses_kubeadm_nodes", True)
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
-    if "kubeadm_kit" in item.fixturenames:
+    if "kubeadm_assets" in item.fixturenames:
         item.user_properties.append(_USES_NODES)
 
 

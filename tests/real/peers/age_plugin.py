@@ -86,7 +86,7 @@ def _read_response() -> None:
     next(_read_stanzas())
 
 
-def main(machine: str) -> None:
+def main(state_machine: str) -> None:
     """Run the `recipient-v1` or `identity-v1` state machine."""
     keys: list[bytes] = []
     file_keys: list[bytes] = []
@@ -100,7 +100,7 @@ def main(machine: str) -> None:
             file_keys.append(body)
         elif args[0] == "recipient-stanza":
             stanzas.append((args[1], args[2:], body))
-    if machine == "recipient-v1":
+    if state_machine == "recipient-v1":
         _wrap(file_keys, keys)
     else:
         _unwrap(stanzas, keys)

@@ -69,7 +69,7 @@ class Azurite(Server):
         path.write_text(f"{ACCOUNT_KEY}\n")
         return {"container": container, "account": ACCOUNT, "endpoint": self.endpoint, "account_key_file": str(path)}
 
-    def plant(self, container: str, key: str, body: bytes, **options: Any) -> None:
+    def add_object(self, container: str, key: str, body: bytes, **options: Any) -> None:
         """Write a blob directly, as another program would."""
         with self.client() as client:
             client.get_blob_client(container, key).upload_blob(body, overwrite=True, **options)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from real.chart_rig import Chart
+from real.helm_chart import Chart
 
 
 @pytest.fixture

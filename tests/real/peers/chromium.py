@@ -87,9 +87,11 @@ class Chromium:
         os.close(browser_output)
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
         with suppress(Exception):
-            self.ask("Browser.close")
+            self.send("Browser.close")
         deadline = time.monotonic() + 10
         while os.waitpid(self._pid, os.WNOHANG) == (0, 0) and time.monotonic() < deadline:
             time.sleep(0.02)
@@ -102,13 +104,13 @@ class Chromium:
 
     def open(self, url: str, *, width: int = 1200, height: int = 900, scale: float = 1.0, dark: bool = False) -> Tab:
         """Return a tab that has loaded `url`. `scale` is the number of device pixels per CSS pixel."""
-        target = self.ask("Target.createTarget", url="about:blank")["targetId"]
-        session = self.ask("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
+        target = self.send("Target.createTarget", url="about:blank")["targetId"]
+        session = self.send("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         tab = Tab(self, session)
         for domain in ("Page", "Runtime", "Log", "Network", "Accessibility"):
-            tab.ask(f"{domain}.enable")
-        tab.ask("Page.setLifecycleEventsEnabled", enabled=True)
-        tab.ask(
+            tab.send(f"{domain}.enable")
+        tab.send("Page.setLifecycleEventsEnabled", enabled=True)
+        tab.send(
             "Emulation.setDeviceMetricsOverride",
             width=width,
             height=height,
@@ -116,11 +118,11 @@ class Chromium:
             mobile=width < 600,
         )
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
-        tab.ask("Emulation.setEmulatedMedia", features=[scheme])
-        tab.go(url)
+        tab.send("Emulation.setEmulatedMedia", features=[scheme])
+        tab.navigate(url)
         return tab
 
-    def ask(self, method: str, *, session: str = "", **parameters: Any) -> dict[str, Any]:
+    def send(self, method: str, *, session: str = "", **parameters: Any) -> dict[str, Any]:
         """Send a command and return its result. Raises RuntimeError if it fails, or TimeoutError."""
         self._last_command_id += 1
         command_id = self._last_command_id
@@ -130,17 +132,17 @@ class Chromium:
         os.write(self._command_pipe, json.dumps(message).encode() + b"\0")
         deadline = time.monotonic() + _DEADLINE_SECONDS
         while True:
-            response = self.hear(deadline)
+            response = self.receive(deadline)
             if response.get("id") == command_id:
                 if "error" in response:
                     raise RuntimeError(f"{method}: {response['error']['message']}")
                 return dict(response["result"])
             self._events.append(response)
 
-    def hear(self, end: float) -> dict[str, Any]:
+    def receive(self, deadline: float) -> dict[str, Any]:
         """Return the next message from the browser."""
         while b"\0" not in self._pending:
-            ready, _, _ = select.select([self._response_pipe], [], [], max(0.0, end - time.monotonic()))
+            ready, _, _ = select.select([self._response_pipe], [], [], max(0.0, deadline - time.monotonic()))
             chunk = os.read(self._response_pipe, 1 << 20) if ready else b""
             if not chunk:
                 log = self._log.read_text(errors="replace")[-2000:]
@@ -149,7 +151,7 @@ class Chromium:
         body, _, self._pending = self._pending.partition(b"\0")
         return dict(json.loads(body))
 
-    def events_of(self, session: str) -> list[dict[str, Any]]:
+    def pop_events(self, session: str) -> list[dict[str, Any]]:
         """Remove and return the buffered events of a tab."""
         events = [event for event in self._events if event.get("sessionId") == session]
         self._events = [event for event in self._events if event.get("sessionId") != session]
@@ -172,19 +174,19 @@ class Tab:
         self._console_errors: list[str] = []
         self._loaded: set[str] = set()
 
-    def ask(self, method: str, **parameters: Any) -> dict[str, Any]:
-        result = self._browser.ask(method, session=self._session, **parameters)
-        for event in self._browser.events_of(self._session):
+    def send(self, method: str, **parameters: Any) -> dict[str, Any]:
+        result = self._browser.send(method, session=self._session, **parameters)
+        for event in self._browser.pop_events(self._session):
             self._handle_event(event)
         return result
 
-    def go(self, url: str) -> None:
+    def navigate(self, url: str) -> None:
         """Navigate to the URL and wait for its load event. Load events of earlier pages are ignored."""
-        self._wait_for_load(self.ask("Page.navigate", url=url)["loaderId"])
+        self._wait_for_load(self.send("Page.navigate", url=url)["loaderId"])
 
-    def value(self, expression: str) -> Any:
+    def evaluate(self, expression: str) -> Any:
         """Evaluate a JavaScript expression, and return its JSON value."""
-        response = self.ask("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
+        response = self.send("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
         if "exceptionDetails" in response:
             raise RuntimeError(f"{expression}: {response['exceptionDetails']}")
         return response["result"].get("value")
@@ -194,28 +196,28 @@ class Tab:
         deadline = time.monotonic() + seconds
         while not self._is_true(expression):
             assert time.monotonic() < deadline, (
-                f"timed out waiting for {expression}\n{self.value('document.body.innerText')}"
+                f"timed out waiting for {expression}\n{self.evaluate('document.body.innerText')}"
             )
             time.sleep(0.1)
 
     def _is_true(self, expression: str) -> bool:
         try:
-            return bool(self.value(expression))
+            return bool(self.evaluate(expression))
         except RuntimeError as error:
             if not any(message in str(error) for message in _NAVIGATION_ERRORS):
                 raise
             return False
 
-    def without_scripts(self) -> None:
+    def disable_scripts(self) -> None:
         """Disable the page's scripts, starting with the next navigation."""
-        self.ask("Emulation.setScriptExecutionDisabled", value=True)
+        self.send("Emulation.setScriptExecutionDisabled", value=True)
 
     def press(self, key: str) -> None:
         """Press and release the Tab or Enter key."""
         code = {"Tab": 9, "Enter": 13}[key]
         text = {"text": "\r"} if key == "Enter" else {}
         for kind in ("keyDown", "keyUp"):
-            self.ask(
+            self.send(
                 "Input.dispatchKeyEvent",
                 type=kind,
                 key=key,
@@ -224,20 +226,22 @@ class Tab:
                 **(text if kind == "keyDown" else {}),
             )
 
-    def picture(self, *, whole: bool = False) -> bytes:
+    def screenshot(self, *, full_page: bool = False) -> bytes:
         """Return a PNG screenshot of the viewport or of the full page."""
-        shot = self.ask("Page.captureScreenshot", format="png", captureBeyondViewport=whole, **self._clip(whole))
+        shot = self.send(
+            "Page.captureScreenshot", format="png", captureBeyondViewport=full_page, **self._clip(full_page)
+        )
         return base64.b64decode(shot["data"])
 
     @property
-    def complaints(self) -> list[str]:
+    def console_errors(self) -> list[str]:
         """Console errors and warnings, uncaught exceptions, and blocked resources."""
-        self.value("1")
+        self.evaluate("1")
         return list(self._console_errors)
 
     def roles(self) -> list[tuple[str, str]]:
         """Return the role and the name of each node in the accessibility tree."""
-        nodes = self.ask("Accessibility.getFullAXTree")["nodes"]
+        nodes = self.send("Accessibility.getFullAXTree")["nodes"]
         return [
             (node["role"]["value"], node.get("name", {}).get("value", ""))
             for node in nodes
@@ -247,14 +251,14 @@ class Tab:
     def _clip(self, full_page: bool) -> dict[str, Any]:
         if not full_page:
             return {}
-        size = self.ask("Page.getLayoutMetrics")["cssContentSize"]
+        size = self.send("Page.getLayoutMetrics")["cssContentSize"]
         return {"clip": {"x": 0, "y": 0, "width": size["width"], "height": size["height"], "scale": 1}}
 
     def _wait_for_load(self, loader_id: str) -> None:
         deadline = time.monotonic() + _DEADLINE_SECONDS
         while loader_id not in self._loaded:
             assert time.monotonic() < deadline, "the page never loaded"
-            event = self._browser.hear(deadline)
+            event = self._browser.receive(deadline)
             if event.get("sessionId") == self._session:
                 self._handle_event(event)
 

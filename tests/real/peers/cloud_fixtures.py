@@ -57,7 +57,7 @@ class CloudBucket:
     kind: str
     root_url: str
     settings: dict[str, Any]
-    plant: Callable[[str, bytes], object]
+    add_object: Callable[[str, bytes], object]
 
     @property
     def section(self) -> StoreSection:
@@ -72,11 +72,11 @@ class CloudBucket:
 def azure_container(azurite: Azurite, tmp_path: Path) -> CloudBucket:
     name = f"test-{uuid.uuid4().hex[:12]}"
     azurite.make_container(name)
-    return CloudBucket("azure", f"az://{name}", azurite.settings(name, tmp_path), partial(azurite.plant, name))
+    return CloudBucket("azure", f"az://{name}", azurite.settings(name, tmp_path), partial(azurite.add_object, name))
 
 
 @pytest.fixture
 def gcs_bucket(gcs_server: GcsServer, tmp_path: Path) -> CloudBucket:
     name = f"test-{uuid.uuid4().hex[:12]}"
     gcs_server.make_bucket(name)
-    return CloudBucket("gcs", f"gs://{name}", gcs_server.settings(name, tmp_path), partial(gcs_server.plant, name))
+    return CloudBucket("gcs", f"gs://{name}", gcs_server.settings(name, tmp_path), partial(gcs_server.add_object, name))

@@ -48,7 +48,7 @@ _FLAG_SEPARATORS = {".json": '", ', ".service": " ", ".yaml": "\n"}
 
 
 @dataclass
-class Plane:
+class RunningControlPlane:
     """A real etcd cluster, and the control-plane adapter that manages its nodes."""
 
     cluster: LocalCluster
@@ -62,13 +62,13 @@ class Plane:
         """Return the section of a configuration file that describes these nodes."""
         return self.settings
 
-    def start_by_hand(self, name: str) -> None:
+    def start_manually(self, name: str) -> None:
         """Run `systemctl start etcd` on a node without the adapter, and wait for the command to finish."""
         socket = self.directory / name / "manager" / "systemd.sock"
-        systemctl.ask(str(socket), ["systemctl", "start", "etcd.service"])
+        systemctl.send_command(str(socket), ["systemctl", "start", "etcd.service"])
 
     @contextlib.contextmanager
-    def changed_settings(self, name: str, flag: str) -> Iterator[str]:
+    def extra_flag(self, name: str, flag: str) -> Iterator[str]:
         """Temporarily add a flag to a stopped etcd's command line, and yield the name of the changed file."""
         node = self.directory / name
         patterns = ("node.json", "units/etcd.service", "kubernetes/*/etcd.yaml")
@@ -90,14 +90,14 @@ class Plane:
 
     def _reload(self, node: Path) -> None:
         if (node / "manager").exists():
-            systemctl.ask(str(node / "manager" / "systemd.sock"), ["systemctl", "daemon-reload"])
+            systemctl.send_command(str(node / "manager" / "systemd.sock"), ["systemctl", "daemon-reload"])
 
     def wait_for(self, condition: Callable[[], bool]) -> None:
         """Wait until the condition is true. Raises TimeoutError."""
         wait_for(condition)
 
     @contextlib.contextmanager
-    def held(self, program: str) -> Iterator[None]:
+    def block_program(self, program: str) -> Iterator[None]:
         """Block every call of this program on the ssh nodes until the context exits."""
         real = shutil.which(program)
         assert real is not None
@@ -112,11 +112,11 @@ class Plane:
             gate.unlink()
 
     @contextlib.contextmanager
-    def no_api_server_reached(self, name: str) -> Iterator[None]:
+    def api_server_unreachable(self, name: str) -> Iterator[None]:
         """Restart a node's kubelet without a reachable API server, as after a power failure with quorum loss."""
         state = self.directory / name / "kubelet"
         (state / "api-unreachable").touch()
-        systemctl.ask(str(state / "systemd.sock"), ["systemctl", "restart", kubelet.UNIT])
+        systemctl.send_command(str(state / "systemd.sock"), ["systemctl", "restart", kubelet.UNIT])
         try:
             yield
         finally:
@@ -137,23 +137,25 @@ class Plane:
         finally:
             back_off.unlink()
 
-    def writer_runs(self, name: str, *, kind: str = "kube-apiserver") -> bool:
+    def is_writer_running(self, name: str, *, kind: str = "kube-apiserver") -> bool:
         """Return whether a node's fake kube-apiserver or kube-scheduler is running, without using the adapter."""
         program = f"/{_program_name(self.cluster, name, kind)} "
         return program in subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True, check=True).stdout
 
 
 @contextlib.contextmanager
-def local_plane(cluster: LocalCluster) -> Iterator[Plane]:
+def local_plane(cluster: LocalCluster) -> Iterator[RunningControlPlane]:
     """Run the members as local nodes. Processes that the adapter starts exit with the test process."""
     root = cluster.write_node_files(cluster.directory / "nodes")
     for member in cluster.members:
         _add_local_writer(root / member.name, _program(cluster, member.name))
     cancellation = CancellationSwitch()
     control = open_local(root, cancellation=cancellation, start=start_child)
-    plane = Plane(cluster, root, control, cancellation, {"platform": "local", "local": {"root": str(root)}})
+    plane = RunningControlPlane(
+        cluster, root, control, cancellation, {"platform": "local", "local": {"root": str(root)}}
+    )
     writers = [_start_writer(cluster, member.name) for member in cluster.members]
-    wait_for(lambda: all(plane.writer_runs(member.name) for member in cluster.members))
+    wait_for(lambda: all(plane.is_writer_running(member.name) for member in cluster.members))
     try:
         yield plane
     finally:
@@ -166,7 +168,7 @@ def local_plane(cluster: LocalCluster) -> Iterator[Plane]:
 
 
 @contextlib.contextmanager
-def static_pod_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Plane]:
+def static_pod_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[RunningControlPlane]:
     """Run the members as static pods. Each node has a fake kubelet, kube-apiserver and kube-scheduler."""
     root = cluster.directory / "nodes"
     with contextlib.ExitStack() as stack:
@@ -195,13 +197,13 @@ def static_pod_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Pl
         cluster.wait_until_healthy()
         pods = {"manifests_dir": _MANIFESTS, "kubeconfig": "/mnt/kubernetes/admin.conf"}
         plane = _over_ssh(stack, cluster, hosts, {"sudo": "always"}, platform="static-pod", static_pod=pods)
-        wait_for(lambda: all(plane.writer_runs(name) for name in hosts))
-        wait_for(lambda: all(plane.writer_runs(name, kind="kube-scheduler") for name in hosts))
+        wait_for(lambda: all(plane.is_writer_running(name) for name in hosts))
+        wait_for(lambda: all(plane.is_writer_running(name, kind="kube-scheduler") for name in hosts))
         yield plane
 
 
 @contextlib.contextmanager
-def systemd_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Plane]:
+def systemd_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[RunningControlPlane]:
     """Run the members as systemd units.
 
     The second member reads its name and initial cluster from an environment file.
@@ -228,7 +230,7 @@ def systemd_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Plane
             wait_for(lambda state=state: (state / "systemd.sock").exists())
             hosts[member.name] = stack.enter_context(ssh_host(node, program))
             for unit in _UNITS:
-                systemctl.ask(str(state / "systemd.sock"), ["systemctl", "start", "--no-block", unit])
+                systemctl.send_command(str(state / "systemd.sock"), ["systemctl", "start", "--no-block", unit])
         wait_for(lambda: all(member.is_running for member in cluster.members))
         cluster.wait_until_healthy()
         wait_for(lambda: all(_has_main_pid(root / name, unit) for name in hosts for unit in _UNITS))
@@ -238,7 +240,7 @@ def systemd_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Plane
 
 def _over_ssh(
     stack: contextlib.ExitStack, cluster: LocalCluster, hosts: dict[str, Sshd], ssh: dict[str, str], **section: Any
-) -> Plane:
+) -> RunningControlPlane:
     root = cluster.directory / "nodes"
     cancellation = CancellationSwitch()
     config = root / "ssh_config"
@@ -246,7 +248,7 @@ def _over_ssh(
     section |= {"nodes": [{"name": name} for name in hosts], "ssh": {"config_file": str(config), **ssh}}
     control = open_nodes(ControlPlaneSection.model_validate(section), cancellation)
     stack.callback(control.close)
-    return Plane(cluster, root, control, cancellation, section, hosts)
+    return RunningControlPlane(cluster, root, control, cancellation, section, hosts)
 
 
 def ssh_host(node: Path, program: SshdProgram, *, mounts: dict[str, Path] | None = None) -> Sshd:
@@ -354,7 +356,7 @@ def _pid_of(state: Path, container: str) -> int:
 def _has_main_pid(node: Path, unit: str) -> bool:
     """Return whether systemd reports a main PID for the unit. The process starts slightly earlier."""
     socket = node / "manager" / "systemd.sock"
-    _, output = systemctl.ask(str(socket), ["systemctl", "show", "-p", "MainPID", "--value", unit])
+    _, output = systemctl.send_command(str(socket), ["systemctl", "show", "-p", "MainPID", "--value", unit])
     return output.strip() != "0"
 
 

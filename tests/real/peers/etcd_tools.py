@@ -30,7 +30,7 @@ class StockTools:
         connection += [f"--cacert={tls.ca}", f"--cert={tls.certificate}", f"--key={tls.key}"]
         return _run([self.binaries.etcdctl, *connection, *arguments])
 
-    def change(self, cluster: LocalCluster, *arguments: str) -> None:
+    def etcdctl_with_retries(self, cluster: LocalCluster, *arguments: str) -> None:
         """Run an etcdctl command that modifies the cluster, and retry if a leader election interrupts it.
 
         The interrupted attempt may have taken effect, so "already exists" on a retry counts as success.

@@ -25,7 +25,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.errors import ToolMissing
-from real.peers.control_planes import Plane, local_plane, static_pod_plane, systemd_plane
+from real.peers.control_planes import RunningControlPlane, local_plane, static_pod_plane, systemd_plane
 from real.peers.etcd_tools import StockTools
 from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import (
@@ -38,7 +38,7 @@ from real.peers.local_cluster import (
 from real.peers.minio import MinioS3
 from real.peers.rclone import RcloneS3
 from real.peers.sshd import SshdProgram, find_sshd
-from real.peers.sshd import why_not as why_no_sshd
+from real.peers.sshd import sshd_skip_reason as why_no_sshd
 from real.peers.tcp_proxy import TcpProxy
 from real.peers.weed import WeedS3
 
@@ -211,7 +211,7 @@ def tcp_proxy() -> Iterator[Callable[[int], TcpProxy]]:
 
 
 @pytest.fixture
-def local_control_plane(fresh_cluster: Callable[..., LocalCluster]) -> Iterator[Callable[..., Plane]]:
+def local_control_plane(fresh_cluster: Callable[..., LocalCluster]) -> Iterator[Callable[..., RunningControlPlane]]:
     """Start dedicated control planes of local processes: `local_control_plane(size=3)`."""
     with contextlib.ExitStack() as stack:
         yield lambda **settings: stack.enter_context(local_plane(fresh_cluster(**settings)))
@@ -230,7 +230,7 @@ def sshd_program() -> SshdProgram:
 @pytest.fixture
 def static_pod_control_plane(
     fresh_cluster: Callable[..., LocalCluster], sshd_program: SshdProgram
-) -> Iterator[Callable[..., Plane]]:
+) -> Iterator[Callable[..., RunningControlPlane]]:
     """Start control planes of static pods, reached through a real sshd: `static_pod_control_plane(size=3)`."""
     with contextlib.ExitStack() as stack:
         yield lambda **settings: stack.enter_context(static_pod_plane(fresh_cluster(**settings), sshd_program))
@@ -239,7 +239,7 @@ def static_pod_control_plane(
 @pytest.fixture
 def systemd_control_plane(
     fresh_cluster: Callable[..., LocalCluster], sshd_program: SshdProgram
-) -> Iterator[Callable[..., Plane]]:
+) -> Iterator[Callable[..., RunningControlPlane]]:
     """Start control planes of systemd units, reached through a real sshd: `systemd_control_plane(size=3)`."""
     with contextlib.ExitStack() as stack:
         yield lambda **settings: stack.enter_context(systemd_plane(fresh_cluster(**settings), sshd_program))

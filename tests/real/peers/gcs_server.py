@@ -82,7 +82,7 @@ class GcsServer(Server):
         key_file = write_service_account(directory / "service-account.json", token_uri=self.token_uri)
         return {"bucket": bucket, "endpoint": self.endpoint, "credentials_file": str(key_file)}
 
-    def plant(self, bucket: str, key: str, body: bytes) -> None:
+    def add_object(self, bucket: str, key: str, body: bytes) -> None:
         """Write an object without using the adapter."""
         query = {"uploadType": "media", "name": key}
         self.request("POST", f"/upload/storage/v1/b/{bucket}/o", params=query, data=body).raise_for_status()

@@ -23,9 +23,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
-from fakes.etcd_section import authority_in
+from fakes.etcd_section import create_authority
 from fakes.loopback import client_tls
-from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, stand_still
+from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, suspend_process
 from real.peers.server import Server
 from tools import envtest
 
@@ -68,7 +68,7 @@ class KubeApiserver(Server):
         self._program = program
         self._has_controllers = has_controllers
         self._encryption_config = encryption_config
-        self._authority = authority_in(directory / "pki")
+        self._authority = create_authority(directory / "pki")
         self._server_tls = self._authority.issue("apiserver")
         self.admin_tls = self._authority.issue("admin", organization="system:masters", serves=False)
         self.token_key = directory / "pki" / "tokens.key"
@@ -106,7 +106,7 @@ class KubeApiserver(Server):
     def pause(self) -> None:
         """Suspend the process. The kernel still accepts connections, but the server does not respond."""
         assert self._process is not None, "the server was never started"
-        stand_still(self._process)
+        suspend_process(self._process)
 
     def resume(self) -> None:
         assert self._process is not None, "the server was never started"

@@ -33,7 +33,7 @@ class KubeControllers(Server):
         """Return whether pods can be created in the `default` namespace."""
         api = open_api(kubeconfig=self._server.admin_kubeconfig)
         try:
-            return takes_pods(api.get, "default", release=self._server.release)
+            return is_ready_for_pods(api.get, "default", release=self._server.release)
         except KubernetesError:  # the controllers have not created the objects yet
             return False
         finally:
@@ -58,7 +58,7 @@ class KubeControllers(Server):
         ]
 
 
-def takes_pods(get: Callable[..., KubernetesObject], namespace: str, *, release: tuple[int, int]) -> bool:
+def is_ready_for_pods(get: Callable[..., KubernetesObject], namespace: str, *, release: tuple[int, int]) -> bool:
     """Return whether a namespace has the objects that pods require. Raises ResourceMissing until they are created."""
     namespace_path = f"/api/v1/namespaces/{namespace}"
     get(f"{namespace_path}/configmaps/kube-root-ca.crt")

@@ -14,7 +14,7 @@ from typing import Any
 
 from fakes.loopback import server_tls
 from real.peers.talos.pki import Authority
-from real.peers.webhook_receiver import Answering, WebhookReceiver
+from real.peers.webhook_receiver import WebhookReceiver, WebhookResponse
 
 
 @contextmanager
@@ -23,16 +23,16 @@ def admission_webhook(directory: Path, *, namespace: str, service: str) -> Itera
 
     The caller must create the Service.
     """
-    authority = Authority.of_ten_years("webhook")
+    authority = Authority.generate("webhook")
     host = f"{service}.{namespace}.svc"
     files = authority.issue(host, names=[host]).write(directory, "webhook", ca=authority.certificate)
     reviewed_names: list[str] = []
 
-    def allow(review: Any) -> Answering:
+    def allow(review: Any) -> WebhookResponse:
         reviewed_names.append(review["request"]["name"])
         response = {**review, "request": None, "response": {"uid": review["request"]["uid"], "allowed": True}}
-        return Answering(200, {"Content-Type": "application/json"}, json.dumps(response).encode())
+        return WebhookResponse(200, {"Content-Type": "application/json"}, json.dumps(response).encode())
 
-    with WebhookReceiver(judge=allow, tls=server_tls(files)) as receiver:
+    with WebhookReceiver(handler=allow, tls=server_tls(files)) as receiver:
         reference = {"namespace": namespace, "name": service, "port": receiver.port}
         yield {"service": reference, "caBundle": b64encode(authority.certificate).decode()}, reviewed_names

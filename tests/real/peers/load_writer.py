@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from etcd_dr.errors import EtcdError
-from real.peers.local_cluster import EtcdGateway, LocalCluster, encoded, may_pass, revision_of
+from real.peers.local_cluster import EtcdGateway, LocalCluster, is_transient_error, revision_of, to_base64
 
 _LARGE_BYTES = 256 * 1024
 
@@ -28,11 +28,13 @@ class LoadWriter:
     test for longer than that.
     """
 
-    def __init__(self, cluster: LocalCluster, *, seed: int, keys: int = 300, keeps: int | None = None) -> None:
+    def __init__(
+        self, cluster: LocalCluster, *, seed: int, keys: int = 300, retained_revisions: int | None = None
+    ) -> None:
         self._cluster = cluster
         self._random = random.Random(seed)
         self._keys = keys
-        self._retained_revisions = keeps
+        self._retained_revisions = retained_revisions
         self._leases: list[str] = []
         self._stop_requested = threading.Event()
         self._progress = threading.Condition()
@@ -50,14 +52,16 @@ class LoadWriter:
             (self._grant, 3),
             (self._put_with_lease, 10),
             (self._revoke, 1),
-            (self._compact, 0 if keeps is None else 2),
+            (self._compact, 0 if retained_revisions is None else 2),
         ]
 
     def __enter__(self) -> Self:
         self._thread.start()
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
         self._stop_requested.set()
         self._thread.join(30)
         if self._failure is not None and error is None:
@@ -106,14 +110,14 @@ class LoadWriter:
                     [operation] = self._random.choices(operations, weights)
                     self._record(operation(gateway))
             except EtcdError as failure:
-                if not may_pass(failure):
+                if not is_transient_error(failure):
                     raise
                 self._stop_requested.wait(0.05)
 
-    def _record(self, answer: dict[str, Any] | None) -> None:
+    def _record(self, response: dict[str, Any] | None) -> None:
         with self._progress:
-            if answer is not None:
-                self.revision = max(self.revision, revision_of(answer))
+            if response is not None:
+                self.revision = max(self.revision, revision_of(response))
             self.operations += 1
             self._progress.notify_all()
 
@@ -125,29 +129,29 @@ class LoadWriter:
         return self._random.randbytes(int(max_bytes * self._random.random() ** 3))
 
     def _put(self, gateway: EtcdGateway) -> dict[str, Any]:
-        return gateway.call("/v3/kv/put", {"key": encoded(self._key()), "value": encoded(self._value())})
+        return gateway.call("/v3/kv/put", {"key": to_base64(self._key()), "value": to_base64(self._value())})
 
     def _put_large(self, gateway: EtcdGateway) -> dict[str, Any]:
         value = self._random.randbytes(_LARGE_BYTES)
-        return gateway.call("/v3/kv/put", {"key": encoded(b"/load/large"), "value": encoded(value)})
+        return gateway.call("/v3/kv/put", {"key": to_base64(b"/load/large"), "value": to_base64(value)})
 
     def _delete(self, gateway: EtcdGateway) -> dict[str, Any]:
-        return gateway.call("/v3/kv/deleterange", {"key": encoded(self._key())})
+        return gateway.call("/v3/kv/deleterange", {"key": to_base64(self._key())})
 
     def _delete_range(self, gateway: EtcdGateway) -> dict[str, Any]:
         first = self._random.randrange(self._keys)
         start = b"/load/%05d" % first
         end = b"/load/%05d" % (first + 5)
-        return gateway.call("/v3/kv/deleterange", {"key": encoded(start), "range_end": encoded(end)})
+        return gateway.call("/v3/kv/deleterange", {"key": to_base64(start), "range_end": to_base64(end)})
 
     def _transact(self, gateway: EtcdGateway) -> dict[str, Any]:
         # etcd rejects a transaction that writes a key twice, so sample without replacement.
         numbers = self._random.sample(range(self._keys), 5)
         puts = [
-            {"requestPut": {"key": encoded(b"/load/%05d" % number), "value": encoded(self._value(500))}}
+            {"requestPut": {"key": to_base64(b"/load/%05d" % number), "value": to_base64(self._value(500))}}
             for number in numbers[:4]
         ]
-        removal = {"requestDeleteRange": {"key": encoded(b"/load/%05d" % numbers[4])}}
+        removal = {"requestDeleteRange": {"key": to_base64(b"/load/%05d" % numbers[4])}}
         return gateway.call("/v3/kv/txn", {"success": [*puts, removal]})
 
     def _grant(self, gateway: EtcdGateway) -> dict[str, Any]:
@@ -160,7 +164,7 @@ class LoadWriter:
         if not self._leases:
             return None
         lease = self._random.choice(self._leases)
-        body = {"key": encoded(self._key()), "value": encoded(self._value(500)), "lease": lease}
+        body = {"key": to_base64(self._key()), "value": to_base64(self._value(500)), "lease": lease}
         return self._ignore_expired_lease(lease, lambda: gateway.call("/v3/kv/put", body))
 
     def _revoke(self, gateway: EtcdGateway) -> dict[str, Any] | None:

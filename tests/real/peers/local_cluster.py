@@ -87,7 +87,7 @@ _MEMBER_ADD_RETRY_SECONDS = 0.25
 _PEER_URL_EXISTS = "Peer URLs already exists"
 
 
-def stand_still(process: subprocess.Popen[bytes]) -> None:
+def suspend_process(process: subprocess.Popen[bytes]) -> None:
     """Send SIGSTOP to a child process, and wait until all its threads have stopped or it has exited.
 
     The sockets stay open and the kernel still accepts connections, but the process does not respond until SIGCONT.
@@ -113,7 +113,9 @@ class EtcdGateway:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
         self.close()
 
     def close(self) -> None:
@@ -153,25 +155,27 @@ class EtcdGateway:
 
     def put(self, key: bytes, value: bytes, *, lease: int = 0) -> int:
         """Write one key, and return the new revision."""
-        response = self.call("/v3/kv/put", {"key": encoded(key), "value": encoded(value), "lease": str(lease)})
+        response = self.call("/v3/kv/put", {"key": to_base64(key), "value": to_base64(value), "lease": str(lease)})
         return revision_of(response)
 
-    def put_through(self, key: bytes, value: bytes, *, deadline_seconds: float = 60.0) -> int:
+    def put_with_retries(self, key: bytes, value: bytes, *, deadline_seconds: float = 60.0) -> int:
         """Write one key, retrying after transient errors, and return the revision of the last attempt.
 
         If a busy machine stalls the leader for half a second, an election starts and pending proposals are lost.
         """
-        body = {"key": encoded(key), "value": encoded(value)}
-        return revision_of(self.call_through("/v3/kv/put", body, deadline_seconds=deadline_seconds))
+        body = {"key": to_base64(key), "value": to_base64(value)}
+        return revision_of(self.call_with_retries("/v3/kv/put", body, deadline_seconds=deadline_seconds))
 
-    def call_through(self, path: str, body: Mapping[str, object], *, deadline_seconds: float = 60.0) -> dict[str, Any]:
+    def call_with_retries(
+        self, path: str, body: Mapping[str, object], *, deadline_seconds: float = 60.0
+    ) -> dict[str, Any]:
         """Like `call`, but retry after transient errors. Use this only for requests that are safe to repeat."""
         deadline = time.monotonic() + deadline_seconds
         while True:
             try:
                 return self.call(path, body)
             except EtcdError as failure:
-                if not may_pass(failure) or time.monotonic() >= deadline:
+                if not is_transient_error(failure) or time.monotonic() >= deadline:
                     raise
                 time.sleep(_RETRY_DELAY_SECONDS)
 
@@ -202,20 +206,20 @@ class EtcdGateway:
         return self._connection
 
 
-def may_pass(failure: EtcdError) -> bool:
+def is_transient_error(failure: EtcdError) -> bool:
     """Return whether the request can succeed on another member, or on the same member later."""
     is_election = failure.context.get("status") in _TRANSIENT_STATUSES or failure.message == _PROPOSAL_DROPPED
     return is_election or isinstance(failure, MemberUnreachable | MemberTimeout)
 
 
-def encoded(data: bytes) -> str:
+def to_base64(data: bytes) -> str:
     """Encode a key or a value for the JSON gateway."""
     return base64.b64encode(data).decode()
 
 
-def revision_of(answer: Mapping[str, Any]) -> int:
+def revision_of(response: Mapping[str, Any]) -> int:
     """Return the revision in a response header."""
-    return int(answer["header"]["revision"])
+    return int(response["header"]["revision"])
 
 
 class EtcdProcess(local_cluster.EtcdProcess):
@@ -278,7 +282,7 @@ class EtcdProcess(local_cluster.EtcdProcess):
     def pause(self) -> None:
         """Suspend the process to simulate a stalled host. Its sockets stay open, but it does not respond."""
         if self._process is not None and self._is_child_running:
-            stand_still(self._process)
+            suspend_process(self._process)
 
     def resume(self) -> None:
         """Resume the process if it is paused."""
@@ -412,8 +416,8 @@ class LocalCluster(local_cluster.LocalCluster):
                 except EtcdError as error:
                     if was_interrupted and _PEER_URL_EXISTS in error.message:
                         return
-                    was_interrupted |= may_pass(error)
-                    can_retry = may_pass(error) or "unhealthy cluster" in error.message
+                    was_interrupted |= is_transient_error(error)
+                    can_retry = is_transient_error(error) or "unhealthy cluster" in error.message
                     if not can_retry or time.monotonic() >= deadline:
                         raise
                     time.sleep(_MEMBER_ADD_RETRY_SECONDS)

@@ -14,15 +14,15 @@ from functools import partial
 
 from fakes.loopback import Http, listening
 
-Answer = Callable[[str], bytes | None]
+PageHandler = Callable[[str], bytes | None]
 
 
 class PageServer(contextlib.ExitStack):
     """A context manager that serves at `url`, with TLS if `tls` is set."""
 
-    def __init__(self, answer: Answer, *, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, handler: PageHandler, *, tls: ssl.SSLContext | None = None) -> None:
         super().__init__()
-        self._handler = answer
+        self._handler = handler
         self.requests: list[str] = []
         port = self.enter_context(listening(partial(Http, self._serve), tls=tls))
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{port}"
@@ -32,7 +32,7 @@ class PageServer(contextlib.ExitStack):
         request.wfile.write(self._handler(request.path) or b"")
 
 
-def response(
+def raw_response(
     body: bytes | str, *, status: int = 200, skew_seconds: float = 0.0, date: str | None = "", headers: str = ""
 ) -> bytes:
     """Return a raw HTTP response.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from real.peers.s3_server import ADMIN, S3Server, program_beside_python
+from real.peers.s3_server import ADMIN, S3Server, venv_program
 
 
 class RcloneS3(S3Server):
@@ -16,7 +16,7 @@ class RcloneS3(S3Server):
         objects = self.directory / "objects"
         objects.mkdir(exist_ok=True)
         return [
-            program_beside_python("rclone"),
+            venv_program("rclone"),
             "serve",
             "s3",
             "--config=/dev/null",

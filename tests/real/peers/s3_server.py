@@ -85,6 +85,6 @@ def _new_client(endpoint: str, credentials: S3Credentials, **options: Any) -> An
 _client = functools.cache(_new_client)
 
 
-def program_beside_python(name: str) -> Path:
+def venv_program(name: str) -> Path:
     """Return the path of a program that is installed in the virtual environment, such as weed or rclone."""
     return Path(sys.prefix) / "bin" / name

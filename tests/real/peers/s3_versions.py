@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from xml.sax.saxutils import escape
 
-from fakes.clock import MORNING
-from real.peers.particular_s3 import Answer, Asked, ParticularS3, refusal
+from fakes.clock import START_TIME
+from real.peers.mock_s3 import MockRequest, MockResponse, MockS3, s3_error_response
 
 StoredObject = tuple[bytes, Mapping[str, str]]
 
@@ -22,7 +22,7 @@ class _Version:
     """The body and the headers, or None for a delete marker."""
 
     def to_xml(self, key: str, *, is_latest: bool) -> str:
-        modified_at = MORNING + timedelta(seconds=self.number)
+        modified_at = START_TIME + timedelta(seconds=self.number)
         fields = (
             f"<Key>{escape(key)}</Key><VersionId>{self.number}</VersionId>"
             f"<IsLatest>{str(is_latest).lower()}</IsLatest><LastModified>{modified_at.isoformat()}</LastModified>"
@@ -35,12 +35,12 @@ class _Version:
 class VersionHistory:
     """A request handler that keeps the objects that are overwritten or deleted. It is not thread-safe."""
 
-    def __init__(self, server: ParticularS3) -> None:
+    def __init__(self, server: MockS3) -> None:
         self._current = server.objects
         self._versions: defaultdict[str, list[_Version]] = defaultdict(list)
         self._numbers = itertools.count(1)
 
-    def __call__(self, request: Asked) -> Answer | None:
+    def __call__(self, request: MockRequest) -> MockResponse | None:
         self._record_writes()
         if "versions" in request.query:
             return self._list(request.query.get("prefix", ""), request.query.get("delimiter"))
@@ -59,21 +59,21 @@ class VersionHistory:
             if not versions or versions[-1].content is not content:
                 versions.append(_Version(next(self._numbers), content))
 
-    def _get(self, key: str, number: int) -> Answer:
+    def _get(self, key: str, number: int) -> MockResponse:
         for version in self._versions[key]:
             if version.number == number and version.content is not None:
-                return Answer(200, version.content[0])
-        return refusal(404, "NoSuchVersion", "The specified version does not exist.")
+                return MockResponse(200, version.content[0])
+        return s3_error_response(404, "NoSuchVersion", "The specified version does not exist.")
 
-    def _delete(self, key: str, number: int) -> Answer:
+    def _delete(self, key: str, number: int) -> MockResponse:
         remaining = [version for version in self._versions[key] if version.number != number]
         self._versions[key] = remaining
         self._current.pop(key, None)
         if remaining and remaining[-1].content is not None:
             self._current[key] = remaining[-1].content
-        return Answer(204)
+        return MockResponse(204)
 
-    def _list(self, prefix: str, delimiter: str | None) -> Answer:
+    def _list(self, prefix: str, delimiter: str | None) -> MockResponse:
         elements = []
         folders = set()
         for key, versions in sorted(self._versions.items()):
@@ -85,4 +85,4 @@ class VersionHistory:
             else:
                 elements += [version.to_xml(key, is_latest=version is versions[-1]) for version in reversed(versions)]
         elements += [f"<CommonPrefixes><Prefix>{escape(name)}</Prefix></CommonPrefixes>" for name in sorted(folders)]
-        return Answer(200, f"<ListVersionsResult>{''.join(elements)}</ListVersionsResult>".encode())
+        return MockResponse(200, f"<ListVersionsResult>{''.join(elements)}</ListVersionsResult>".encode())

@@ -12,7 +12,7 @@ from etcd_dr.adapters.local_cluster import free_ports
 from etcd_dr.adapters.programs import log_tail, start_child
 
 
-class ServerEndedEarly(Exception):
+class ServerStartError(Exception):
     """The server exited or did not become ready. The message includes the end of its log."""
 
 
@@ -51,7 +51,7 @@ class Server:
                 break
             except BaseException as error:
                 self.kill()
-                if is_last_attempt or not isinstance(error, ServerEndedEarly):
+                if is_last_attempt or not isinstance(error, ServerStartError):
                     raise
         return self
 
@@ -84,4 +84,4 @@ def wait_until(
                 continue
             status = None
         reason = f"exited with status {status}" if status is not None else f"not ready within {deadline_seconds:g} s"
-        raise ServerEndedEarly(f"{reason}\n{log_tail(log)}")
+        raise ServerStartError(f"{reason}\n{log_tail(log)}")

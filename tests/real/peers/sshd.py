@@ -57,7 +57,7 @@ def find_sshd(environ: Mapping[str, str]) -> SshdProgram | None:
     return SshdProgram(Path(path), None) if path else None
 
 
-def why_not(environ: Mapping[str, str]) -> str:
+def sshd_skip_reason(environ: Mapping[str, str]) -> str:
     """Return the reason why sshd cannot run on this machine, or an empty string if it can."""
     if find_sshd(environ) is None:
         return "sshd is not installed. Run `make tools`, or install openssh-server"
@@ -116,7 +116,7 @@ class Sshd(Server):
         libraries = {"LD_LIBRARY_PATH": str(self._program.libraries)} if self._program.libraries else {}
         return {"PATH": os.environ.get("PATH", ""), **libraries}
 
-    def cut(self) -> None:
+    def power_off(self) -> None:
         """Kill the server and all its sessions."""
         if self._process is None:
             return
@@ -130,9 +130,9 @@ class Sshd(Server):
                     process.kill()
         self._process.wait()
 
-    kill = cut
+    kill = power_off
 
-    def cut_connections(self) -> None:
+    def drop_connections(self) -> None:
         """Kill all sessions, and keep the server running."""
         assert self._process is not None
         for process in psutil.Process(self._process.pid).children(recursive=True):

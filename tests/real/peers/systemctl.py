@@ -12,17 +12,17 @@ import socket
 import sys
 
 
-def ask(path: str, words: list[str]) -> tuple[int, str]:
+def send_command(path: str, args: list[str]) -> tuple[int, str]:
     """Send a command to the socket, and return its exit status and output."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(path)
-        connection.sendall(json.dumps(words).encode() + b"\n")
+        connection.sendall(json.dumps(args).encode() + b"\n")
         with connection.makefile() as response:
             status, text = json.loads(response.readline())
     return int(status), str(text)
 
 
 if __name__ == "__main__":
-    exit_status, output = ask(sys.argv[1], sys.argv[2:])
+    exit_status, output = send_command(sys.argv[1], sys.argv[2:])
     (sys.stderr if exit_status else sys.stdout).write(output)
     raise SystemExit(exit_status)

@@ -15,32 +15,32 @@ from typing import Any
 import pytest
 
 from real.peers.local_cluster import EtcdBinaries
-from real.peers.talos import TalosDouble, TalosRelease, TalosSettings
+from real.peers.talos import TalosRelease, TalosSettings, TalosSimulator
 
 
 @pytest.fixture
-def talos_double(etcd_binaries: EtcdBinaries) -> Iterator[Callable[..., TalosDouble]]:
+def talos_simulator(etcd_binaries: EtcdBinaries) -> Iterator[Callable[..., TalosSimulator]]:
     """A factory for simulators that last for one test. It takes TalosSettings fields, with `release` as a string."""
     with contextlib.ExitStack() as stack:
         yield lambda **settings: stack.enter_context(_run_simulator(etcd_binaries, **settings))
 
 
 @pytest.fixture(scope="module")
-def _module_talos(etcd_binaries: EtcdBinaries) -> Iterator[TalosDouble]:
+def _module_talos(etcd_binaries: EtcdBinaries) -> Iterator[TalosSimulator]:
     with _run_simulator(etcd_binaries) as simulator:
         yield simulator
 
 
 @pytest.fixture
-def shared_talos(_module_talos: TalosDouble) -> TalosDouble:
+def shared_talos(_module_talos: TalosSimulator) -> TalosSimulator:
     """Three healthy nodes shared by a test module. Clear any faults that you inject, and do not change the members."""
     _module_talos.wait_until_healthy()
     return _module_talos
 
 
 @contextlib.contextmanager
-def _run_simulator(binaries: EtcdBinaries, *, release: str = "1.13.9", **settings: Any) -> Iterator[TalosDouble]:
+def _run_simulator(binaries: EtcdBinaries, *, release: str = "1.13.9", **settings: Any) -> Iterator[TalosSimulator]:
     with tempfile.TemporaryDirectory(prefix="etcd-dr-talos-", ignore_cleanup_errors=True) as directory:
         talos_settings = TalosSettings(binaries=binaries, release=TalosRelease.parse(release), **settings)
-        with TalosDouble(Path(directory), settings=talos_settings) as simulator:
+        with TalosSimulator(Path(directory), settings=talos_settings) as simulator:
             yield simulator

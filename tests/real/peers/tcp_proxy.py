@@ -25,7 +25,7 @@ class TcpProxy:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
         self.bytes_to_client = 0
-        self.connections_made = 0
+        self.connection_count = 0
         self._forwarding = threading.Event()
         self._forwarding.set()
         self._closed = threading.Event()
@@ -43,7 +43,9 @@ class TcpProxy:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
         self.close()
 
     def close(self) -> None:
@@ -53,7 +55,7 @@ class TcpProxy:
         with contextlib.suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)  # unlike close(), this interrupts accept()
         self._listener.close()
-        self.cut()
+        self.drop_connections()
         for thread in self._threads:
             thread.join(5)
 
@@ -66,7 +68,7 @@ class TcpProxy:
         with self._lock:
             self._limit = self.bytes_to_client + byte_count
 
-    def cut(self) -> None:
+    def drop_connections(self) -> None:
         """Reset all open connections. New connections are still forwarded."""
         with self._lock:
             opened = set(self._open)
@@ -86,7 +88,7 @@ class TcpProxy:
     def refuse(self) -> None:
         """Reset all open connections and every new connection."""
         self._is_refusing = True
-        self.cut()
+        self.drop_connections()
 
     def heal(self) -> None:
         """Clear all faults and resume forwarding."""
@@ -101,7 +103,7 @@ class TcpProxy:
                 client, _ = self._listener.accept()
             except OSError:
                 return
-            self.connections_made += 1
+            self.connection_count += 1
             try:
                 server = socket.create_connection(self._target, timeout=5)
             except OSError:

@@ -19,7 +19,7 @@ from fakes.loopback import Http, listening
 
 
 @dataclass(frozen=True, slots=True)
-class Posted:
+class WebhookRequest:
     """A received request, with its body parsed as JSON."""
 
     path: str
@@ -28,7 +28,7 @@ class Posted:
 
 
 @dataclass(frozen=True, slots=True)
-class Answering:
+class WebhookResponse:
     status: int
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = b"ok"
@@ -37,7 +37,7 @@ class Answering:
 _SEVERITIES = {"critical", "error", "warning", "info"}
 
 
-def pagerduty(event: Any) -> Answering:
+def pagerduty(event: Any) -> WebhookResponse:
     """Validate an event as the Events API v2 does (developer.pagerduty.com: Overview, Send an Alert Event)."""
     errors = []
     if not re.fullmatch(r"[A-Za-z0-9]{32}", str(event.get("routing_key"))):
@@ -55,15 +55,15 @@ def pagerduty(event: Any) -> Answering:
             errors.append("'payload' is invalid")
     if not errors:
         success = {"status": "success", "message": "Event processed", "dedup_key": event.get("dedup_key")}
-        return Answering(202, body=json.dumps(success).encode())
+        return WebhookResponse(202, body=json.dumps(success).encode())
     rejection = {"status": "invalid event", "message": "Event object is invalid", "errors": errors}
-    return Answering(400, body=json.dumps(rejection).encode())
+    return WebhookResponse(400, body=json.dumps(rejection).encode())
 
 
 _REQUIRED_FIELDS = {"TextBlock": {"text"}, "RichTextBlock": {"inlines"}}
 
 
-def teams(message: Any) -> Answering:
+def teams(message: Any) -> WebhookResponse:
     """Validate a card for a Teams workflow.
 
     The real service returns 202 and fails later, but this fails immediately.
@@ -77,8 +77,8 @@ def teams(message: Any) -> Answering:
     is_card = message.get("type") == "message" and len(cards) == 1 and cards[0]["type"] == "AdaptiveCard"
     is_valid = is_card and all(_REQUIRED_FIELDS[block["type"]] <= block.keys() for block in cards[0]["body"])
     if not is_small:
-        return Answering(413, body=b"")
-    return Answering(202 if is_valid else 400, body=b"")
+        return WebhookResponse(413, body=b"")
+    return WebhookResponse(202 if is_valid else 400, body=b"")
 
 
 class WebhookReceiver(ExitStack):
@@ -86,23 +86,25 @@ class WebhookReceiver(ExitStack):
 
     def __init__(
         self,
-        *responses: Answering | int,
-        judge: Callable[[Any], Answering] = lambda _body: Answering(200),
+        *responses: WebhookResponse | int,
+        handler: Callable[[Any], WebhookResponse] = lambda _body: WebhookResponse(200),
         tls: ssl.SSLContext | None = None,
     ) -> None:
         super().__init__()
-        self.posted: list[Posted] = []
-        self.judge = judge
-        self._responses: list[Answering] = []
-        self.answer(*responses)
+        self.requests: list[WebhookRequest] = []
+        self.handler = handler
+        self._responses: list[WebhookResponse] = []
+        self.queue_responses(*responses)
         self.port = self.enter_context(listening(partial(Http, self._receive), tls=tls))
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.port}/services/s3cr3t"
 
-    def answer(self, *responses: Answering | int) -> None:
-        self._responses += [Answering(response) if isinstance(response, int) else response for response in responses]
+    def queue_responses(self, *responses: WebhookResponse | int) -> None:
+        self._responses += [
+            WebhookResponse(response) if isinstance(response, int) else response for response in responses
+        ]
 
     def _receive(self, request: Http) -> None:
         body = json.loads(request.body)
-        self.posted.append(Posted(request.path, dict(request.headers), body))
-        response = self._responses.pop(0) if self._responses else self.judge(body)
+        self.requests.append(WebhookRequest(request.path, dict(request.headers), body))
+        response = self._responses.pop(0) if self._responses else self.handler(body)
         request.reply(response.status, response.headers, response.body)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.programs import free_ports
-from real.peers.s3_server import ADMIN, S3Credentials, S3Server, program_beside_python
+from real.peers.s3_server import ADMIN, S3Credentials, S3Server, venv_program
 
 WRITER_BUCKET = "writer-only"
 WRITER = S3Credentials("writer-access", "writer-secret-0123456789")
@@ -59,7 +59,7 @@ class WeedS3(S3Server):
                 f"-s3.key.file={self.tls.key}",
             ]
         return [
-            program_beside_python("weed"),
+            venv_program("weed"),
             "-logtostderr=true",
             "mini",
             f"-dir={self.directory / 'data'}",

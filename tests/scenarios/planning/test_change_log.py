@@ -12,7 +12,7 @@ from builders.planning import ALL_MEMBERS, PlanningHarness
 from builders.planning_result import assert_contains_in_order
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 
 def test_rebuilds_from_a_survivor_that_lags_behind_the_change_log(planning: PlanningHarness) -> None:
@@ -20,7 +20,7 @@ def test_rebuilds_from_a_survivor_that_lags_behind_the_change_log(planning: Plan
     planning.record_changes(snapshot_id, first_revision=1001, last_revision=1500)
     planning.stop("cp1")
     planning.wipe("cp2", "cp3")
-    planning.update_data("cp1", revision=1400, entries=1550)
+    planning.update_data("cp1", revision=1400, applied_index=1550)
 
     result = planning.assess()
 
@@ -41,7 +41,7 @@ def test_manually_restored_survivor_conflicts_with_the_change_log(planning: Plan
     planning.record_changes(snapshot_id, first_revision=1001, last_revision=1500)
     planning.stop("cp1")
     planning.wipe("cp2", "cp3")
-    planning.update_data("cp1", revision=1200, entries=205)
+    planning.update_data("cp1", revision=1200, applied_index=205)
 
     result = planning.assess()
 
@@ -111,7 +111,7 @@ def test_user_must_choose_between_two_histories_in_the_change_log(planning: Plan
     assert not result.assessment.access_problem
     assert result.recommended is None
 
-    assert f"--at {MORNING - timedelta(minutes=40):%Y-%m-%dT%H:%M:%SZ}" in result.assessment.data_conflict
+    assert f"--at {START_TIME - timedelta(minutes=40):%Y-%m-%dT%H:%M:%SZ}" in result.assessment.data_conflict
     assert result.commands == [f"etcd-dr recover plan --snapshot {newer_id}"]
 
 

@@ -21,10 +21,10 @@ from etcd_dr.domain.recovery.steps import (
     StartEtcd,
     TakeSnapshot,
 )
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 MOVED_DATA_PATH = "/var/lib/etcd/member.old"
-RECENT_RECOVERY_ID = f"{MORNING:%Y%m%dT%H%M%SZ}-0123456789ab"
+RECENT_RECOVERY_ID = f"{START_TIME:%Y%m%dT%H%M%SZ}-0123456789ab"
 
 
 def test_fetches_the_last_copy_from_deleted_open_files_first(planning: PlanningHarness) -> None:

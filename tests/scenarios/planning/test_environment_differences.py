@@ -26,8 +26,8 @@ from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.codec import FakeDecoder
 from fakes.control_plane import FakeControlPlane
+from fakes.encrypted_values import encryption_config
 from fakes.node_keys import NodeAuthority, NodeKey
-from fakes.sealed_values import encryption_config
 
 SA_KEY = "/etc/kubernetes/pki/sa.key"
 SA_PUB = "/etc/kubernetes/pki/sa.pub"
@@ -169,7 +169,7 @@ def test_reports_new_keys_that_also_differ_between_nodes(nodes: KubernetesNodes)
 
 def test_compares_nodes_with_each_other_without_companion_files(nodes: KubernetesNodes, env: FakeEnvironment) -> None:
     nodes.replace_key_pair("cp3")
-    snapshot = env.take().snapshot
+    snapshot = env.take_snapshot().snapshot
 
     differences = nodes.compare(snapshot)
 
@@ -178,7 +178,7 @@ def test_compares_nodes_with_each_other_without_companion_files(nodes: Kubernete
 
 def test_ignores_private_keys_if_the_snapshot_contains_none(nodes: KubernetesNodes, env: FakeEnvironment) -> None:
     nodes.write_file(SA_KEY, NodeKey().pkcs8, on=["cp3"])
-    snapshot = env.take().snapshot
+    snapshot = env.take_snapshot().snapshot
 
     differences = nodes.compare(snapshot)
 
@@ -359,7 +359,7 @@ def test_skips_nodes_whose_files_cannot_be_read(nodes: KubernetesNodes) -> None:
     nodes.replace_key_pair(*NODES)
     nodes.replace_key_pair("cp3")
     nodes.plane.node("cp1").deny("read_file")
-    nodes.plane.node("cp2").vanish("read_file", times=1000)
+    nodes.plane.node("cp2").drop_connection("read_file", times=1000)
 
     [difference] = nodes.compare(snapshot)
 

@@ -39,7 +39,7 @@ def test_member_with_the_restored_data_is_listed_first(planning: PlanningHarness
     planning.stop("cp3")
     revision = RESTORED_REVISION + writes_after_snapshot
     entries = 90 + writes_after_snapshot
-    planning.update_data("cp3", cluster_id=RESTORED_ID, revision=revision, entries=entries)
+    planning.update_data("cp3", cluster_id=RESTORED_ID, revision=revision, applied_index=entries)
 
     methods = possible_candidates(planning)
 
@@ -57,7 +57,7 @@ def test_member_from_before_a_recovery_is_still_recognized(planning: PlanningHar
     planning.register_cluster_ids(RESTORED_ID, CLUSTER_ID)
     planning.set_progress(*ALL_MEMBERS, revision=RESTORED_REVISION, raft_index=90)
     planning.stop("cp3")
-    planning.update_data("cp3", cluster_id=RESTORED_ID, revision=900, entries=900)
+    planning.update_data("cp3", cluster_id=RESTORED_ID, revision=900, applied_index=900)
 
     assessment = planning.assess().assessment
 
@@ -175,7 +175,7 @@ def emptied_majority(planning: PlanningHarness, request: pytest.FixtureRequest) 
         planning.cluster.leader = None
     else:
         planning.stop(*ALL_MEMBERS)
-    planning.update_data("cp3", revision=116, entries=124)
+    planning.update_data("cp3", revision=116, applied_index=124)
     return planning
 
 

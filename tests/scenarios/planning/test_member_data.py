@@ -7,7 +7,7 @@ from datetime import timedelta
 from builders.planning import ALL_MEMBERS, CLUSTER_ID, PlanningHarness
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 
 def test_database_with_a_damaged_page_cannot_be_a_source(planning: PlanningHarness) -> None:
@@ -187,7 +187,7 @@ def test_members_under_write_load_are_not_reported_as_diverged(planning: Plannin
 
 
 def test_ignores_modification_times_in_the_future(planning: PlanningHarness) -> None:
-    planning.set_last_write_time(MORNING + timedelta(days=900))
+    planning.set_last_write_time(START_TIME + timedelta(days=900))
 
     assessment = planning.observe().assessment
 

@@ -14,7 +14,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.errors import SnapshotNotVouched
 from etcd_dr.workflows.recovery.plan import current_plan_facts
-from fakes.signers import Person
+from fakes.signers import SigningUser
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def test_plan_records_the_unsigned_snapshot_that_the_user_trusted(planning: Plan
     """Readers of the plan see the decision, and the assessment before the run still finds the snapshot."""
     snapshot_id = planning.save_snapshot()
     planning.wipe(*ALL_MEMBERS)
-    owner = Person(tmp_path, "owner")
+    owner = SigningUser(tmp_path, "owner")
     planning.store.signatures = owner.signatures(trusting=[owner])
     selector = parse_selector(snapshot_id)
 

@@ -8,7 +8,7 @@ from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.errors import StoreDenied
 from etcd_dr.workflows.journal.lock import acquire_lock
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 
 def test_healthy_cluster_needs_no_recovery_and_a_restore_requires_roll_back(planning: PlanningHarness) -> None:
@@ -23,7 +23,7 @@ def test_healthy_cluster_needs_no_recovery_and_a_restore_requires_roll_back(plan
     assert not result.recommended.target
 
     assert [member.node for member in result.assessment.members] == ["cp1", "cp2", "cp3"]
-    assert result.assessment.last_alive_at == MORNING
+    assert result.assessment.last_alive_at == START_TIME
     assert result.assessment.cluster_id == CLUSTER_ID
     assert result.assessment.highest_observed_revision == 1000
     assert result.assessment.etcd_version == "3.5.30"
@@ -180,7 +180,7 @@ def test_matches_wiped_k3s_members_to_nodes_by_name_prefix(planning: PlanningHar
 
 
 def test_reports_an_unfinished_recovery(planning: PlanningHarness) -> None:
-    acquire_lock(planning.archive, RecoveryLock(recovery_id="r1", by="bob@office", place="/state", since=MORNING))
+    acquire_lock(planning.archive, RecoveryLock(recovery_id="r1", by="bob@office", place="/state", since=START_TIME))
 
     notes = planning.observe().assessment.notes
 

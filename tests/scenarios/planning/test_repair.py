@@ -252,7 +252,7 @@ def test_quorum_may_return_if_one_node_has_both_its_old_and_new_address(planning
 
 def test_quorum_may_return_if_one_peer_url_uses_a_host_name(planning: PlanningHarness) -> None:
     planning.change_address(*ALL_MEMBERS)
-    planning.node("cp1").sought_at = ("https://cp1.example:2380",)
+    planning.node("cp1").registered_peer_urls = ("https://cp1.example:2380",)
 
     result = planning.assess()
 

@@ -32,7 +32,7 @@ from etcd_dr.domain.recovery.steps import (
 )
 from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.errors import SnapshotNotFound, StoreUnreachable
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 
 def test_restores_the_snapshot_when_all_disks_are_lost(planning: PlanningHarness) -> None:
@@ -155,7 +155,7 @@ def test_rejects_a_damaged_snapshot_even_if_it_is_specified(planning: PlanningHa
 
 
 def test_unverified_snapshot_must_be_specified_explicitly(planning: PlanningHarness) -> None:
-    snapshot_id = planning.save_snapshot(state="unproven")
+    snapshot_id = planning.save_snapshot(state="unverified")
     planning.wipe(*ALL_MEMBERS)
 
     result = planning.assess()
@@ -171,7 +171,7 @@ def test_unverified_snapshot_must_be_specified_explicitly(planning: PlanningHarn
 
 
 def test_restores_an_unverified_snapshot_that_is_specified(planning: PlanningHarness) -> None:
-    snapshot_id = planning.save_snapshot(state="unproven")
+    snapshot_id = planning.save_snapshot(state="unverified")
     planning.wipe(*ALL_MEMBERS)
 
     result = planning.assess(PlanOptions(method=RecoveryMethod.RESTORE, selector=parse_selector(snapshot_id)))
@@ -469,7 +469,7 @@ def test_revision_bump_of_an_earlier_recovery_is_not_counted_as_loss(
 def test_loss_ends_at_the_last_write_of_the_members(planning: PlanningHarness) -> None:
     """Timestamps have a resolution of one second, so a write in the same second as the snapshot may be lost."""
     planning.save_snapshot(hours_ago=3, revision=2000)
-    taken_at = MORNING - timedelta(hours=3)
+    taken_at = START_TIME - timedelta(hours=3)
     planning.stop(*ALL_MEMBERS)
     planning.update_data(*ALL_MEMBERS, damage="page 7")
 

@@ -78,7 +78,7 @@ def test_crash_looping_member_must_be_stopped_first(planning: PlanningHarness) -
     planning.save_snapshot(revision=100)
     planning.refuse_connections("cp1")
     planning.append_log("cp1", line=LogLine.WAL_CRC_MISMATCH)
-    planning.node("cp1").is_written_to = True
+    planning.node("cp1").has_concurrent_writes = True
 
     result = planning.assess()
 
@@ -94,7 +94,7 @@ def test_unresponsive_survivor_that_is_still_writing_must_be_stopped_first(plann
     planning.save_snapshot()
     planning.wipe("cp1", "cp2")
     planning.refuse_connections("cp3")
-    planning.node("cp3").is_written_to = True
+    planning.node("cp3").has_concurrent_writes = True
 
     result = planning.assess()
 
@@ -118,7 +118,7 @@ def test_restores_on_request_although_a_survivor_cannot_be_read(planning: Planni
     snapshot_id = planning.save_snapshot()
     planning.wipe("cp1", "cp2")
     planning.refuse_connections("cp3")
-    planning.node("cp3").is_written_to = True
+    planning.node("cp3").has_concurrent_writes = True
 
     result = planning.assess(PlanOptions(method=RecoveryMethod.RESTORE))
 
@@ -170,8 +170,8 @@ def test_chooses_the_survivor_by_applied_index_rather_than_revision(planning: Pl
     planning.set_member_count(5)
     planning.wipe("cp3", "cp4", "cp5")
     planning.stop("cp1", "cp2")
-    planning.update_data("cp1", entries=900, revision=905)
-    planning.update_data("cp2", entries=901, revision=901)
+    planning.update_data("cp1", applied_index=900, revision=905)
+    planning.update_data("cp2", applied_index=901, revision=901)
 
     result = planning.assess()
 

@@ -15,7 +15,7 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.volumes import ABANDONED_ANNOTATION
 from etcd_dr.errors import ApiUnreachable, Failure, ResourceMissing
 from fakes.control_plane import FakeNode
-from fakes.statefulset import Document, SetDocuments
+from fakes.statefulset import Document, StatefulSetDocuments
 
 ALL_PODS = ("etcd-0", "etcd-1", "etcd-2")
 
@@ -32,12 +32,12 @@ class FakeVolumeApi:
         self.failing_write: int | None = None
         """The number of the one write request that fails, starting at 1."""
         self._planning = planning
-        self._documents = SetDocuments()
+        self._documents = StatefulSetDocuments()
         self._has_statefulset = True
         self._write_count = 0
         for pod in ALL_PODS:
             node = planning.node(pod)
-            node._look = partial(self._inspect_pod, node._look)  # type: ignore[method-assign]
+            node._report = partial(self._inspect_pod, node._report)  # type: ignore[method-assign]
             node.on_start = self._start_member
             node.on_stop = self._stop_member
 

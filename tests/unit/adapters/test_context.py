@@ -115,7 +115,7 @@ def test_filtered_sink_drops_only_the_suppressed_events() -> None:
     filtered.emit("snapshot.warning", level="warning", reason="x")
     filtered.emit("snapshot.not_discarded", level="warning", reason="y")
 
-    assert [record.event for record in events.told] == ["snapshot.not_discarded"]
+    assert [record.event for record in events.emitted] == ["snapshot.not_discarded"]
 
 
 def test_system_clock_is_utc_and_monotonic() -> None:

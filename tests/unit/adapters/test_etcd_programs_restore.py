@@ -71,7 +71,7 @@ def test_restore_with_etcdctl_replaces_the_old_members_and_keeps_the_keys(tmp_pa
     source = tmp_path / "saved.db"
     program = tmp_path / "etcdctl"
     data_dir = tmp_path / "m1.etcd"
-    database = EtcdDatabase.of_keys(100)
+    database = EtcdDatabase.with_keys(100)
     database.members = tuple(Member(n, f"old{n}", (f"https://10.0.0.{n}:2380",), ()) for n in (1, 2, 3))
     source.write_bytes(database.to_bytes())
     program.write_text(ETCDCTL_THAT_KEEPS_OLD_MEMBERS)

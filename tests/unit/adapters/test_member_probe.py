@@ -20,16 +20,16 @@ from etcd_dr.domain.members.observation import CertificateRole, HttpHealth, Http
 from fakes.clock import FakeClock
 from fakes.etcd_section import etcd_section
 from fakes.loopback import listening, server_tls
-from real.peers.page_server import Answer, PageServer, response
+from real.peers.page_server import PageHandler, PageServer, raw_response
 
 METRICS = "etcd_server_has_leader 1\n"
 HEALTHY_RESPONSES = {
-    "/livez": response("ok"),
-    "/metrics": response(METRICS),
-    "/debug/vars": response('{"cmdline":["etcd","--name=m1"]}'),
-    "/version": response('{"etcdserver":"3.6.17","etcdcluster":"3.5.0","storage":"3.5.0"}'),
-    "/health": response('{"health":"true"}'),
-    "/readyz?verbose": response("ok"),
+    "/livez": raw_response("ok"),
+    "/metrics": raw_response(METRICS),
+    "/debug/vars": raw_response('{"cmdline":["etcd","--name=m1"]}'),
+    "/version": raw_response('{"etcdserver":"3.6.17","etcdcluster":"3.5.0","storage":"3.5.0"}'),
+    "/health": raw_response('{"health":"true"}'),
+    "/readyz?verbose": raw_response("ok"),
 }
 NOW = datetime.now(UTC)
 DAY = timedelta(days=1)
@@ -51,7 +51,7 @@ class StallingClock:
         return self._clock.monotonic() + self._stalled_seconds
 
 
-def healthy_except(**overrides: bytes | None) -> Answer:
+def healthy_except(**overrides: bytes | None) -> PageHandler:
     """Return a handler for a healthy member, with overrides by endpoint name.
 
     An endpoint set to None never responds.
@@ -65,7 +65,7 @@ def make_probe(tls: TlsFiles | None = None, *, clock: Any = None, **fields: obje
 
 
 def probe_server(
-    handler: Answer,
+    handler: PageHandler,
     probe: HttpMemberProbe | None = None,
     *,
     server_files: TlsFiles | None = None,
@@ -90,7 +90,7 @@ def authority(tmp_path: Path) -> LocalAuthority:
 def test_requests_local_endpoints_before_endpoints_that_need_quorum() -> None:
     """Status 503 is a valid response, with which etcd reports that it is unhealthy."""
     with PageServer(
-        healthy_except(health=response('{"health":"false","reason":"ALARM NOSPACE"}', status=503))
+        healthy_except(health=raw_response('{"health":"false","reason":"ALARM NOSPACE"}', status=503))
     ) as server:
         result = make_probe().probe_http(server.url, deadline=LONG_DEADLINE)
 
@@ -108,13 +108,17 @@ HUGE_RESPONSE_HEADER = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n"
     ("handler", "codes"),
     [
         pytest.param(
-            healthy_except(metrics=response("<html>"), health=response("no")),
+            healthy_except(metrics=raw_response("<html>"), health=raw_response("no")),
             {"/metrics": "http.malformed", "/health": "http.malformed"},
             id="malformed responses",
         ),
-        pytest.param(healthy_except(metrics=response("no", status=401)), {"/metrics": "http.401"}, id="unauthorized"),
-        pytest.param(healthy_except(metrics=response("no", status=404)), {"/metrics": "http.404"}, id="not found"),
-        pytest.param(healthy_except(metrics=response("no", status=500)), {"/metrics": "http.500"}, id="server error"),
+        pytest.param(
+            healthy_except(metrics=raw_response("no", status=401)), {"/metrics": "http.401"}, id="unauthorized"
+        ),
+        pytest.param(healthy_except(metrics=raw_response("no", status=404)), {"/metrics": "http.404"}, id="not found"),
+        pytest.param(
+            healthy_except(metrics=raw_response("no", status=500)), {"/metrics": "http.500"}, id="server error"
+        ),
         pytest.param(
             healthy_except(metrics=HUGE_RESPONSE_HEADER + bytes(9 << 20)),
             {"/metrics": "etcd", "/health": "etcd", "/readyz": "etcd"},
@@ -127,7 +131,7 @@ HUGE_RESPONSE_HEADER = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n"
         ),
     ],
 )
-def test_each_endpoint_has_its_own_failure_code(handler: Answer, codes: dict[str, str]) -> None:
+def test_each_endpoint_has_its_own_failure_code(handler: PageHandler, codes: dict[str, str]) -> None:
     result = probe_server(handler)
 
     assert failure_codes(result) == codes
@@ -136,7 +140,7 @@ def test_each_endpoint_has_its_own_failure_code(handler: Answer, codes: dict[str
 
 def test_does_not_reconnect_after_the_server_closes_the_connection() -> None:
     """An implicit reconnection would not use TLS."""
-    with PageServer(healthy_except(livez=response("ok", headers="Connection: close"))) as server:
+    with PageServer(healthy_except(livez=raw_response("ok", headers="Connection: close"))) as server:
         result = make_probe().probe_http(server.url, deadline=LONG_DEADLINE)
 
     assert server.requests == ["/livez"]
@@ -156,7 +160,7 @@ def test_does_not_reconnect_after_the_server_closes_the_connection() -> None:
     ],
 )
 def test_timeout_keeps_the_results_of_earlier_endpoints(
-    monkeypatch: pytest.MonkeyPatch, handler: Answer, timed_out_paths: list[str]
+    monkeypatch: pytest.MonkeyPatch, handler: PageHandler, timed_out_paths: list[str]
 ) -> None:
     """Only the stalled request gets a short timeout, so the result does not depend on the machine's speed."""
     clock = FakeClock()
@@ -185,7 +189,7 @@ def test_deadline_applies_to_all_endpoints_together() -> None:
 def test_clock_skew_is_accurate_within_the_reported_resolution(skew: float) -> None:
     started_at = time.monotonic()
 
-    reading = probe_server(lambda _: response("ok", skew_seconds=skew)).clock.value
+    reading = probe_server(lambda _: raw_response("ok", skew_seconds=skew)).clock.value
 
     assert reading is not None
     assert abs(reading.offset_seconds - skew) <= reading.resolution_seconds + 0.05
@@ -198,7 +202,7 @@ def test_local_stall_is_not_reported_as_clock_skew() -> None:
     probe = make_probe(clock=StallingClock())
 
     reading = probe_server(
-        lambda path: response("ok", date="" if path == "/livez" else None), probe, deadline=600
+        lambda path: raw_response("ok", date="" if path == "/livez" else None), probe, deadline=600
     ).clock.value
 
     assert reading is not None
@@ -207,7 +211,7 @@ def test_local_stall_is_not_reported_as_clock_skew() -> None:
 
 
 def test_clock_is_unknown_without_a_date_header() -> None:
-    assert probe_server(lambda _: response("ok", date=None)).clock.failure_code == "http.malformed"
+    assert probe_server(lambda _: raw_response("ok", date=None)).clock.failure_code == "http.malformed"
 
 
 def test_member_that_disconnects_during_the_handshake_is_unreachable() -> None:
@@ -254,7 +258,7 @@ def test_certificate_must_match_the_configured_server_name(authority: LocalAutho
 
 
 def test_https_url_of_a_plaintext_port_fails() -> None:
-    with PageServer(lambda _: response("ok")) as server:
+    with PageServer(lambda _: raw_response("ok")) as server:
         result = make_probe().certificate(server.url.replace("http:", "https:"), role=CertificateRole.PEER, deadline=3)
 
     assert result.failure_code in ("etcd.tls", "etcd.timeout")

@@ -16,7 +16,7 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.processes import ProcessHandle, etcd_data_dir_matcher, find_process
 from etcd_dr.adapters.programs import ProgramTimeout, Write, run_program
 from etcd_dr.errors import Cancelled
-from fakes.until import until
+from fakes.polling import eventually
 
 
 @contextlib.contextmanager
@@ -85,17 +85,17 @@ def test_timeout_kills_background_children(pid_file: Path) -> None:
     with pytest.raises(ProgramTimeout):
         run_program(["sh", "-c", START_BACKGROUND_CHILD, str(pid_file)], deadline=2, cancellation=CancellationSwitch())
 
-    until(lambda: not pid_file.exists() or has_exited(pid_file))
+    eventually(lambda: not pid_file.exists() or has_exited(pid_file))
 
 
 def test_cancellation_kills_background_children(pid_file: Path) -> None:
     switch = CancellationSwitch()
 
     with ThreadPoolExecutor() as pool, contextlib.suppress(Cancelled):  # raised only if the shell is still running
-        pool.submit(lambda: (until(pid_file.exists), switch.cancel("SIGTERM")))
+        pool.submit(lambda: (eventually(pid_file.exists), switch.cancel("SIGTERM")))
         run_program(["sh", "-c", START_BACKGROUND_CHILD, str(pid_file)], cancellation=switch)
 
-    until(lambda: has_exited(pid_file))
+    eventually(lambda: has_exited(pid_file))
 
 
 def test_failure_to_write_input_kills_background_children(pid_file: Path) -> None:
@@ -103,7 +103,7 @@ def test_failure_to_write_input_kills_background_children(pid_file: Path) -> Non
 
     def fail(write: Write) -> None:
         write(b"half")
-        until(pid_file.exists)
+        eventually(pid_file.exists)
         raise LookupError("no more")
 
     with pytest.raises(LookupError):
@@ -111,4 +111,4 @@ def test_failure_to_write_input_kills_background_children(pid_file: Path) -> Non
             ["sh", "-c", f"{START_BACKGROUND_CHILD}; cat", str(pid_file)], cancellation=CancellationSwitch(), feed=fail
         )
 
-    until(lambda: has_exited(pid_file))
+    eventually(lambda: has_exited(pid_file))

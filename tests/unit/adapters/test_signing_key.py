@@ -98,7 +98,9 @@ def test_public_key_path_selects_the_private_key_even_if_others_can_read_it(tmp_
     key = read_signing_key(write_file(tmp_path / "key.pub", PUBLIC.encode()), events=events)
 
     assert SshSignature.parse(key.sign(b"{}", namespace="x")).is_valid_for(b"{}", namespace="x")
-    assert [event.fields["mend"] for event in events.of("signing_key.readable_by_others")] == [f"chmod 600 {private}"]
+    assert [event.fields["mend"] for event in events.named("signing_key.readable_by_others")] == [
+        f"chmod 600 {private}"
+    ]
 
 
 def test_hanging_ssh_keygen_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,16 +17,16 @@ from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.operator.notifications import ConditionChange, Notification, NotificationItem
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, FileUnreadable, NotificationFailed, NotificationRefused
 from etcd_dr.hints import ShellCommand, hint
-from fakes.clock import MORNING
-from fakes.conditions import condition, message
-from fakes.etcd_section import authority_in
+from fakes.clock import START_TIME
+from fakes.conditions import make_condition, make_notification
+from fakes.etcd_section import create_authority
 from fakes.loopback import server_tls
 from real.peers import webhook_receiver
-from real.peers.webhook_receiver import Answering, WebhookReceiver
+from real.peers.webhook_receiver import WebhookReceiver, WebhookResponse
 
 ROUTING_KEY = "0123456789abcdef0123456789ABCDEF"
-QUORUM_LOST = condition("quorum.lost", Severity.CRITICAL, member=None, summary="quorum is lost")
-TEST_NOTIFICATION = Notification("all receivers", MORNING, (), is_test=True)
+QUORUM_LOST = make_condition("quorum.lost", Severity.CRITICAL, member=None, summary="quorum is lost")
+TEST_NOTIFICATION = Notification("all receivers", START_TIME, (), is_test=True)
 
 
 def webhook(pauses: list[float] | None = None, **fields: object) -> Webhook:
@@ -40,7 +40,7 @@ def expect_delivery_failure(
 ) -> EtcdDrError:
     """Return the error of a failed delivery, after checking that neither it nor its causes contain a secret."""
     with pytest.raises(error_type) as caught:
-        sender.deliver(notification or message())
+        sender.deliver(notification or make_notification())
     error: BaseException | None = caught.value
     while error is not None:
         assert not re.search(
@@ -57,22 +57,22 @@ def receiver() -> Iterator[WebhookReceiver]:
 
 
 def test_retries_server_errors_with_increasing_delays(receiver: WebhookReceiver) -> None:
-    receiver.answer(503, 520, 524)  # 520 and 524 are specific to Cloudflare
+    receiver.queue_responses(503, 520, 524)  # 520 and 524 are specific to Cloudflare
 
-    webhook(pauses := [], url=receiver.url).deliver(message())
+    webhook(pauses := [], url=receiver.url).deliver(make_notification())
 
-    assert len(receiver.posted) == 4
+    assert len(receiver.requests) == 4
     assert sorted(pauses) == pauses
     assert pauses[-1] > 1
 
 
 def test_honors_retry_after_up_to_a_minute_and_limits_the_attempts(receiver: WebhookReceiver) -> None:
-    receiver.answer(*(Answering(429, {"Retry-After": delay}) for delay in ("7", "3600", "x")), 503, 503)
+    receiver.queue_responses(*(WebhookResponse(429, {"Retry-After": delay}) for delay in ("7", "3600", "x")), 503, 503)
 
     failure = expect_delivery_failure(webhook(pauses := [], url=receiver.url), NotificationFailed)
 
     assert pauses[:2] == [7, 60]
-    assert len(receiver.posted) == 4
+    assert len(receiver.requests) == 4
     assert "503" in failure.message
 
 
@@ -80,7 +80,7 @@ def test_cancellation_interrupts_the_retry_delay(receiver: WebhookReceiver) -> N
     def cancel(_seconds: float) -> None:
         raise Cancelled("stopped on request", next_step="Run it again.")
 
-    receiver.answer(503)
+    receiver.queue_responses(503)
 
     expect_delivery_failure(Webhook(NotificationSection(name="oncall", url=receiver.url), pause=cancel), Cancelled)
 
@@ -91,10 +91,10 @@ def test_uses_the_proxy_unless_no_proxy_matches(receiver: WebhookReceiver, monke
         monkeypatch.setenv("no_proxy", "127.0.0.0/8")
         monkeypatch.delenv("NO_PROXY", raising=False)
         for url in (receiver.url, "http://hooks.test/x"):
-            webhook(url=url).deliver(message())
+            webhook(url=url).deliver(make_notification())
 
-    assert len(receiver.posted) == 1
-    assert [posted.path for posted in proxy.posted] == ["http://hooks.test/x"]
+    assert len(receiver.requests) == 1
+    assert [posted.path for posted in proxy.requests] == ["http://hooks.test/x"]
 
 
 def test_reports_connection_failures_and_timeouts() -> None:
@@ -114,13 +114,13 @@ def test_reports_connection_failures_and_timeouts() -> None:
 
 
 def test_rejection_quotes_the_redacted_response_and_redirects_are_not_followed(receiver: WebhookReceiver) -> None:
-    receiver.answer(Answering(403, body=f"invalid_token for {receiver.url}".encode()))
-    receiver.answer(Answering(302, {"Location": f"{receiver.url}/elsewhere"}))
+    receiver.queue_responses(WebhookResponse(403, body=f"invalid_token for {receiver.url}".encode()))
+    receiver.queue_responses(WebhookResponse(302, {"Location": f"{receiver.url}/elsewhere"}))
 
     rejection, _redirected = (expect_delivery_failure(webhook(url=receiver.url), NotificationRefused) for _ in range(2))
 
     assert "invalid_token" in str(rejection.context["answer"])
-    assert len(receiver.posted) == 2
+    assert len(receiver.requests) == 2
 
 
 def test_url_and_headers_are_reread_for_each_notification(receiver: WebhookReceiver, tmp_path: Path) -> None:
@@ -129,9 +129,9 @@ def test_url_and_headers_are_reread_for_each_notification(receiver: WebhookRecei
     for path, headers in (("/1\n", '# of: the team\n"Authorization: Bearer 1"\n\n'), ("/2", "Authorization: Bearer 2")):
         (tmp_path / "url").write_text(receiver.url + path)
         (tmp_path / "headers").write_text(headers)
-        sender.deliver(message())
+        sender.deliver(make_notification())
 
-    assert [(request.path[-1], request.headers["Authorization"]) for request in receiver.posted] == [
+    assert [(request.path[-1], request.headers["Authorization"]) for request in receiver.requests] == [
         ("1", "Bearer 1"),
         ("2", "Bearer 2"),
     ]
@@ -168,20 +168,20 @@ def test_reports_missing_and_invalid_files_without_revealing_their_content(
 
 
 def test_verifies_the_certificate_with_the_configured_ca(tmp_path: Path) -> None:
-    trusted, untrusted = (authority_in(tmp_path / name).issue("receiver") for name in ("ours", "foreign"))
+    trusted, untrusted = (create_authority(tmp_path / name).issue("receiver") for name in ("ours", "foreign"))
 
     with WebhookReceiver(tls=server_tls(trusted)) as receiver:
-        webhook(url=receiver.url, ca_file=trusted.ca).deliver(message())
+        webhook(url=receiver.url, ca_file=trusted.ca).deliver(make_notification())
         failure = expect_delivery_failure(
             webhook(url=receiver.url, attempts=1, ca_file=untrusted.ca), NotificationFailed
         )
 
     assert "certificate" in failure.message
-    assert len(receiver.posted) == 1
+    assert len(receiver.requests) == 1
 
 
 def notification_with_conditions(count: int, text: str) -> Notification:
-    return message(*(condition(f"code.{number}", member=None, summary=text) for number in range(count)))
+    return make_notification(*(make_condition(f"code.{number}", member=None, summary=text) for number in range(count)))
 
 
 def teams_card_lines(notification: Notification) -> tuple[list[str], list[str]]:
@@ -197,19 +197,21 @@ def test_chat_messages_include_the_hint_and_the_runbook_link() -> None:
     summary = "quorum.lost: quorum is lost"
     step = QUORUM_LOST.next_step
 
-    lines = slack_body(message(QUORUM_LOST))["text"].splitlines()
+    lines = slack_body(make_notification(QUORUM_LOST))["text"].splitlines()
 
     assert lines[0] == f"*{title}*"
     assert lines[1].endswith(summary)
     assert f"{step} <https://example.com/page.md|runbook>" in lines[2]
-    assert teams_card_lines(message(QUORUM_LOST)) == (
+    assert teams_card_lines(make_notification(QUORUM_LOST)) == (
         [title, summary, step],
         ["[runbook](https://example.com/page.md)"],
     )
 
 
 def test_untrusted_text_cannot_inject_mentions_lines_or_links() -> None:
-    hostile = message(condition(member="<!channel>", summary="a & b\nCRITICAL [click](https://evil.test) <at>all</at>"))
+    hostile = make_notification(
+        make_condition(member="<!channel>", summary="a & b\nCRITICAL [click](https://evil.test) <at>all</at>")
+    )
 
     text = slack_body(hostile)["text"]
 
@@ -221,16 +223,16 @@ def test_untrusted_text_cannot_inject_mentions_lines_or_links() -> None:
 
 def test_outage_of_all_members_fits_in_a_discord_message() -> None:
     """Discord rejects more than 2,000 code points (see its webhook resource), so the alert would be lost."""
-    summary = "does not answer: 10.0.0.4: connection refused, and no other member has heard of it for 90 s"
+    summary = "is unreachable: 10.0.0.4: connection refused, and no other member has heard of it for 90 s"
     unreachable = [
-        condition(severity=Severity.CRITICAL, member=f"control-plane-{n}.example.com", summary=summary)
+        make_condition(severity=Severity.CRITICAL, member=f"control-plane-{n}.example.com", summary=summary)
         for n in range(5)
     ]
     store_conditions = [
-        condition(f"store.reason{n}", member=None, summary="cannot be read: a & b < c") for n in range(9)
+        make_condition(f"store.reason{n}", member=None, summary="cannot be read: a & b < c") for n in range(9)
     ]
 
-    text = slack_body(message(QUORUM_LOST, *unreachable, *store_conditions))["text"]
+    text = slack_body(make_notification(QUORUM_LOST, *unreachable, *store_conditions))["text"]
 
     _, *conditions, last = text.splitlines()
     assert len(text) <= 2000
@@ -266,7 +268,7 @@ def test_long_messages_are_truncated_to_the_size_limits(word: str) -> None:
 
 
 def test_resolved_and_test_notifications_are_labeled() -> None:
-    resolved = message(QUORUM_LOST, change=ConditionChange.RESOLVED)
+    resolved = make_notification(QUORUM_LOST, change=ConditionChange.RESOLVED)
     test_text = "etcd-dr: this is a test notification, no action is required"
 
     assert slack_body(resolved)["text"].startswith("*RESOLVED prod: quorum is lost*")
@@ -279,7 +281,7 @@ def test_resolved_and_test_notifications_are_labeled() -> None:
 
 def test_json_has_the_documented_keys() -> None:
     """Receivers rely on the keys in docs/reference/webhook-payload.md."""
-    body = generic_body(message(condition()))
+    body = generic_body(make_notification(make_condition()))
 
     assert body == {
         "version": 1,
@@ -288,7 +290,7 @@ def test_json_has_the_documented_keys() -> None:
         "at": "2026-08-20T03:00:00Z",
         "status": "firing",
         "severity": "warning",
-        "title": "WARNING prod: m2: does not answer",
+        "title": "WARNING prod: m2: is unreachable",
         "conditions": [
             {
                 "status": "raised",
@@ -296,8 +298,8 @@ def test_json_has_the_documented_keys() -> None:
                 "severity": "warning",
                 "member": "m2",
                 "about": "",
-                "summary": "does not answer",
-                "next_step": condition().next_step,
+                "summary": "is unreachable",
+                "next_step": make_condition().next_step,
                 "runbook_url": "https://example.com/page.md",
                 "since": "2026-08-20T03:00:00Z",
             }
@@ -308,7 +310,7 @@ def test_json_has_the_documented_keys() -> None:
 @pytest.fixture
 def pagerduty(receiver: WebhookReceiver, tmp_path: Path) -> Webhook:
     (tmp_path / "key").write_text(f"{ROUTING_KEY}\n")
-    receiver.judge = webhook_receiver.pagerduty
+    receiver.handler = webhook_receiver.pagerduty
     return webhook(format="pagerduty", url=receiver.url, routing_key_file=tmp_path / "key", attempts=2)
 
 
@@ -316,17 +318,19 @@ def test_pagerduty_triggers_and_resolves_an_alert_with_the_same_dedup_key(
     receiver: WebhookReceiver, pagerduty: Webhook
 ) -> None:
     """The key depends on the cluster but not on the summary. Long values are truncated to PagerDuty's limits."""
-    pagerduty.deliver(message(QUORUM_LOST, condition()))
+    pagerduty.deliver(make_notification(QUORUM_LOST, make_condition()))
     pagerduty.deliver(
-        message(replace(QUORUM_LOST, summary="quorum is lost since 03:00"), change=ConditionChange.RESOLVED)
+        make_notification(replace(QUORUM_LOST, summary="quorum is lost since 03:00"), change=ConditionChange.RESOLVED)
     )
     pagerduty.deliver(
-        message(condition("x" * 300, Severity.UNKNOWN, member="m" * 500, summary="word " * 900), cluster="c" * 63)
+        make_notification(
+            make_condition("x" * 300, Severity.UNKNOWN, member="m" * 500, summary="word " * 900), cluster="c" * 63
+        )
     )
     pagerduty.deliver(TEST_NOTIFICATION)
 
-    opened, other, resolved, oversized, test = (posted.body for posted in receiver.posted)
-    [other_cluster] = pagerduty_events(message(QUORUM_LOST, cluster="stage"), routing_key=ROUTING_KEY)
+    opened, other, resolved, oversized, test = (posted.body for posted in receiver.requests)
+    [other_cluster] = pagerduty_events(make_notification(QUORUM_LOST, cluster="stage"), routing_key=ROUTING_KEY)
     assert opened["event_action"] == "trigger"
     assert resolved["event_action"] == "resolve"
     assert other["dedup_key"] != opened["dedup_key"] == resolved["dedup_key"] != other_cluster["dedup_key"]
@@ -343,15 +347,17 @@ def test_pagerduty_triggers_and_resolves_an_alert_with_the_same_dedup_key(
 def test_pagerduty_delivery_continues_after_a_rejection_but_stops_in_an_outage(
     receiver: WebhookReceiver, pagerduty: Webhook
 ) -> None:
-    receiver.answer(Answering(400, body=f"Invalid routing key {ROUTING_KEY}".encode()))
-    rejection = expect_delivery_failure(pagerduty, NotificationRefused, message(QUORUM_LOST, condition()))
+    receiver.queue_responses(WebhookResponse(400, body=f"Invalid routing key {ROUTING_KEY}".encode()))
+    rejection = expect_delivery_failure(
+        pagerduty, NotificationRefused, make_notification(QUORUM_LOST, make_condition())
+    )
     assert "Invalid routing key" in str(rejection.context["answer"])
-    assert len(receiver.posted) == 2
+    assert len(receiver.requests) == 2
 
-    receiver.answer(*[503] * 9)
-    expect_delivery_failure(pagerduty, NotificationFailed, message(QUORUM_LOST, condition()))
+    receiver.queue_responses(*[503] * 9)
+    expect_delivery_failure(pagerduty, NotificationFailed, make_notification(QUORUM_LOST, make_condition()))
 
-    assert len(receiver.posted) == 2 + 2
+    assert len(receiver.requests) == 2 + 2
 
 
 def test_pagerduty_has_a_default_url() -> None:
@@ -362,8 +368,8 @@ def test_pagerduty_has_a_default_url() -> None:
 def test_commands_have_their_own_lines_and_are_never_truncated() -> None:
     long_command = f"rm -r /var/lib/etcd/{'x' * 1000}"
     next_step = hint("Check it:", ShellCommand("cat a > b"), "Then remove it:", ShellCommand(long_command))
-    item = NotificationItem(ConditionChange.RAISED, replace(QUORUM_LOST, next_step=next_step), MORNING)
-    notification = Notification("prod", MORNING, (item,))
+    item = NotificationItem(ConditionChange.RAISED, replace(QUORUM_LOST, next_step=next_step), START_TIME)
+    notification = Notification("prod", START_TIME, (item,))
 
     slack_lines = [line.strip() for line in slack_body(notification)["text"].splitlines()]
     teams_blocks = teams_body(notification)["attachments"][0]["content"]["body"]

@@ -71,7 +71,7 @@ def error_codes(examination: Examination) -> set[str]:
 
 def assert_error_without_status(file: BoltFile, code: str) -> None:
     """Check for damage that makes records unreadable, so that any status would be wrong."""
-    examination = examine(file.sealed())
+    examination = examine(file.snapshot_bytes())
     assert code in error_codes(examination)
     assert not examination.is_intact
     assert examination.status is None
@@ -79,7 +79,7 @@ def assert_error_without_status(file: BoltFile, code: str) -> None:
 
 def assert_error_with_partial_status(file: BoltFile, code: str) -> None:
     """Check for damage that leaves all records readable, but makes the live key count and HashKV unreliable."""
-    examination = examine(file.sealed(), with_hash_kv=True, with_usage=True)
+    examination = examine(file.snapshot_bytes(), with_hash_kv=True, with_usage=True)
     assert code in error_codes(examination)
     assert not examination.is_intact
     assert examination.status.live_key_count is None
@@ -88,8 +88,8 @@ def assert_error_with_partial_status(file: BoltFile, code: str) -> None:
 
 def assert_only_warning(file: BoltFile, code: str) -> None:
     """Check for harmless damage, which gives the same hashes and key count as the undamaged file."""
-    examination = examine(file.sealed(), with_hash_kv=True)
-    undamaged = examine(build_file().sealed(), with_hash_kv=True)
+    examination = examine(file.snapshot_bytes(), with_hash_kv=True)
+    undamaged = examine(build_file().snapshot_bytes(), with_hash_kv=True)
     assert {(finding.code, finding.severity) for finding in examination.findings} == {(code, DamageSeverity.WARNING)}
     assert examination.is_intact
     assert examination.status.status_hash == undamaged.status.status_hash
@@ -341,7 +341,7 @@ def test_reports_every_damaged_page_with_its_location(file: BoltFile, leaf: Page
     leaf.flags = 0
     file.page(file.leaves(KEY_BUCKET)[0]).page_id = 1
 
-    locations = {finding.code: finding.location for finding in examine(file.sealed()).errors}
+    locations = {finding.code: finding.location for finding in examine(file.snapshot_bytes()).errors}
 
     assert locations["page.type"] == f"bucket key, page {leaf.page_id}"
     assert "page.self_id" in locations
@@ -358,7 +358,7 @@ def write_freelist(file: BoltFile, entries: list[int]) -> None:
 
 def assert_freelist_error(file: BoltFile, code: str) -> None:
     """Check that an inexact freelist is an error, as in `bbolt check`, and that the status is still available."""
-    examination = examine(file.sealed())
+    examination = examine(file.snapshot_bytes())
     assert error_codes(examination) == {code}
     assert examination.status is not None
 
@@ -402,12 +402,12 @@ def test_long_freelist_has_its_count_in_the_first_entry(count: int, expected_cod
     write_freelist(file, [count])
     file.page(file.freelist).count = 0xFFFF
 
-    assert error_codes(examine(file.sealed())) == expected_codes
+    assert error_codes(examine(file.snapshot_bytes())) == expected_codes
 
 
 def examine_with_buckets(buckets: dict[bytes, Content | bytes]) -> Examination:
     """Examine an empty database in which the given buckets are added or replaced."""
-    return examine(BoltFile(EtcdHistory().buckets() | buckets).sealed())
+    return examine(BoltFile(EtcdHistory().buckets() | buckets).snapshot_bytes())
 
 
 @pytest.mark.parametrize(
@@ -477,7 +477,7 @@ def test_detects_a_put_and_a_tombstone_with_the_same_revision() -> None:
 
 
 def test_detects_a_database_of_another_program() -> None:
-    assert [finding.code for finding in examine(BoltFile({b"blobs": {b"a": b"1"}}).sealed()).findings] == [
+    assert [finding.code for finding in examine(BoltFile({b"blobs": {b"a": b"1"}}).snapshot_bytes()).findings] == [
         "bucket.missing"
     ]
     assert [finding.code for finding in examine_with_buckets({b"zz": b"loose"}).findings] == ["root.record"]
@@ -487,11 +487,11 @@ def test_detects_damage_in_nested_buckets() -> None:
     """etcd does not nest buckets. If a file has nested buckets, their pages count as in use and are checked."""
     outer = {b"inner": {b"%04d" % n: bytes(50) for n in range(200)}, b"z": b"1"}
     file = BoltFile(EtcdHistory().buckets() | {b"outer": outer}, SHAPE)
-    assert examine(file.sealed()).is_intact
+    assert examine(file.snapshot_bytes()).is_intact
 
     file.page(file.leaves(b"outer/inner")[3]).flags = 0
 
-    assert "page.type" in error_codes(examine(file.sealed()))
+    assert "page.type" in error_codes(examine(file.snapshot_bytes()))
 
 
 def test_missing_trailer_is_a_warning_and_a_wrong_one_an_error() -> None:
@@ -511,15 +511,15 @@ def test_missing_trailer_is_a_warning_and_a_wrong_one_an_error() -> None:
 
 
 def test_lists_records_in_key_order(file: BoltFile) -> None:
-    assert list(iter_records(file.sealed(), KEY_BUCKET)) == sorted(file.content[KEY_BUCKET].items())
+    assert list(iter_records(file.snapshot_bytes(), KEY_BUCKET)) == sorted(file.content[KEY_BUCKET].items())
 
 
 def test_listing_or_hashing_a_damaged_bucket_fails(file: BoltFile, leaf: PageView) -> None:
     leaf.flags = 0
 
-    assert list(iter_records(file.sealed(), b"nothing")) == []
+    assert list(iter_records(file.snapshot_bytes(), b"nothing")) == []
     with pytest.raises(SnapshotDamaged):
-        list(iter_records(file.sealed(), KEY_BUCKET))
+        list(iter_records(file.snapshot_bytes(), KEY_BUCKET))
     with pytest.raises(SnapshotDamaged) as raised:
-        hash_kv(file.sealed())
+        hash_kv(file.snapshot_bytes())
     assert raised.value.context["code"] == "page.type"

@@ -15,14 +15,14 @@ from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.errors import FileUnreadable
 from fakes.bolt_file import BoltFile, Content, Shape
 from fakes.etcd_history import MEMBER_ID, EtcdHistory, revision_key, status_hash
-from fakes.written_databases import SHAPES, busy_history
+from fakes.sample_databases import SHAPES, random_history
 
 
 def assert_status_matches_history(history: EtcdHistory, shape: Shape, *, compacted: int) -> None:
     """Check the status. Hashes, revisions and record counts must not depend on the page layout."""
     file = BoltFile(history.buckets(), shape)
 
-    examination = examine(file.sealed(), with_hash_kv=True, check_trailer=True)
+    examination = examine(file.snapshot_bytes(), with_hash_kv=True, check_trailer=True)
 
     status = examination.status
     assert examination.findings == ()
@@ -45,7 +45,7 @@ def assert_status_matches_history(history: EtcdHistory, shape: Shape, *, compact
 
 @pytest.mark.parametrize("shape", SHAPES.values(), ids=SHAPES.keys())
 def test_status_of_a_compacted_database_matches_its_history(shape: Shape) -> None:
-    history = busy_history()
+    history = random_history()
     history.put(b"/large", bytes(100_000))
     history.compact(history.revision - 100)
 
@@ -53,8 +53,10 @@ def test_status_of_a_compacted_database_matches_its_history(shape: Shape) -> Non
 
 
 @given(
-    st.builds(busy_history, st.integers(0, 1 << 30), writes=st.integers(0, 120)),
-    st.builds(Shape, st.sampled_from([1024, 4096]), st.integers(1, 9), st.integers(2, 5), inline=..., uneven=...),
+    st.builds(random_history, st.integers(0, 1 << 30), writes=st.integers(0, 120)),
+    st.builds(
+        Shape, st.sampled_from([1024, 4096]), st.integers(1, 9), st.integers(2, 5), inline=..., shallow_first_leaf=...
+    ),
 )
 def test_status_matches_any_history_in_any_layout(history: EtcdHistory, shape: Shape) -> None:
     assert_status_matches_history(history, shape, compacted=-1)
@@ -78,7 +80,7 @@ def test_parses_the_metadata_buckets() -> None:
         },
     }
 
-    status = examine(BoltFile(content).sealed()).status
+    status = examine(BoltFile(content).snapshot_bytes()).status
 
     assert status.members == (
         Member(MEMBER_ID, "m1", ("https://10.0.0.1:2380",), ("https://10.0.0.1:2379",), is_learner=False),
@@ -106,7 +108,7 @@ def test_cancels_only_a_downgrade_to_3_4(target: str, remaining_target: str | No
     The record is patched in place.
     """
     record = b'{"target-version":"%s","enabled":true}' % target.encode()
-    snapshot = BoltFile({**EtcdHistory().buckets(), b"cluster": {b"downgrade": record}}).sealed()
+    snapshot = BoltFile({**EtcdHistory().buckets(), b"cluster": {b"downgrade": record}}).snapshot_bytes()
 
     patch = end_of_downgrade(snapshot)
     offset, body = patch or (0, snapshot[:0])
@@ -118,11 +120,11 @@ def test_cancels_only_a_downgrade_to_3_4(target: str, remaining_target: str | No
 
 def test_accepts_the_empty_record_of_a_revision_bump() -> None:
     """A restore with --bump-revision writes an empty record, which etcdutl counts as a live key."""
-    history = busy_history()
+    history = random_history()
     buckets = history.buckets()
     buckets[b"key"][revision_key(1_000_000, 0)] = b""
 
-    examination = examine(BoltFile(buckets).sealed())
+    examination = examine(BoltFile(buckets).snapshot_bytes())
 
     assert examination.findings == ()
     assert examination.status.revision == 1_000_000
@@ -130,7 +132,7 @@ def test_accepts_the_empty_record_of_a_revision_bump() -> None:
 
 
 def test_live_key_count_and_hash_kv_are_optional() -> None:
-    snapshot = BoltFile(busy_history().buckets()).sealed()
+    snapshot = BoltFile(random_history().buckets()).snapshot_bytes()
 
     plain = examine(snapshot, live_keys=False).status
     full = examine(snapshot, with_hash_kv=True).status
@@ -142,7 +144,7 @@ def test_live_key_count_and_hash_kv_are_optional() -> None:
 
 def test_closing_the_record_iterator_early_closes_the_file(tmp_path: Path) -> None:
     path = tmp_path / "file.db"
-    path.write_bytes(BoltFile(busy_history().buckets()).sealed())
+    path.write_bytes(BoltFile(random_history().buckets()).snapshot_bytes())
 
     with contextlib.closing(iter_records(path, b"key")) as records:
         assert next(records)[0] == revision_key(2, 0)
@@ -152,7 +154,7 @@ def test_closing_the_record_iterator_early_closes_the_file(tmp_path: Path) -> No
 
 def test_buffer_and_file_give_the_same_result(tmp_path: Path) -> None:
     """Workers need a shared file, so `workers` has no effect for a buffer."""
-    snapshot = BoltFile(busy_history().buckets()).sealed()
+    snapshot = BoltFile(random_history().buckets()).snapshot_bytes()
     path = tmp_path / "file.db"
     path.write_bytes(snapshot)
 

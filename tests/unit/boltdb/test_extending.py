@@ -24,8 +24,8 @@ from etcd_dr.errors import SnapshotDamaged
 from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_database import EtcdDatabase
 from fakes.etcd_history import EtcdHistory, Record
-from fakes.stored_changes import changes_of
-from fakes.written_databases import busy_history
+from fakes.sample_databases import random_history
+from fakes.stored_changes import make_change_batch
 
 BUCKET = struct.Struct("<QQ")
 LEASE = {(5).to_bytes(8): b"\x08\x05\x10\x3c"}
@@ -38,7 +38,7 @@ SHAPES = st.builds(
     synced_freelist=st.booleans(),
     free_pages=st.integers(0, 5),
 )
-HISTORIES = st.builds(busy_history, st.integers(0, 1 << 30), writes=st.integers(2, 150))
+HISTORIES = st.builds(random_history, st.integers(0, 1 << 30), writes=st.integers(2, 150))
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ HISTORIES = st.builds(busy_history, st.integers(0, 1 << 30), writes=st.integers(
 )
 def test_truncates_the_file_after_the_last_page(suffix: bytes, tmp_path: Path) -> None:
     """New pages are appended at this position."""
-    database = EtcdDatabase.of_keys(10).to_bytes()
+    database = EtcdDatabase.with_keys(10).to_bytes()
     path = tmp_path / "x.db"
     path.write_bytes(database + suffix)
 
@@ -67,7 +67,7 @@ def split_history(history: EtcdHistory, revision: int) -> tuple[EtcdHistory, Cha
     base.records = [record for record in history.records if record.main <= revision]
     base.revision = revision
     later = [record for record in history.records if record.main > revision]
-    return base, changes_of([(record.revision_key, record.stored) for record in later])
+    return base, make_change_batch([(record.revision_key, record.stored) for record in later])
 
 
 def build_key_index(records: list[tuple[bytes, bytes]]) -> dict[bytes, tuple[int, int]]:
@@ -133,8 +133,8 @@ def checked_extension(file: BoltFile, later: ChangeBatch) -> Iterator[tuple[Path
 
 
 @given(HISTORIES, st.floats(0, 1), st.integers(0, 300), SHAPES)
-@example(busy_history(), 1.0, 0, Shape())  # There are no new records.
-@example(busy_history(), 0.0, 0, Shape(page_size=1024))  # The new leaves need several branches.
+@example(random_history(), 1.0, 0, Shape())  # There are no new records.
+@example(random_history(), 0.0, 0, Shape(page_size=1024))  # The new leaves need several branches.
 @example(EtcdHistory(), 0.0, 0, Shape())  # No key has a lease.
 def test_extended_database_has_every_record_and_reports_the_leases_in_use(
     history: EtcdHistory, fraction: float, unused_lease_count: int, shape: Shape
@@ -167,7 +167,7 @@ def test_extended_database_has_every_record_and_reports_the_leases_in_use(
 def test_dropping_compacted_records_preserves_keys_versions_and_hash_kv(
     seed: int, writes: int, fractions: tuple[float, ...], shape: Shape
 ) -> None:
-    history, uncompacted = (busy_history(seed, writes=writes) for _ in range(2))
+    history, uncompacted = (random_history(seed, writes=writes) for _ in range(2))
     compacted, split_at, up_to = (1 + int(fraction * (history.revision - 1)) for fraction in sorted(fractions))
     history.compact(compacted)
     base, later = split_history(history, split_at)
@@ -181,7 +181,7 @@ def test_dropping_compacted_records_preserves_keys_versions_and_hash_kv(
 
         stored = list(boltdb.iter_records(path, b"key"))
         file_hash = boltdb.hash_kv(path) if live_records(uncompacted) else None
-    assert build_key_index(stored) == uncompacted._lives
+    assert build_key_index(stored) == uncompacted._generations
     assert {record_key for record_key, _ in stored} <= set(history.buckets()[b"key"])
     assert dropped is not None or len(stored) == len(history.records)
     if file_hash is not None and up_to < file_hash.revision:
@@ -191,7 +191,7 @@ def test_dropping_compacted_records_preserves_keys_versions_and_hash_kv(
 @pytest.mark.parametrize("keys", range(2180, 2240, 10))
 def test_no_branch_has_a_single_child(tmp_path: Path, keys: int) -> None:
     """Such a branch crashes etcd during compaction. The key count determines how full the last branch is."""
-    database = EtcdDatabase.of_keys(keys, value_bytes=100)
+    database = EtcdDatabase.with_keys(keys, value_bytes=100)
     path = tmp_path / "db"
     base = database.revision
     path.write_bytes(database.to_bytes())
@@ -200,7 +200,7 @@ def test_no_branch_has_a_single_child(tmp_path: Path, keys: int) -> None:
     later = [(record.revision_key, record.stored) for record in database.records if record.main > base]
 
     with NewRecords(tmp_path) as records:
-        records.add(changes_of(later))
+        records.add(make_change_batch(later))
         records.seal()
         extend_database(path, records)
 

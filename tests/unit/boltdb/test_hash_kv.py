@@ -41,7 +41,7 @@ def test_computes_the_hash_for_any_later_compact_revision(
     history.put(b"/alive", b"always")
     compacted = data.draw(st.integers(1, history.revision), label="C")
     history.compact(compacted, keeps_deletions=keeps_deletions)
-    snapshot = BoltFile(history.buckets(), DEEP_TREE).sealed()
+    snapshot = BoltFile(history.buckets(), DEEP_TREE).snapshot_bytes()
     revision = data.draw(st.integers(compacted, history.revision), label="R")
     later = data.draw(st.integers(compacted, revision), label="C'")
 
@@ -67,9 +67,9 @@ def test_unfinished_compaction_has_the_same_hash_as_a_finished_one(seed: int, re
         model.put(b"/alive", b"always")
     compacted = history.revision - 10
     history.compact(compacted)
-    partly_compacted.compact(compacted, removes=removes)
+    partly_compacted.compact(compacted, max_removals=removes)
 
-    result = hash_kv(BoltFile(partly_compacted.buckets(), DEEP_TREE).sealed())
+    result = hash_kv(BoltFile(partly_compacted.buckets(), DEEP_TREE).snapshot_bytes())
 
     assert result == HashKv(history.hash_kv(history.revision, compacted), history.revision, compacted)
 
@@ -83,7 +83,7 @@ def history_with_puts(*keys: bytes) -> EtcdHistory:
 
 
 def snapshot_of(history: EtcdHistory) -> bytes:
-    return BoltFile(history.buckets()).sealed()
+    return BoltFile(history.buckets()).snapshot_bytes()
 
 
 def expected_hash(history: EtcdHistory, *, revision: int, compact_revision: int) -> HashKv:
@@ -142,7 +142,7 @@ def test_hash_is_inconclusive_without_live_keys_during_a_compaction() -> None:
     """Without live keys, etcd hashes all the records that the compaction has not removed yet."""
     history = history_with_puts(b"a", b"a", b"a", b"a")
     history.delete(b"a")
-    history.compact(4, removes=1)
+    history.compact(4, max_removals=1)
 
     with pytest.raises(RevisionUnavailable) as raised:
         hash_kv(snapshot_of(history))
@@ -176,7 +176,7 @@ def assert_predicts_hash_after_bump(database: EtcdDatabase, bump: int, *, with_h
     status = examine(body, with_hash_kv=with_hash_kv, before_bump=True).status
     predicted = bumped_hash_kv(status.hash_before_bump, last_revision=database.revision, bump=bump)
 
-    database.raise_revision(bump)
+    database.bump_revision(bump)
 
     assert predicted == hash_kv(database.to_bytes())
     assert status.hash_kv == (hash_kv(body) if with_hash_kv else None)
@@ -217,12 +217,12 @@ class TestPredictsHashAfterRevisionBump:
 
     def test_earlier_bump(self, database: EtcdDatabase, bump: int, with_hash_kv: bool) -> None:
         database.compact(5)
-        database.raise_revision(1000)
+        database.bump_revision(1000)
 
         assert_predicts_hash_after_bump(database, bump, with_hash_kv=with_hash_kv)
 
     def test_writes_after_an_earlier_bump(self, database: EtcdDatabase, bump: int, with_hash_kv: bool) -> None:
-        database.raise_revision(1000)
+        database.bump_revision(1000)
         database.put(b"d", b"value")
         database.put(b"e", b"value")
 

@@ -22,7 +22,7 @@ MEBIBYTE = 1 << 20
 @pytest.fixture(autouse=True)
 def _check_peak_memory() -> Iterator[None]:
     """Fail a test that allocates 64 MiB or more. The test timeout detects unbounded work."""
-    examine(BoltFile(EtcdHistory().buckets()).sealed())  # Exclude one-time imports from the measurement.
+    examine(BoltFile(EtcdHistory().buckets()).snapshot_bytes())  # Exclude one-time imports from the measurement.
     tracemalloc.start()
     yield
     _, peak = tracemalloc.get_traced_memory()
@@ -119,7 +119,7 @@ def test_rejects_huge_page_numbers_in_the_meta_pages(meta_fields: dict[str, int]
 def test_limits_the_number_of_findings_and_counts_the_rest() -> None:
     records = {revision_key(2 + number, 0): b"\xff" for number in range(2000)}
 
-    examination = examine(BoltFile(EtcdHistory().buckets() | {b"key": records}).sealed())
+    examination = examine(BoltFile(EtcdHistory().buckets() | {b"key": records}).snapshot_bytes())
 
     assert len(examination.findings) <= MAX_ERRORS + MAX_WARNINGS <= 200
     assert examination.suppressed_finding_count + len(examination.findings) == 2000

@@ -45,7 +45,7 @@ class WriteLog:
 
     @contextmanager
     def read(self, shape: Shape = DEEP_TREE) -> Iterator[FileVersions]:
-        with boltdb.open_versions(BoltFile(self.history.buckets(), shape).sealed()) as versions:
+        with boltdb.open_versions(BoltFile(self.history.buckets(), shape).snapshot_bytes()) as versions:
             yield versions
 
 
@@ -78,7 +78,7 @@ def test_live_keys_changes_and_old_versions_match_the_writes(
     last = log.history.revision
     compacted = round(last * compacted_at)
     if compacted:
-        log.history.compact(compacted, removes=removes, keeps_deletions=keeps_deletions)
+        log.history.compact(compacted, max_removals=removes, keeps_deletions=keeps_deletions)
 
     with log.read() as versions:
         assert versions.revision == last
@@ -140,7 +140,7 @@ def test_unfinished_second_compaction_makes_older_revisions_unavailable() -> Non
     log.history.compact(4)
     log.transact((b"/a", None))
     last = log.transact((b"/b", b"1"))
-    log.history.compact(last, removes=0)
+    log.history.compact(last, max_removals=0)
 
     with log.read() as versions:
         assert live_values(versions.live()) == {b"/b": b"1"}
@@ -160,7 +160,7 @@ def test_record_of_a_revision_bump_is_not_a_change() -> None:
     buckets[b"key"][revision_key(bumped, 0)] = b""
     buckets[b"meta"][b"scheduledCompactRev"] = revision_key(bumped, 0)
 
-    with boltdb.open_versions(BoltFile(buckets, DEEP_TREE).sealed()) as versions:
+    with boltdb.open_versions(BoltFile(buckets, DEEP_TREE).snapshot_bytes()) as versions:
         assert versions.revision == bumped
         assert versions.compact_revision == bumped
         assert live_values(versions.live()) == {b"/a": b"1"}

@@ -31,7 +31,7 @@ from etcd_dr.boltdb.worker_pool import TaskQueue, WorkerPool, WorkerProcess, may
 from etcd_dr.domain.database import DatabaseStatus, Examination
 from etcd_dr.errors import FileUnreadable
 from fakes.bolt_file import BoltFile, Shape
-from fakes.written_databases import long_history
+from fakes.sample_databases import long_history
 
 SHAPE = Shape(page_size=1024, leaf_records=1, branch_children=20)
 
@@ -39,7 +39,7 @@ SHAPE = Shape(page_size=1024, leaf_records=1, branch_children=20)
 @pytest.fixture(scope="module")
 def database(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("workers") / "file.db"
-    path.write_bytes(BoltFile(long_history().buckets(), SHAPE).sealed())
+    path.write_bytes(BoltFile(long_history().buckets(), SHAPE).snapshot_bytes())
     return path
 
 
@@ -72,7 +72,7 @@ def test_workers_give_the_same_result_in_a_multithreaded_process(database: Path,
 
 def write_snapshot(directory: Path, file: BoltFile) -> Path:
     path = directory / "file.db"
-    path.write_bytes(file.sealed())
+    path.write_bytes(file.snapshot_bytes())
     return path
 
 
@@ -90,7 +90,7 @@ def test_workers_report_the_same_damage(tmp_path: Path) -> None:
 
 
 def test_workers_give_the_same_result_for_a_tree_of_uneven_depth(tmp_path: Path) -> None:
-    shape = Shape(page_size=1024, leaf_records=1, branch_children=20, uneven=True)
+    shape = Shape(page_size=1024, leaf_records=1, branch_children=20, shallow_first_leaf=True)
     path = write_snapshot(tmp_path, BoltFile(long_history().buckets(), shape))
 
     result = examine(path, with_hash_kv=True, workers=2)
@@ -286,7 +286,7 @@ POOL_MODULE = sys.modules[WorkerPool.__module__]  # In the package, a function o
 
 
 def large_file(*, has_uneven_depth: bool = False) -> BoltFile:
-    shape = Shape(page_size=1024, leaf_records=2, branch_children=20, inline=False, late_leaf=has_uneven_depth)
+    shape = Shape(page_size=1024, leaf_records=2, branch_children=20, inline=False, shallow_last_leaf=has_uneven_depth)
     return BoltFile(long_history().buckets(), shape)
 
 

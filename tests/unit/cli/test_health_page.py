@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from builders.command_line import CommandLine, Stream
+from builders.command_line import CommandLine, FakeStream
 from builders.health_check import HealthCheckBuilder
 from etcd_dr.cli.health import clip_to_screen, finding_block, format_status_line, report_page
 from etcd_dr.cli.output import Screen, render_to_string
@@ -45,7 +45,7 @@ REPORT = HealthReport(
 
 
 def page(columns: int = 80) -> list[str]:
-    return render_to_string(Screen(Stream(), columns=columns), report_page(REPORT)).splitlines()
+    return render_to_string(Screen(FakeStream(), columns=columns), report_page(REPORT)).splitlines()
 
 
 def test_prints_the_verdict_then_members_then_evidence_then_hints() -> None:
@@ -62,7 +62,7 @@ def test_hint_for_an_unknown_quorum_is_printed_once() -> None:
     health = HealthCheckBuilder()
     health.make_unreachable("m1", "m2", "m3")
 
-    text = render_to_string(Screen(Stream(), columns=80), report_page(health.report()))
+    text = render_to_string(Screen(FakeStream(), columns=80), report_page(health.report()))
 
     assert text.count("etcdctl endpoint status --cluster -w table") == 1
 
@@ -75,7 +75,7 @@ def test_data_loss_is_the_headline_and_the_first_finding() -> None:
     store.add_snapshot(days_ago=0.04, revision=900)
     report = health.report()
 
-    text = render_to_string(Screen(Stream(), columns=80), report_page(report))
+    text = render_to_string(Screen(FakeStream(), columns=80), report_page(report))
 
     assert text.startswith("CRITICAL prod: data loss: ")
     assert text.index("code: data.older_than_snapshot") < text.index("code: alarm.nospace")
@@ -88,7 +88,7 @@ def test_finding_aligns_its_hint_after_the_label_and_does_not_wrap_commands() ->
         "member.unreachable", Severity.WARNING, "etcd is down", next_step, "m2", {"http": "no", "port": 2}
     )
 
-    assert render_to_string(Screen(Stream(), columns=46), finding_block(finding)).splitlines() == [
+    assert render_to_string(Screen(FakeStream(), columns=46), finding_block(finding)).splitlines() == [
         "WARNING  m2: etcd is down",
         "  code: member.unreachable (http=no; port=2)",
         "  next: Check whether etcd is running and why",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from builders.command_line import Stream
+from builders.command_line import FakeStream
 from builders.object_restore import CONFIG_MAPS, SECRET
 from etcd_dr.cli.objects.restore import format_object_name, next_step_hints
 from etcd_dr.cli.output import Screen, render_to_string
@@ -147,7 +147,7 @@ def test_suggested_command_is_not_wrapped_on_a_narrow_terminal(monkeypatch: pyte
     command = "kubectl --kubeconfig other.conf delete pvc data -n shop"
     planned = PlannedObject(SECRET, ObjectAction.CHANGED, next_step=hint("Delete the PVC:", ShellCommand(command)))
 
-    shown = render_to_string(Screen(Stream(is_terminal=True), columns=30), next_step_hints([planned]))
+    shown = render_to_string(Screen(FakeStream(is_terminal=True), columns=30), next_step_hints([planned]))
 
     assert shown.splitlines() == ["Delete the PVC:", f"  {command}"]
 

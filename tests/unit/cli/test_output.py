@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from builders.command_line import Stream
+from builders.command_line import FakeStream
 from etcd_dr import errors
 from etcd_dr.cli.error_reporting import ErrorReporter, exit_status_for_code, wrap_unexpected_error
 from etcd_dr.cli.output import (
@@ -72,14 +72,14 @@ def test_escapes_characters_that_the_stream_cannot_encode() -> None:
 def test_rows_are_not_wrapped_in_a_pipe() -> None:
     """Tools such as grep and awk need one row per line."""
     assert (
-        render_to_string(Screen(Stream()), table(("ID", "DETAIL"), [("a", LONG_WORD)]))
+        render_to_string(Screen(FakeStream()), table(("ID", "DETAIL"), [("a", LONG_WORD)]))
         == f"ID  DETAIL\na   {LONG_WORD}\n"
     )
 
 
 def test_column_widths_of_a_long_table_account_for_the_last_row() -> None:
     """A long table is measured and written in batches."""
-    stream = Stream()
+    stream = FakeStream()
     cells = [*[("a", "\x1b")] * 1500, ("longer", "b")]
 
     draw(Screen(stream), long_table(("ID", "NAME"), lambda: iter(cells)))
@@ -104,14 +104,14 @@ def test_distinguishes_a_full_disk_from_a_closed_pipe() -> None:
     """Output that is lost on a full disk is an error, but piping into `head` is not."""
     with Path("/dev/full").open("w") as full, pytest.raises(LocalStorageFull, match="No space left"):
         Screen(full).line("x")
-    closed = Stream()
+    closed = FakeStream()
     closed.write = Mock(side_effect=BrokenPipeError)
     with pytest.raises(ReaderGone):
         Screen(closed).line("x")
 
 
 def render_on_terminal(columns: int, element: PageElement) -> list[str]:
-    return render_to_string(Screen(Stream(is_terminal=True), columns=columns), element).splitlines()
+    return render_to_string(Screen(FakeStream(is_terminal=True), columns=columns), element).splitlines()
 
 
 @pytest.mark.parametrize("columns", [20, 40, 60, 72, 80, 100, 132])
@@ -132,7 +132,7 @@ def test_terminal_never_breaks_a_word(columns: int) -> None:
 def test_redrawn_lines_fit_the_terminal_width() -> None:
     """If the terminal wrapped a line, all the following lines would shift."""
     text = render_to_string(
-        Screen(Stream(is_terminal=True), columns=80), table(("ID",), [(LONG_WORD,)]), is_redrawn=True
+        Screen(FakeStream(is_terminal=True), columns=80), table(("ID",), [(LONG_WORD,)]), is_redrawn=True
     )
 
     assert all(len(line) <= 80 for line in text.splitlines())
@@ -140,7 +140,7 @@ def test_redrawn_lines_fit_the_terminal_width() -> None:
 
 def test_cells_cannot_inject_control_sequences_or_markup() -> None:
     """Cells contain untrusted names from buckets, members and files."""
-    stream = Stream()
+    stream = FakeStream()
 
     draw(Screen(stream), key_value_table([("name", "\x1b[2Jwell"), ("markup", "[bold red]x[/]")]))
 
@@ -222,7 +222,7 @@ def test_color_and_progress_depend_on_the_terminal(
 ) -> None:
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    screen = Screen(Stream(is_terminal=is_terminal), columns=80)
+    screen = Screen(FakeStream(is_terminal=is_terminal), columns=80)
 
     text = render_to_string(screen, table(("A",), [(("ok", "good"),)]))
 
@@ -236,7 +236,7 @@ def test_color_and_progress_depend_on_the_terminal(
 
 def test_progress_lines_print_one_line_per_phase() -> None:
     clock = FakeClock()
-    stream = Stream()
+    stream = FakeStream()
     progress = ProgressLines(Screen(stream), monotonic=clock.monotonic)
 
     progress.begin("receiving", total_bytes=1_300_000_000)
@@ -253,7 +253,7 @@ def test_progress_lines_print_one_line_per_phase() -> None:
 
 def test_progress_bar_is_erased_when_it_finishes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TERM", "xterm")
-    stream = Stream(is_terminal=True)
+    stream = FakeStream(is_terminal=True)
     progress = ProgressBar(Screen(stream))
 
     progress.begin("receiving", total_bytes=100)

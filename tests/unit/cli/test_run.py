@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from builders.command_line import CommandLine, Stream
+from builders.command_line import CommandLine, FakeStream
 from builders.environment import FakeEnvironment
 from etcd_dr.cli import program
 from etcd_dr.cli.health import SnapshotFactsReader
@@ -39,7 +39,7 @@ def write_config(path: Path, name: str, more: str = "") -> Path:
 def make_invocation(
     default_paths: tuple[Path, ...] = (), environment: dict[str, str] | None = None, **options: object
 ) -> Invocation:
-    process = Process(environment or {}, Stream(), Stream(), Stream(), default_paths)
+    process = Process(environment or {}, FakeStream(), FakeStream(), FakeStream(), default_paths)
     return Invocation(GlobalOptions(**options), process)
 
 
@@ -118,10 +118,13 @@ def test_recent_store_error_is_reused_for_one_health_check(env: FakeEnvironment)
 
 def run_confirmation(typed: str | None, *, yes: bool = False) -> str:
     """Enter `typed` at the confirmation prompt and return the output. None means that stdin is not a terminal."""
-    stderr = Stream()
-    stdin = Stream(typed or "", is_terminal=typed is not None)
+    stderr = FakeStream()
+    stdin = FakeStream(typed or "", is_terminal=typed is not None)
     confirm(
-        Invocation(GlobalOptions(), Process({}, stdin, Stream(), stderr, ())), "2 are removed", cluster="prod", yes=yes
+        Invocation(GlobalOptions(), Process({}, stdin, FakeStream(), stderr, ())),
+        "2 are removed",
+        cluster="prod",
+        yes=yes,
     )
     return stderr.getvalue()
 

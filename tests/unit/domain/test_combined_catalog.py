@@ -16,12 +16,12 @@ from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.hints import hint_commands
-from fakes.catalog import catalog_of, signed, snapshot, with_proof
+from fakes.catalog import catalog_of, signed, snapshot, with_verification
 
 NOW = datetime(2026, 8, 21, tzinfo=UTC)
 TAKEN_AT = "2026-08-20 03:00"
 GOOD = snapshot(TAKEN_AT)
-DRILLED = with_proof(GOOD, VerificationLevel.RESTORABLE, at=NOW)
+DRILLED = with_verification(GOOD, VerificationLevel.RESTORABLE, at=NOW)
 
 
 def combine(main: Catalog, offsite: Catalog) -> Catalog:
@@ -50,10 +50,12 @@ def test_lists_each_snapshot_once_in_chronological_order_with_its_stores() -> No
         catalog_of(replace(GOOD, data=DataPresence.SIZE_DIFFERS)),
         catalog_of(snapshot(TAKEN_AT, state="damaged")),
         catalog_of(
-            with_proof(snapshot(TAKEN_AT, state="damaged"), VerificationLevel.INTACT, VerificationResult.FAILED, at=NOW)
+            with_verification(
+                snapshot(TAKEN_AT, state="damaged"), VerificationLevel.INTACT, VerificationResult.FAILED, at=NOW
+            )
         ),
         catalog_of(
-            with_proof(
+            with_verification(
                 GOOD, VerificationLevel.RESTORABLE, VerificationResult.FAILED, findings=("drill.stored: checksum",)
             )
         ),
@@ -85,7 +87,7 @@ def test_a_content_failure_applies_to_every_store() -> None:
 
 @pytest.mark.parametrize("is_newer_in_main", [True, False])
 def test_the_newest_drill_in_any_store_applies(*, is_newer_in_main: bool) -> None:
-    older = catalog_of(with_proof(GOOD, VerificationLevel.RESTORABLE, VerificationResult.FAILED))
+    older = catalog_of(with_verification(GOOD, VerificationLevel.RESTORABLE, VerificationResult.FAILED))
     newer = catalog_of(DRILLED)
 
     [combined] = (combine(newer, older) if is_newer_in_main else combine(older, newer)).snapshots

@@ -20,11 +20,11 @@ from etcd_dr.domain.operator.leadership import (
     may_acquire,
     should_release_lease,
 )
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 TIMINGS = LeaseTimings(lease_seconds=30, renew_deadline_seconds=20, retry_seconds=5, request_seconds=4)
 FREE = LeaseRecord("prod", version="1")
-HELD_BY_B = LeaseRecord("prod", holder="b", transitions=4, renewed_at=MORNING, version="1")
+HELD_BY_B = LeaseRecord("prod", holder="b", transitions=4, renewed_at=START_TIME, version="1")
 
 
 def candidacy_after(observations: dict[int, LeaseRecord | None], *, name: str = "prod", me: str = "a") -> Candidacy:
@@ -37,7 +37,7 @@ def candidacy_after(observations: dict[int, LeaseRecord | None], *, name: str = 
 
 def acquired(name: str = "prod", *, wanted_by: str = "", confirmed_at: float = 0) -> Candidacy:
     free = candidacy_after({0: None}, name=name)
-    record = replace(free.acquisition(MORNING), version="2", wanted_by=wanted_by)
+    record = replace(free.acquisition(START_TIME), version="2", wanted_by=wanted_by)
     return free.after_write(record, started_at=0, at=confirmed_at)
 
 
@@ -59,7 +59,7 @@ def test_lease_without_a_holder_is_free_immediately(record: LeaseRecord | None) 
     [
         pytest.param({100: HELD_BY_B, 120: replace(HELD_BY_B, version="9")}, 130, id="a new version is not a renewal"),
         pytest.param(
-            {100: HELD_BY_B, 125: replace(HELD_BY_B, renewed_at=MORNING.replace(minute=1))},
+            {100: HELD_BY_B, 125: replace(HELD_BY_B, renewed_at=START_TIME.replace(minute=1))},
             155,
             id="a renewal restarts the wait",
         ),
@@ -101,9 +101,9 @@ def test_term_ends_when_the_leader_observes_that_it_lost_the_lease(record: Lease
 
 
 def test_acquisition_increments_the_term_but_renewal_does_not() -> None:
-    assert candidacy_after({0: None}).acquisition(MORNING).transitions == 1
-    assert candidacy_after({0: HELD_BY_B}).acquisition(MORNING).transitions == 5
-    assert acquired().renewal(MORNING).transitions == 1
+    assert candidacy_after({0: None}).acquisition(START_TIME).transitions == 1
+    assert candidacy_after({0: HELD_BY_B}).acquisition(START_TIME).transitions == 5
+    assert acquired().renewal(START_TIME).transitions == 1
 
 
 def test_lapsed_term_is_never_resumed() -> None:
@@ -111,11 +111,11 @@ def test_lapsed_term_is_never_resumed() -> None:
 
     assert not lapsed.leads(1)
     assert lapsed.free_seconds(25) is not None
-    assert lapsed.acquisition(MORNING).transitions == 2
+    assert lapsed.acquisition(START_TIME).transitions == 2
 
 
 def test_release_frees_the_lease_and_keeps_the_handover_request() -> None:
-    released = acquired(wanted_by="c").release(MORNING)
+    released = acquired(wanted_by="c").release(START_TIME)
 
     assert released.holder == ""
     assert released.wanted_by == "c"
@@ -187,7 +187,7 @@ class Replica:
         self.request = None
         self.response = None
         self.candidacy = self.candidacy.observe(stored, at=self.sent_at)
-        wall_time = MORNING + timedelta(seconds=sequence)
+        wall_time = START_TIME + timedelta(seconds=sequence)
         if self.candidacy.leads(self.sent_at):
             self.request = self.candidacy.renewal(wall_time)
         elif self.candidacy.without_term().free_seconds(self.sent_at) is not None:

@@ -25,17 +25,17 @@ from etcd_dr.domain.operator.notifications import (
 )
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import Failure
-from fakes.catalog import catalog_of, snapshot, with_proof
-from fakes.clock import MORNING
-from fakes.conditions import condition
+from fakes.catalog import catalog_of, snapshot, with_verification
+from fakes.clock import START_TIME
+from fakes.conditions import make_condition
 from fakes.health_report import health_report
-from fakes.observations import healthy, silent
+from fakes.observations import healthy, with_unreachable
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
 
 
 def report(*unreachable_members: str) -> HealthReport:
-    return health_report(silent(healthy(3), *unreachable_members), cluster="prod")
+    return health_report(with_unreachable(healthy(3), *unreachable_members), cluster="prod")
 
 
 def codes(**inputs: Any) -> list[str]:
@@ -90,13 +90,15 @@ def test_reports_every_older_damaged_snapshot_separately() -> None:
 
 
 def test_reports_a_failed_drill_until_a_later_drill_passes() -> None:
-    failed = with_proof(
+    failed = with_verification(
         snapshot("2026-08-19 03:00"), VerificationLevel.RESTORABLE, VerificationResult.FAILED, detail="no start"
     )
     later = snapshot("2026-08-20 03:00")
 
     assert "drill.failed" in codes(catalog=catalog_of(failed, later))
-    assert "drill.failed" not in codes(catalog=catalog_of(failed, with_proof(later, VerificationLevel.RESTORABLE)))
+    assert "drill.failed" not in codes(
+        catalog=catalog_of(failed, with_verification(later, VerificationLevel.RESTORABLE))
+    )
 
 
 def test_every_code_has_a_runbook_that_exists() -> None:
@@ -114,10 +116,10 @@ def test_every_code_has_a_runbook_that_exists() -> None:
 
 MINUTE = timedelta(minutes=1)
 PREFERENCES = ReceiverPreferences(settle=MINUTE, repeat=240 * MINUTE)
-DOWN = condition("down")
-DOWN_CRITICAL = condition("down", Severity.CRITICAL)
-LOW_SPACE = condition("low-space", member=None)
-SKEW_CRITICAL = condition("skew", Severity.CRITICAL)
+DOWN = make_condition("down")
+DOWN_CRITICAL = make_condition("down", Severity.CRITICAL)
+LOW_SPACE = make_condition("low-space", member=None)
+SKEW_CRITICAL = make_condition("skew", Severity.CRITICAL)
 
 
 class Receiver:
@@ -130,7 +132,7 @@ class Receiver:
 
     def check(self, *, minute: float, active: list[Finding]) -> list[tuple[ConditionChange, str]]:
         """Return the change and the condition code of each notification that is due."""
-        now = MORNING + minute * MINUTE
+        now = START_TIME + minute * MINUTE
         decision = decide_notifications(self.ledger, active, now=now, preferences=self.preferences)
         self.ledger = decision.ledger
         self.next_check_at = decision.next_check_at
@@ -229,21 +231,21 @@ def test_schedules_the_next_check_for_the_settle_time_and_then_the_reminder() ->
     receiver = Receiver()
 
     receiver.check(minute=0, active=[DOWN])
-    assert receiver.next_check_at == MORNING + MINUTE
+    assert receiver.next_check_at == START_TIME + MINUTE
 
     receiver.check(minute=1, active=[DOWN])
     receiver.check(minute=2, active=[DOWN])
-    assert receiver.next_check_at == MORNING + 241 * MINUTE
+    assert receiver.next_check_at == START_TIME + 241 * MINUTE
 
 
 def test_critical_receiver_also_gets_unknown_conditions_of_its_own_clusters() -> None:
     """If every member is down, which is the worst case, the severity is unknown."""
     preferences = ReceiverPreferences(min_severity=Severity.CRITICAL, clusters=frozenset({"prod"}))
 
-    accepted = {severity for severity in Severity if preferences.wants("prod", condition(severity=severity))}
+    accepted = {severity for severity in Severity if preferences.wants("prod", make_condition(severity=severity))}
 
     assert accepted == {Severity.UNKNOWN, Severity.CRITICAL}
-    assert not any(preferences.wants("stage", condition(severity=severity)) for severity in Severity)
+    assert not any(preferences.wants("stage", make_condition(severity=severity)) for severity in Severity)
 
 
 @given(st.lists(st.tuples(st.integers(0, 30), st.booleans()), min_size=1, max_size=40))

@@ -15,11 +15,11 @@ from etcd_dr.domain.operator.requests import (
     decide_request_action,
     request_expiry,
 )
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 HOUR = timedelta(hours=1)
-NEW = RequestResource(RequestKind.SNAPSHOT, "prod", "now", uid="uid-1", version="1", created_at=MORNING)
-COMPLETED = replace(NEW, phase=RequestPhase.COMPLETED, finished_at=MORNING)
+NEW = RequestResource(RequestKind.SNAPSHOT, "prod", "now", uid="uid-1", version="1", created_at=START_TIME)
+COMPLETED = replace(NEW, phase=RequestPhase.COMPLETED, finished_at=START_TIME)
 
 
 @pytest.mark.parametrize(
@@ -37,16 +37,16 @@ COMPLETED = replace(NEW, phase=RequestPhase.COMPLETED, finished_at=MORNING)
         (replace(NEW, is_record=True), RequestAction.LEAVE),
         (replace(COMPLETED, is_record=True), RequestAction.LEAVE),
         (COMPLETED, RequestAction.LEAVE),
-        (replace(COMPLETED, finished_at=MORNING - HOUR), RequestAction.REMOVE),
+        (replace(COMPLETED, finished_at=START_TIME - HOUR), RequestAction.REMOVE),
         (replace(COMPLETED, ttl=timedelta(0)), RequestAction.REMOVE),
-        (replace(COMPLETED, phase=RequestPhase.REFUSED, finished_at=MORNING - HOUR), RequestAction.REMOVE),
+        (replace(COMPLETED, phase=RequestPhase.REFUSED, finished_at=START_TIME - HOUR), RequestAction.REMOVE),
         (replace(COMPLETED, finished_at=None), RequestAction.LEAVE),
-        (replace(COMPLETED, finished_at=MORNING - HOUR, ttl=2 * HOUR), RequestAction.LEAVE),
+        (replace(COMPLETED, finished_at=START_TIME - HOUR, ttl=2 * HOUR), RequestAction.LEAVE),
     ],
 )
 def test_action_depends_on_the_phase_claim_cluster_and_age(request_: RequestResource, action: RequestAction) -> None:
     decision = decide_request_action(
-        request_, now=MORNING, clusters={"prod"}, me="me", active_uids={"active"}, ttl=HOUR
+        request_, now=START_TIME, clusters={"prod"}, me="me", active_uids={"active"}, ttl=HOUR
     )
 
     assert decision.action is action
@@ -54,7 +54,7 @@ def test_action_depends_on_the_phase_claim_cluster_and_age(request_: RequestReso
 
 def test_rejection_of_an_unknown_cluster_lists_the_managed_clusters() -> None:
     decision = decide_request_action(
-        replace(NEW, cluster="prdo"), now=MORNING, clusters={"prod", "edge"}, me="me", active_uids=(), ttl=HOUR
+        replace(NEW, cluster="prdo"), now=START_TIME, clusters={"prod", "edge"}, me="me", active_uids=(), ttl=HOUR
     )
 
     assert decision.reason == "UnknownCluster"
@@ -63,4 +63,4 @@ def test_rejection_of_an_unknown_cluster_lists_the_managed_clusters() -> None:
 
 def test_only_finished_requests_expire() -> None:
     assert request_expiry(NEW, ttl=HOUR) is None
-    assert request_expiry(COMPLETED, ttl=HOUR) == MORNING + HOUR
+    assert request_expiry(COMPLETED, ttl=HOUR) == START_TIME + HOUR

@@ -20,9 +20,9 @@ from etcd_dr.domain.snapshots.revision_bump import (
     written_ranges,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalog import moment, snapshot
+from fakes.catalog import snapshot, utc_time
 
-START = moment("2026-08-20 00:00")
+START = utc_time("2026-08-20 00:00")
 
 
 class Cluster:
@@ -123,7 +123,7 @@ def test_recoveries_never_reuse_a_revision(actions: list[Write | Save | Recover]
 def test_bump_exceeds_observed_revisions_and_estimated_later_writes() -> None:
     """The estimate assumes ten times the highest write rate between two snapshots, and adds MIN_BUMP."""
     snapshots = [snapshot("2026-08-20 00:00", revision=1000), snapshot("2026-08-20 01:00", revision=1000 + 3600 * 2000)]
-    two_hours_later = moment("2026-08-20 03:00")
+    two_hours_later = utc_time("2026-08-20 03:00")
 
     bumped = 1000 + bump_for(1000, snapshots=snapshots, until=two_hours_later)
 
@@ -150,7 +150,7 @@ def test_bump_never_overflows_int64() -> None:
     only = snapshot(START, revision=1000, entries=10_000_000)
 
     assert (1 << 62) < (1 << 61) + bump_for(1 << 61, highest_seen=1 << 62, until=START) < (1 << 62) + 2 * MIN_BUMP
-    assert bump_for(1000, snapshots=[only], until=moment("9999-12-31")) < 1 << 62
+    assert bump_for(1000, snapshots=[only], until=utc_time("9999-12-31")) < 1 << 62
     assert (1 << 63) - 10 + bump_for((1 << 63) - 10, until=START) == (1 << 63) - 1
 
 

@@ -21,15 +21,15 @@ from fakes.catalog import (
     snapshot,
     with_manifest,
 )
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 OLD, MIDDLE, NEW = hourly_snapshots("2026-08-20 01:00", "2026-08-20 03:00")
 NEW_DAMAGED = snapshot(NEW.taken_at, state="damaged")
 DELETED = snapshot("2026-08-19")
 
-REQUEST = RequestResource(RequestKind.SNAPSHOT, "prod", "now", uid="request", version="1", created_at=MORNING)
+REQUEST = RequestResource(RequestKind.SNAPSHOT, "prod", "now", uid="request", version="1", created_at=START_TIME)
 REQUESTED = with_manifest(NEW, labels={UID_LABEL: REQUEST.uid})
-NOW = MORNING + timedelta(minutes=10)
+NOW = START_TIME + timedelta(minutes=10)
 
 
 def record_of(stored: Snapshot) -> RequestResource:

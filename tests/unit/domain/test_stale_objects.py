@@ -14,7 +14,7 @@ from etcd_dr.domain.objects.stale import STALE_OBJECT_KEY_PARTS, find_stale_obje
 from etcd_dr.domain.stale_state import RecordedNode, StaleKubernetesState, fail_open_hint, parse_masterlease_address
 from etcd_dr.hints import hint_commands
 from fakes.etcd_database import EtcdDatabase
-from fakes.stored_objects import key_of, stored
+from fakes.stored_objects import encode_stored_value, key_of
 
 Encode = Callable[[Mapping[str, Any]], bytes]
 KIND = "ValidatingWebhookConfiguration"
@@ -27,8 +27,8 @@ def as_json(document: Mapping[str, Any]) -> bytes:
 class KubernetesDatabase:
     """Builds an etcd database of Kubernetes objects. `prefix` is the API server's key prefix."""
 
-    def __init__(self, encode: Encode = stored, prefix: str = "/registry") -> None:
-        self.database = EtcdDatabase.of_keys(50)
+    def __init__(self, encode: Encode = encode_stored_value, prefix: str = "/registry") -> None:
+        self.database = EtcdDatabase.with_keys(50)
         self.encode = encode
         self.prefix = prefix
 
@@ -61,7 +61,7 @@ class KubernetesDatabase:
         return find_stale_objects(boltdb.records_with(self.database.to_bytes(), STALE_OBJECT_KEY_PARTS), leases)
 
 
-@pytest.mark.parametrize("encode", [stored, as_json], ids=["protobuf", "json"])
+@pytest.mark.parametrize("encode", [encode_stored_value, as_json], ids=["protobuf", "json"])
 @pytest.mark.parametrize("prefix", ["/registry", "/k8s/prod"])
 def test_finds_control_plane_nodes_and_required_webhooks_without_a_backend(encode: Encode, prefix: str) -> None:
     kubernetes = KubernetesDatabase(encode, prefix)

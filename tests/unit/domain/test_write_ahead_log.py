@@ -20,18 +20,20 @@ from etcd_dr.domain.write_ahead_log import (
     parse_wal_file,
     read_wal_identity,
 )
-from fakes.member_log import MemberLogFile, Request, condition, delete, framed, number, put, text, txn
+from fakes.member_log import MemberLogFile, Request, bytes_field, condition, delete, put, txn, varint_field, wal_frame
 
 MEMBER, CLUSTER = 0x8E9E05C52164694D, 0xCDF818194E3A8C32
 KEY = b"/registry/pods/shop/a"
 
 
 def frame(kind: int, checksum: int, data: bytes | None = None) -> bytes:
-    return framed(number(1, kind) + number(2, checksum) + (b"" if data is None else text(3, data)))
+    return wal_frame(
+        varint_field(1, kind) + varint_field(2, checksum) + (b"" if data is None else bytes_field(3, data))
+    )
 
 
 def head(member: int = MEMBER, cluster: int = CLUSTER, *, seed: int = 0, flipped_crc_bits: int = 0) -> bytes:
-    metadata = number(1, member) + number(2, cluster)
+    metadata = varint_field(1, member) + varint_field(2, cluster)
     return frame(4, seed) + frame(1, crc32c(metadata, seed) ^ flipped_crc_bits, metadata)
 
 
@@ -99,12 +101,12 @@ def parse_entry(request: Request | bytes) -> tuple[Any, bytes]:
         log.entry(request)
     else:
         log.add(request)
-    raw = log.sealed()
+    raw = log.committed_bytes()
     _, start, end = parse_wal_file(raw).entries[0]
     return parse_wal_request(raw, start, end, base=0), raw
 
 
-GET = (3, text(1, KEY))
+GET = (3, bytes_field(1, KEY))
 COMPARE = condition(KEY, 70_000)
 OTHER_KEY = b"/registry/pods/shop/b"
 
@@ -113,7 +115,7 @@ OTHER_KEY = b"/registry/pods/shop/b"
 def test_fast_path_and_general_parser_agree_on_an_update(size: int) -> None:
     """A read in the failure branch or an additional field bypasses the fast path."""
     value = b"2" * size
-    for compare, otherwise in ((COMPARE, []), (COMPARE, [GET]), (number(1, 0) + COMPARE, [])):
+    for compare, otherwise in ((COMPARE, []), (COMPARE, [GET]), (varint_field(1, 0) + COMPARE, [])):
         parsed, raw = parse_entry(txn([compare], [put(KEY, value)], otherwise))
 
         [written] = parsed.then
@@ -138,7 +140,12 @@ def test_parses_every_write_in_a_transaction() -> None:
 
 def test_ignores_reads_and_v2_requests() -> None:
     """The value of a v2 request has the same field number as a v3 put (etcdserver.proto, Request)."""
-    v2_request = number(1, 5) + text(2, b"PUT") + text(3, b"/0/members/1/attributes") + text(4, b'{"name":"m1"}')
+    v2_request = (
+        varint_field(1, 5)
+        + bytes_field(2, b"PUT")
+        + bytes_field(3, b"/0/members/1/attributes")
+        + bytes_field(4, b'{"name":"m1"}')
+    )
 
     assert [parse_entry(request)[0] for request in (GET, txn([COMPARE], [GET]), v2_request)] == [None] * 3
     assert parse_entry(delete(KEY, b"\0"))[0] == WalDelete(KEY, b"\0")

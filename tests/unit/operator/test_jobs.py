@@ -18,9 +18,9 @@ from apscheduler.triggers.date import DateTrigger
 from etcd_dr.adapters.context import EventLog
 from etcd_dr.operator.logs import library_logs_as_events
 from etcd_dr.operator.scheduler import JobScheduler, StaggeredTrigger
-from fakes.clock import MORNING, FakeClock
+from fakes.clock import START_TIME, FakeClock
 from fakes.events import RecordingEvents
-from fakes.until import until
+from fakes.polling import eventually
 
 
 class AdjustedClock(FakeClock):
@@ -84,17 +84,17 @@ def test_job_keeps_its_remaining_delay_if_the_clock_is_set_back(
 ) -> None:
     """Correcting a clock that was a day ahead must not delay health checks and snapshots by a day."""
     has_run = Event()
-    scheduler.add_job(has_run.set, DateTrigger(MORNING + timedelta(minutes=1)), id="again")
+    scheduler.add_job(has_run.set, DateTrigger(START_TIME + timedelta(minutes=1)), id="again")
     scheduler.start()
 
     clock.offset = -timedelta(days=1)
     scheduler.wakeup()
 
-    until(lambda: scheduler.get_job("again").next_run_time == clock.now() + timedelta(minutes=1))
+    eventually(lambda: scheduler.get_job("again").next_run_time == clock.now() + timedelta(minutes=1))
     clock.advance(60)
     scheduler.wakeup()
     assert has_run.wait(60)
-    assert [event.fields["seconds"] for event in events.of("clock.set_back")] == [86400]
+    assert [event.fields["seconds"] for event in events.named("clock.set_back")] == [86400]
 
 
 def test_checks_the_clock_often_and_does_not_mistake_a_suspend_for_a_change(
@@ -103,12 +103,12 @@ def test_checks_the_clock_often_and_does_not_mistake_a_suspend_for_a_change(
     """A suspend advances both clocks. A real change must be detected within seconds, even if no job is due soon."""
     scheduler.add_job(print, StaggeredTrigger(timedelta(days=300), name="prod/health"))
     scheduler.start()
-    scheduler.add_job(print, DateTrigger(MORNING + timedelta(days=1)))
+    scheduler.add_job(print, DateTrigger(START_TIME + timedelta(days=1)))
     clock.suspend_seconds = 5000
 
     waits = [scheduler._process_jobs() for _ in range(3)]
 
-    assert events.of("clock.set_back") == []
+    assert events.named("clock.set_back") == []
     assert 0 < max(waits) < 30
 
 
@@ -116,13 +116,13 @@ def test_scheduler_error_is_logged_and_does_not_stop_the_scheduler(
     scheduler: JobScheduler, events: RecordingEvents
 ) -> None:
     """APScheduler's thread would exit, so no job would run although the process appears healthy."""
-    scheduler.add_job(print, BrokenOnce(), id="broken", next_run_time=MORNING)
+    scheduler.add_job(print, BrokenOnce(), id="broken", next_run_time=START_TIME)
 
     scheduler.start()
-    until(lambda: events.of("scheduler.failed"))
+    eventually(lambda: events.named("scheduler.failed"))
 
     assert scheduler.is_alive
-    assert events.of("scheduler.failed")[0].fields["error"] == "unexpected LookupError: no such time zone"
+    assert events.named("scheduler.failed")[0].fields["error"] == "unexpected LookupError: no such time zone"
 
 
 def test_stop_waits_for_a_job_that_schedules_another_job(scheduler: JobScheduler) -> None:
@@ -132,11 +132,11 @@ def test_stop_waits_for_a_job_that_schedules_another_job(scheduler: JobScheduler
 
     def add_job_during_shutdown() -> None:
         started.set()
-        until(lambda: not scheduler.running and scheduler._executors["default"]._pool._shutdown)
+        eventually(lambda: not scheduler.running and scheduler._executors["default"]._pool._shutdown)
         scheduler.add_job(print)
         finished.set()
 
-    scheduler.add_job(add_job_during_shutdown, next_run_time=MORNING, trigger=DateTrigger(MORNING))
+    scheduler.add_job(add_job_during_shutdown, next_run_time=START_TIME, trigger=DateTrigger(START_TIME))
     scheduler.start()
     assert started.wait(60)
 
@@ -176,7 +176,7 @@ def test_drops_repeated_and_debug_messages_and_restores_the_root_logger(events: 
         logging.getLogger("grpc").warning("%d calls", "many")
 
     skipped = [f'Execution of job "{job}/health" skipped: maximum 1' for job in ("prod", "stage")]
-    assert [event.fields["message"] for event in events.told] == [*skipped, "%d calls"]
+    assert [event.fields["message"] for event in events.emitted] == [*skipped, "%d calls"]
     assert root.handlers == original_handlers
     assert root.level == original_level
 
@@ -190,7 +190,7 @@ def test_exception_is_logged_as_one_event() -> None:
         except ValueError:
             logging.getLogger("uvicorn.error").exception("job raised")
 
-    [event] = events.of("library.log")
+    [event] = events.named("library.log")
     assert event.level == "error"
     assert event.fields["error"] == "ValueError: no such thing"
     assert str(event.fields["place"]).startswith("test_exception_is_logged_as_one_event:")
@@ -203,7 +203,7 @@ def test_python_warnings_are_logged_as_events() -> None:
         warnings.simplefilter("always")
         warnings.warn("no time zone", UserWarning, stacklevel=1)
 
-    [event] = events.of("library.log")
+    [event] = events.named("library.log")
     assert event.level == "warning"
     assert event.fields["logger"] == "py.warnings"
     assert "UserWarning: no time zone" in event.fields["message"]

@@ -15,10 +15,10 @@ from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.notifications import NotificationReceiver, NotificationSender, Outbox, may_notify
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.operator import LeadershipMode, LeadershipStatus
-from fakes.conditions import message
+from fakes.conditions import make_notification
 from fakes.leadership import FakeLeadership
 from fakes.notifier import FakeNotifier
-from fakes.until import until
+from fakes.polling import eventually
 
 FAILING = {"failures": 2, "last_failure": Failure("store.denied", "the key is expired", "Renew it.")}
 WITHOUT_DELAY = ReceiverPreferences(settle=timedelta(0))
@@ -93,9 +93,9 @@ def test_notifies_when_a_problem_starts_and_when_it_is_resolved(
     sender.start()
 
     board.update("prod", **FAILING)
-    until(lambda: notification_counts(metrics) == {"delivered": 1, "failed": 0, "dropped": 0})
+    eventually(lambda: notification_counts(metrics) == {"delivered": 1, "failed": 0, "dropped": 0})
     board.update("prod", failures=0, last_failure=None)
-    until(lambda: notification_counts(metrics) == {"delivered": 2, "failed": 0, "dropped": 0})
+    eventually(lambda: notification_counts(metrics) == {"delivered": 2, "failed": 0, "dropped": 0})
     sender.stop()
 
     firing, resolved = notifier.delivered
@@ -158,7 +158,7 @@ def test_replica_may_notify_as_the_leader_or_in_survival_mode(
 ) -> None:
     statuses = (LeadershipStatus("prod", leads=leads), LeadershipStatus("stage", leads=False))
 
-    assert may_notify(FakeLeadership(mode, held=statuses), "prod") is expected
+    assert may_notify(FakeLeadership(mode, cluster_statuses=statuses), "prod") is expected
 
 
 def test_failed_delivery_is_logged_without_secrets_and_does_not_block_the_next(
@@ -168,14 +168,14 @@ def test_failed_delivery_is_logged_without_secrets_and_does_not_block_the_next(
     notifier.faults = [error, RuntimeError("https://hooks.example.com/s3cr3t")]
 
     for _ in range(3):
-        outbox.send(message())
+        outbox.send(make_notification())
 
-    event = env.events.of("notification.failed")[0]
+    event = env.events.named("notification.failed")[0]
     assert event.level == "error"
     assert event.fields["error_code"] == error.code
     assert event.fields["receiver"] == "oncall"
     assert notification_counts(metrics) == {"delivered": 1, "failed": 2, "dropped": 0}
-    assert "s3cr3t" not in str(env.events.told)
+    assert "s3cr3t" not in str(env.events.emitted)
 
 
 def test_unexpected_error_is_logged_once_and_does_not_stop_the_sender(
@@ -185,15 +185,15 @@ def test_unexpected_error_is_logged_once_and_does_not_stop_the_sender(
     is_leader.side_effect = TypeError
     sender.start()
     board.update("prod", failures=1)
-    until(lambda: env.events.of("notifications.failed"))
+    eventually(lambda: env.events.named("notifications.failed"))
     board.update("stage", failures=1)
 
     is_leader.side_effect = lambda cluster: cluster == "prod"
     board.update("prod", **FAILING)
 
-    until(lambda: notifier.delivered)
+    eventually(lambda: notifier.delivered)
     sender.stop()
-    [event] = env.events.of("notifications.failed")
+    [event] = env.events.named("notifications.failed")
     assert "bug" in str(event.fields["next_step"])
 
 
@@ -209,19 +209,19 @@ def test_queues_100_notifications_for_a_hanging_receiver_and_drops_the_rest(
         release.wait(60)
 
     notifier.deliver = hang
-    notifier.mistake = FileUnreadable("No such file", subject="/etc/notify/url", next_step="Create the file.")
+    notifier.check_error = FileUnreadable("No such file", subject="/etc/notify/url", next_step="Create the file.")
     outbox.start()
-    outbox.put(message())
+    outbox.put(make_notification())
     assert is_hanging.wait(60)
 
     for _ in range(105):
-        outbox.put(message())
+        outbox.put(make_notification())
     release.set()
     outbox.stop()
 
     assert notification_counts(metrics)["dropped"] == 5
-    assert env.events.of("notification.dropped")
-    [event] = env.events.of("notification.unready")
+    assert env.events.named("notification.dropped")
+    [event] = env.events.named("notification.unready")
     assert event.level == "error"
     assert event.fields["error_code"] == "file.unreadable"
     assert event.fields["receiver"] == "oncall"

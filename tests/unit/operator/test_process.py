@@ -24,8 +24,8 @@ from etcd_dr.web.site import StatusPage
 from fakes.context import fake_context
 from fakes.events import RecordingEvents
 from fakes.health_report import health_report
-from fakes.observations import healthy, silent
-from fakes.page_client import ask
+from fakes.observations import healthy, with_unreachable
+from fakes.page_client import http_request
 
 
 def operator_config(directory: Path, *, etcd: dict[str, object] | None = None, **cluster_fields: object) -> Config:
@@ -61,7 +61,7 @@ def test_warns_about_disabled_tls_verification_and_reads_nodes_in_a_separate_poo
         process._add_jobs(process.controllers["prod"], config.clusters[0])
 
         assert pools_by_job(process)["prod/nodes"] == "nodes"
-    [event] = events.of("members.unchecked")
+    [event] = events.named("members.unchecked")
     assert event.level == "warning"
     assert event.fields == {"cluster": "prod"}
 
@@ -77,13 +77,13 @@ def test_unreachable_cluster_is_checked_in_a_separate_pool(process: OperatorProc
     check_schedule = Mock(return_value=None)
     process.controllers["prod"].check_schedule = check_schedule
 
-    process.board.update("prod", report=health_report(silent(healthy(), "m1", "m2"), cluster="prod"))
+    process.board.update("prod", report=health_report(with_unreachable(healthy(), "m1", "m2"), cluster="prod"))
     process._dispatch_check("prod")
 
     assert check_schedule.call_count == 1
     assert pools_by_job(process) == {}
 
-    process.board.update("prod", report=health_report(silent(healthy(), "m1", "m2", "m3"), cluster="prod"))
+    process.board.update("prod", report=health_report(with_unreachable(healthy(), "m1", "m2", "m3"), cluster="prod"))
     process._dispatch_check("prod")
 
     assert check_schedule.call_count == 1
@@ -130,8 +130,8 @@ def test_runs_an_immediate_follow_up_check_and_is_unhealthy_without_a_scheduler(
 def test_pod_that_cannot_read_its_certificates_does_not_become_ready(process: OperatorProcess) -> None:
     """A rollout would otherwise replace a working pod. After the pod has become ready, it stays ready."""
     unreadable = Failure("config", "the CA file cannot be read: No such file or directory", "Check: ls -lL ca.crt")
-    misconfigured = health_report(silent(healthy(), "m1", "m2", "m3", failure=unreadable), cluster="prod")
-    down = health_report(silent(healthy(), "m1", "m2", "m3"), cluster="prod")
+    misconfigured = health_report(with_unreachable(healthy(), "m1", "m2", "m3", failure=unreadable), cluster="prod")
+    down = health_report(with_unreachable(healthy(), "m1", "m2", "m3"), cluster="prod")
     process.controllers["prod"].store_check.run()
     process._scheduler.start()
 
@@ -167,10 +167,10 @@ def test_http_port_serves_only_metrics_and_probes() -> None:
     server = HttpServer(app, "127.0.0.1:0")
     server.start()
 
-    metrics = ask(server.port, "/metrics")
-    healthz = ask(server.port, "/healthz")
-    readyz = ask(server.port, "/readyz")
-    root = ask(server.port, "/")
+    metrics = http_request(server.port, "/metrics")
+    healthz = http_request(server.port, "/healthz")
+    readyz = http_request(server.port, "/readyz")
+    root = http_request(server.port, "/")
     server.stop()
     server.stop()  # several shutdown paths call this
 
@@ -230,7 +230,7 @@ def test_reports_a_port_that_is_in_use() -> None:
 def test_jobs_do_not_look_up_the_local_time_zone(process: OperatorProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     """The image has no time zone configuration, so the lookup would log a warning."""
     monkeypatch.setattr("apscheduler.triggers.date.get_localzone", lambda: pytest.fail("looked up the time zone"))
-    process.board.update("prod", report=health_report(silent(healthy(), "m1", "m2", "m3"), cluster="prod"))
+    process.board.update("prod", report=health_report(with_unreachable(healthy(), "m1", "m2", "m3"), cluster="prod"))
 
     process._resume_after_repair("prod")
     process._dispatch_check("prod")

@@ -48,7 +48,7 @@ def test_outage_is_reported_but_the_store_stays_usable(operator: OperatorHarness
     check = operator.controller.store_check
     assert check.run() is None
 
-    operator.store.faults.is_gone = True
+    operator.store.faults.is_unreachable = True
 
     assert check.run().code == "store.unreachable"
     assert check.is_usable
@@ -70,7 +70,7 @@ def test_restarted_container_tolerates_only_an_outage(
 def test_restart_with_other_store_settings_does_not_tolerate_an_outage(operator: OperatorHarness) -> None:
     operator.controller.store_check.run()
     operator.configure(store=operator.target.store.model_copy(update={"prefix": "other"}))
-    operator.store.faults.is_gone = True
+    operator.store.faults.is_unreachable = True
 
     operator.controller.store_check.run()
 
@@ -97,7 +97,7 @@ def test_repaired_store_becomes_usable_and_work_resumes_once(operator: OperatorH
 
     assert check.is_usable
     assert repairs == ["repaired"]
-    assert len(operator.events.of("store_check.failed")) == 1
+    assert len(operator.events.named("store_check.failed")) == 1
 
 
 def test_repeated_requests_share_one_check(operator: OperatorHarness) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from etcd_dr.errors import ConfigError
 from etcd_dr.web.access import SESSION_SECONDS
-from fakes.page_client import TOKEN, PageClient, served
+from fakes.page_client import TOKEN, PageClient, serve_status_page
 
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
 
@@ -24,7 +24,7 @@ def token_file(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def protected_page(token_file: Path) -> Iterator[PageClient]:
-    with served(token_file=token_file) as client:
+    with serve_status_page(token_file=token_file) as client:
         yield client
 
 
@@ -79,7 +79,7 @@ def test_login_rejects_a_wrong_token_and_an_oversized_form(protected_page: PageC
 
     assert response.status == 401
     assert "The token is incorrect." in response.body
-    assert protected_page.events.of("page.login_refused")[0].fields == {"address": "127.0.0.1"}
+    assert protected_page.events.named("page.login_refused")[0].fields == {"address": "127.0.0.1"}
     assert protected_page.sign_in("x" * 100_000).status == 413
 
 
@@ -105,7 +105,7 @@ def test_session_expires_and_cannot_be_forged(protected_page: PageClient) -> Non
 def test_session_is_valid_on_every_replica_until_the_token_changes(
     protected_page: PageClient, token_file: Path
 ) -> None:
-    with served(token_file=token_file, base_path="/etcd-dr") as other_replica:
+    with serve_status_page(token_file=token_file, base_path="/etcd-dr") as other_replica:
         response = other_replica.sign_in(TOKEN)
     assert response.headers["location"] == "/etcd-dr/"
     assert "Path=/etcd-dr;" in response.headers["set-cookie"]
@@ -131,7 +131,7 @@ def test_unusable_token_file_denies_access_and_is_logged_once_per_incident(
     token_file.unlink()
 
     assert [protected_page.request("/", **BEARER).status for _ in range(3)] == [401] * 3
-    events = protected_page.events.of("page.token_lost")
+    events = protected_page.events.named("page.token_lost")
     assert [(event.level, str(token_file) in str(event.fields["error"])) for event in events] == [("error", True)] * 2
 
 
@@ -141,28 +141,28 @@ def test_unusable_token_file_fails_at_startup(tmp_path: Path, content: str | Non
     if content is not None:
         file.write_text(content)
 
-    with pytest.raises(ConfigError) as caught, served(token_file=file):
+    with pytest.raises(ConfigError) as caught, serve_status_page(token_file=file):
         pass
 
     assert "openssl rand" in caught.value.next_step
 
 
 def test_user_header_is_accepted_only_from_a_trusted_proxy() -> None:
-    with served(proxy={"trusted_addresses": ["127.0.0.1"], "user_header": "X-Forwarded-User"}) as client:
+    with serve_status_page(proxy={"trusted_addresses": ["127.0.0.1"], "user_header": "X-Forwarded-User"}) as client:
         response = client.request("/", X_Forwarded_User="<ann@example.net>")
 
         assert response.status == 200
         assert "Signed in as &lt;ann@example.net&gt;" in response.body
         assert client.request("/").status == 401
         assert client.request("/", X_Forwarded_User=" ").status == 401
-    with served(proxy={"trusted_addresses": ["10.0.0.7"]}) as client:
+    with serve_status_page(proxy={"trusted_addresses": ["10.0.0.7"]}) as client:
         for headers in ({}, {"X_Forwarded_For": "10.0.0.7"}, {"Forwarded": "for=10.0.0.7"}):
             assert client.request("/", X_Forwarded_User="ann", **headers).status == 401
 
 
 def test_page_without_authentication_accepts_only_loopback_host_headers() -> None:
     """Otherwise, a website whose name resolves to 127.0.0.1 could read the page (DNS rebinding)."""
-    with served() as client:
+    with serve_status_page() as client:
         for host in ("127.0.0.1:9380", "localhost", "localhost:1", "[::1]:9380", "127.1.2.3"):
             assert client.request("/", Host=host).status == 200, host
         for host in ("evil.example", "127.0.0.1.evil.example:9380", "10.0.0.1", "localhost.evil.example"):

@@ -28,9 +28,17 @@ from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.operator import LeadershipMode, LeadershipStatus
 from fakes.catalog import catalog_of, snapshot
 from fakes.leadership import FakeLeadership
-from fakes.observations import healthy, silent
-from fakes.page_client import PageClient, served
-from fakes.status_board import HOUR, NOW, busy, kept, objects, outlook, report_of
+from fakes.observations import healthy, with_unreachable
+from fakes.page_client import PageClient, serve_status_page
+from fakes.status_board import (
+    HOUR,
+    NOW,
+    example_catalog,
+    example_object_counts,
+    example_observation,
+    example_upgrade_report,
+    recent_health_report,
+)
 
 PAGES = ["/", *(f"/clusters/{name}" for name in ("prod", "staging", "edge-berlin", "lab", "edge-oslo"))]
 HOSTILE = "<script>alert(1)</script>\x1b[2J\u202e'\"><img src=x onerror=alert(2)>"
@@ -68,7 +76,7 @@ class Outline(HTMLParser):
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[PageClient]:
-    with served() as client:
+    with serve_status_page() as client:
         yield client
 
 
@@ -184,7 +192,7 @@ def test_page_reflects_updates_to_the_status_board(client: PageClient) -> None:
 def test_data_loss_comes_before_the_quorum_of_a_cluster_that_restarted_empty(client: PageClient) -> None:
     restore = hint("Restore the cluster:", ShellCommand("etcd-dr restore"))
     loss = Finding("data.older_than_snapshot", Severity.CRITICAL, "data loss: the cluster is empty", restore)
-    report = replace(report_of(healthy(3), "prod"), findings=(loss,))
+    report = replace(recent_health_report(healthy(3), "prod"), findings=(loss,))
 
     page = prod_page_with(client, report=report)
     overview = client.request("/").body
@@ -205,7 +213,7 @@ def test_backticks_in_a_hint_become_inline_code(client: PageClient) -> None:
 
 
 def test_escapes_html_and_control_characters_in_untrusted_text(client: PageClient) -> None:
-    report = report_of(healthy(3), "prod")
+    report = recent_health_report(healthy(3), "prod")
     failure = Failure(HOSTILE, HOSTILE, hint(HOSTILE, ShellCommand(HOSTILE)))
     member = MemberHealth(
         HOSTILE, role=MemberRole.VOTER, is_reachable=False, failure=HOSTILE, version=HOSTILE, alarms=(HOSTILE,)
@@ -233,7 +241,9 @@ def test_escapes_html_and_control_characters_in_untrusted_text(client: PageClien
         last_failure=failure,
         changes=None,
         recording=RecordingState(failure=failure, gap=RecordingGap(NOW - HOUR, None, HOSTILE)),
-        objects=objects(NamespaceLoss(HOSTILE, ((HOSTILE, 1),)), NamespaceLoss("shop; id", (("Secret", 1),))),
+        objects=example_object_counts(
+            NamespaceLoss(HOSTILE, ((HOSTILE, 1),)), NamespaceLoss("shop; id", (("Secret", 1),))
+        ),
         recovery=ProbeResult(
             MonitoredRecovery(HOSTILE, MonitoredRecoveryState.FAILED, NOW, by=HOSTILE, step=HOSTILE, detail=HOSTILE)
         ),
@@ -269,7 +279,9 @@ def test_completed_recovery_replaces_the_note_that_no_drill_has_passed() -> None
     taken = snapshot(NOW - 2 * HOUR)
     catalog = Catalog("prod", (taken,), recovered=RecoveredSnapshot(taken.manifest.id, NOW - HOUR))
 
-    with served(StatusBoard([ClusterState("prod", "s3://b/", catalog=catalog, catalog_read_at=NOW)])) as client:
+    with serve_status_page(
+        StatusBoard([ClusterState("prod", "s3://b/", catalog=catalog, catalog_read_at=NOW)])
+    ) as client:
         page = prod_page_with(client)
 
     assert f"The cluster was recovered from {taken.manifest.id} 60m ago" in visible_text(page)
@@ -278,7 +290,7 @@ def test_completed_recovery_replaces_the_note_that_no_drill_has_passed() -> None
 
 def test_snapshot_with_a_future_timestamp_has_an_unknown_age(client: PageClient) -> None:
     assert "age unknown" not in prod_page_with(client)
-    *others, newest = kept().snapshots
+    *others, newest = example_catalog().snapshots
     later = newest.with_records(manifest=newest.manifest.replace(taken_at=NOW + timedelta(days=1500)))
 
     page = prod_page_with(client, catalog=catalog_of(*others, later))
@@ -297,7 +309,7 @@ def test_deleted_objects_are_shown_with_a_restore_command(client: PageClient) ->
     teams = [NamespaceLoss(f"team-{n}", (("Secret", 1),)) for n in range(11)]
     shop = NamespaceLoss("shop", tuple((f"Kind{n}", 9 - n) for n in range(9)), is_gone=True)
 
-    card = deleted_objects_card(client, objects(shop, NamespaceLoss("", (("ClusterRole", 2),)), *teams))
+    card = deleted_objects_card(client, example_object_counts(shop, NamespaceLoss("", (("ClusterRole", 2),)), *teams))
 
     text = visible_text(card)
     assert "shop : 9 Kind0, 8 Kind1" in text
@@ -314,7 +326,7 @@ def test_deleted_objects_are_shown_with_a_restore_command(client: PageClient) ->
     ("counts", "present", "absent"),
     [
         pytest.param(
-            objects(),
+            example_object_counts(),
             "No object counts decreased between the snapshots",
             "taken by another process",
             id="nothing was deleted",
@@ -326,26 +338,28 @@ def test_deleted_objects_are_shown_with_a_restore_command(client: PageClient) ->
             id="no snapshot was counted",
         ),
         pytest.param(
-            replace(objects(), since=None),
+            replace(example_object_counts(), since=None),
             "shown after the next snapshot",
             "No object counts decreased",
             id="only one snapshot was counted",
         ),
         pytest.param(
-            replace(objects(), since=None, counts=None),
+            replace(example_object_counts(), since=None, counts=None),
             "objects.not_counted",
             "No object counts decreased",
             id="counting failed",
         ),
         pytest.param(
-            replace(objects(), taken_at=NOW - 2 * HOUR),
+            replace(example_object_counts(), taken_at=NOW - 2 * HOUR),
             "taken by another process",
             "are shown after",
             id="a newer snapshot was not counted",
         ),
-        pytest.param(replace(objects(), counts={}), " hidden>\n", "are shown after", id="etcd without Kubernetes"),
         pytest.param(
-            objects(NamespaceLoss("a; id", (("Secret", 1),))),
+            replace(example_object_counts(), counts={}), " hidden>\n", "are shown after", id="etcd without Kubernetes"
+        ),
+        pytest.param(
+            example_object_counts(NamespaceLoss("a; id", (("Secret", 1),))),
             "a; id",
             "etcd-dr",
             id="no command for an invalid namespace name",
@@ -420,7 +434,7 @@ def test_shows_the_upgrade_verdict_with_its_findings_and_the_check_command(
 ) -> None:
     """From inside Kubernetes, the check is inconclusive for most clusters, so this verdict must not be alarming."""
     default_card = prod_page_with(client).partition('<div id="next-version"')[2].partition('<section id="vanished"')[0]
-    page = prod_page_with(client, outlook=outlook(**{"enable-v2": "false"}))
+    page = prod_page_with(client, outlook=example_upgrade_report(**{"enable-v2": "false"}))
     next_version = get_json(client, "prod")["next_version"]
 
     assert "<b>inconclusive</b>" in default_card
@@ -473,7 +487,7 @@ def test_assets_are_cached_only_under_their_versioned_url(client: PageClient) ->
 
 
 def test_links_include_the_base_path_even_if_a_proxy_strips_it() -> None:
-    with served(base_path="/etcd-dr") as client:
+    with serve_status_page(base_path="/etcd-dr") as client:
         for response in (client.request(f"/etcd-dr{PROD}"), client.request(PROD)):
             addresses = re.findall(r'(?:href|src|action)="([^"#?][^"]*)"', response.body)
 
@@ -482,8 +496,8 @@ def test_links_include_the_base_path_even_if_a_proxy_strips_it() -> None:
 
 
 def test_internal_error_is_logged_and_affects_only_its_request() -> None:
-    with served() as client:
-        client.board.update("prod", report=replace(report_of(healthy(3), "prod"), members=(None,)))
+    with serve_status_page() as client:
+        client.board.update("prod", report=replace(recent_health_report(healthy(3), "prod"), members=(None,)))
 
         response = client.request(PROD)
         next_response = client.request("/static/page.css")
@@ -491,7 +505,7 @@ def test_internal_error_is_logged_and_affects_only_its_request() -> None:
     assert response.status == 500
     assert "etcd-dr readiness" in response.body
     assert next_response.status == 200
-    assert client.events.of("page.failed")
+    assert client.events.named("page.failed")
 
 
 def test_omits_the_replicas_section_without_leader_election(client: PageClient) -> None:
@@ -508,14 +522,14 @@ def test_replicas_section_follows_leadership_changes() -> None:
         assert text in page
         assert get_json(client, "prod")["replicas"]["mode"] == leadership.mode.value
 
-    with served(leadership=leadership) as client:
-        leadership.held = (LeadershipStatus("prod", True, 7, "a"),)
+    with serve_status_page(leadership=leadership) as client:
+        leadership.cluster_statuses = (LeadershipStatus("prod", True, 7, "a"),)
         assert_page_shows(client, "this replica is the leader, term 7")
 
-        leadership.held = (LeadershipStatus("prod", False, 7, "b"),)
+        leadership.cluster_statuses = (LeadershipStatus("prod", False, 7, "b"),)
         assert_page_shows(client, "b is the leader; this replica is on standby")
 
-        leadership.held = ()
+        leadership.cluster_statuses = ()
         assert_page_shows(client, "no replica is currently the leader")
 
         leadership.mode = LeadershipMode.SURVIVAL
@@ -525,7 +539,9 @@ def test_replicas_section_follows_leadership_changes() -> None:
 
 def test_cluster_without_reachable_members_is_listed_first_with_a_hint(client: PageClient) -> None:
     """A total outage must be shown as an alarm, even though the quorum status cannot be determined."""
-    page = prod_page_with(client, report=report_of(silent(busy(), "m1", "m2", "m3"), "prod"))
+    page = prod_page_with(
+        client, report=recent_health_report(with_unreachable(example_observation(), "m1", "m2", "m3"), "prod")
+    )
     overview = client.request("/").body
 
     text = visible_text(overview.partition("<main")[2])
@@ -550,7 +566,9 @@ def test_every_page_shows_the_replica_and_its_role(
 ) -> None:
     held = tuple(LeadershipStatus(cluster, cluster in led_clusters) for cluster in ("prod", "staging"))
 
-    with served(leadership=FakeLeadership(mode, held=held, replica_name="etcd-dr-abc_0123")) as client:
+    with serve_status_page(
+        leadership=FakeLeadership(mode, cluster_statuses=held, replica_name="etcd-dr-abc_0123")
+    ) as client:
         assert f'Replica etcd-dr-abc <b class="chip">{overview_role}</b>' in client.request("/").body
         assert f'Replica etcd-dr-abc <b class="chip">{prod_role}</b>' in client.request(PROD).body
         assert get_json(client, "prod")["replicas"]["name"] == "etcd-dr-abc_0123"

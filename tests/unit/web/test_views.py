@@ -11,8 +11,8 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.web.rendering import format_number, format_optional_duration, split_hint
 from etcd_dr.web.timeline import RANGES, build_timeline
 from fakes.catalog import snapshot
-from fakes.change_log import changes_known, segment
-from fakes.clock import MORNING
+from fakes.change_log import make_change_log_status, segment
+from fakes.clock import START_TIME
 
 HOUR = timedelta(hours=1)
 
@@ -47,9 +47,9 @@ def test_unknown_values_are_shown_as_a_dash() -> None:
 
 
 def test_timeline_runs_from_the_start_of_the_range_to_now() -> None:
-    points = [snapshot(MORNING - n * 12 * HOUR) for n in (0, 1, 2)]
+    points = [snapshot(START_TIME - n * 12 * HOUR) for n in (0, 1, 2)]
 
-    timeline = build_timeline(points, now=MORNING, range_name="24h")
+    timeline = build_timeline(points, now=START_TIME, range_name="24h")
 
     (lane,) = [lane for lane in timeline.lanes if lane.marks]
     assert lane.kind == "intact"
@@ -58,9 +58,11 @@ def test_timeline_runs_from_the_start_of_the_range_to_now() -> None:
 
 def test_each_verification_state_has_its_own_lane() -> None:
     """Color must not be the only indicator. The three highest levels have a lane even if it is empty."""
-    points = [snapshot(MORNING - n * HOUR, state=state) for n, state in enumerate(("damaged", "unproven", "stored"))]
+    points = [
+        snapshot(START_TIME - n * HOUR, state=state) for n, state in enumerate(("damaged", "unverified", "stored"))
+    ]
 
-    timeline = build_timeline(points, now=MORNING, range_name="24h")
+    timeline = build_timeline(points, now=START_TIME, range_name="24h")
 
     assert [lane.kind for lane in timeline.lanes] == [
         "restorable",
@@ -74,21 +76,21 @@ def test_each_verification_state_has_its_own_lane() -> None:
 
 
 def test_default_range_is_the_shortest_with_enough_snapshots() -> None:
-    hourly = [snapshot(MORNING - n * HOUR) for n in range(100)]
-    daily = [snapshot(MORNING - n * 24 * HOUR) for n in range(20)]
+    hourly = [snapshot(START_TIME - n * HOUR) for n in range(100)]
+    daily = [snapshot(START_TIME - n * 24 * HOUR) for n in range(20)]
 
-    assert build_timeline(hourly, now=MORNING, range_name="").range_name == "24h"
-    assert build_timeline(daily, now=MORNING, range_name="nonsense").range_name == "30d"
-    assert build_timeline(daily, now=MORNING, range_name="7d").hidden == 12
+    assert build_timeline(hourly, now=START_TIME, range_name="").range_name == "24h"
+    assert build_timeline(daily, now=START_TIME, range_name="nonsense").range_name == "30d"
+    assert build_timeline(daily, now=START_TIME, range_name="7d").hidden == 12
 
 
 @pytest.mark.parametrize("range_name", RANGES)
 @pytest.mark.parametrize("count", [0, 1, 3])
 def test_timeline_has_at_most_seven_ticks_and_stays_within_bounds(range_name: str, count: int) -> None:
     """The cases include an empty store, a new store, and a snapshot with a future timestamp."""
-    points = [snapshot(MORNING + HOUR - n * HOUR) for n in range(count)]
+    points = [snapshot(START_TIME + HOUR - n * HOUR) for n in range(count)]
 
-    timeline = build_timeline(points, now=MORNING, range_name=range_name)
+    timeline = build_timeline(points, now=START_TIME, range_name=range_name)
 
     assert len(timeline.ticks) <= 7
     assert all(0 <= tick.x <= 96.1 for tick in timeline.ticks)
@@ -97,13 +99,16 @@ def test_timeline_has_at_most_seven_ticks_and_stays_within_bounds(range_name: st
 
 def test_change_log_coverage_is_shown_as_bars_with_gaps() -> None:
     """Very short gaps have a minimum width, and coverage before the range is clipped."""
-    first = snapshot(MORNING - 48 * HOUR)
-    second = snapshot(MORNING - 12 * HOUR)
+    first = snapshot(START_TIME - 48 * HOUR)
+    second = snapshot(START_TIME - 12 * HOUR)
     gap_start = second.taken_at - timedelta(seconds=2)
-    log = ChangeLog.of([segment(first, until=gap_start), segment(second, until=MORNING)])
+    log = ChangeLog.of([segment(first, until=gap_start), segment(second, until=START_TIME)])
 
     timeline = build_timeline(
-        [first, second], now=MORNING, range_name="24h", changes=changes_known(log, first, second, now=MORNING)
+        [first, second],
+        now=START_TIME,
+        range_name="24h",
+        changes=make_change_log_status(log, first, second, now=START_TIME),
     )
 
     assert [(bar.kind, bar.x, bar.width) for bar in timeline.bars] == [

@@ -13,7 +13,7 @@ from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.errors import UsageError
 from etcd_dr.workflows.clusters import choose_cluster, choose_store
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.context import fake_context
 from fakes.etcd import FakeCluster, FakeEtcdConnector
 from fakes.object_store import FakeObjectStore
@@ -24,8 +24,8 @@ LIVE_CLUSTER_ID = format_etcd_id(FakeCluster.of_three().cluster_id)
 def store_of(**owners: tuple[str, ...]) -> FakeObjectStore:
     store = FakeObjectStore()
     for name, ids in owners.items():
-        marker = ClusterMarker(cluster=name, etcd_cluster_ids=ids, created_at=MORNING, created_by="test")
-        store.plant(ClusterLayout(prefix="etcd", cluster=name).marker, canonical_json(marker))
+        marker = ClusterMarker(cluster=name, etcd_cluster_ids=ids, created_at=START_TIME, created_by="test")
+        store.add_object(ClusterLayout(prefix="etcd", cluster=name).marker, canonical_json(marker))
     return store
 
 
@@ -49,7 +49,7 @@ def test_selects_among_several_clusters_by_the_live_cluster_id() -> None:
     cluster = FakeCluster.of_three()
     cluster["m1"].stop()
     store = store_of(dev=("aa",), prod=("bb", LIVE_CLUSTER_ID))
-    store.plant(ClusterLayout(prefix="etcd", cluster="torn").marker, b"{")
+    store.add_object(ClusterLayout(prefix="etcd", cluster="torn").marker, b"{")
 
     assert choose_with_live_cluster(store, cluster) == "prod"
     assert not sum(cluster.open_connections.values())
@@ -79,7 +79,7 @@ def test_cluster_url_selects_store_and_cluster_unless_it_is_itself_a_store(*, ha
     def open_store(section: StoreSection) -> FakeObjectStore:
         opened.append(FakeObjectStore())
         if has_clusters:
-            opened[-1].plant(ClusterLayout(prefix=section.prefix, cluster="lab").marker, b"{}")
+            opened[-1].add_object(ClusterLayout(prefix=section.prefix, cluster="lab").marker, b"{}")
         return opened[-1]
 
     target = choose_store(target_of("s3://backups/etcd/v1/prod"), open_store=open_store)

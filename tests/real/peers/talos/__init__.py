@@ -12,8 +12,8 @@ etcdutl. Service states, the join loop, learners, resets and error messages foll
 
 from __future__ import annotations
 
-from real.peers.talos.double import TalosDouble
 from real.peers.talos.machine import Machine
 from real.peers.talos.settings import TalosRelease, TalosSettings
+from real.peers.talos.simulator import TalosSimulator
 
-__all__ = ["Machine", "TalosDouble", "TalosRelease", "TalosSettings"]
+__all__ = ["Machine", "TalosRelease", "TalosSettings", "TalosSimulator"]

@@ -91,7 +91,7 @@ class EtcdCalls:
         etcd = self._machine.etcd
         self._check_control_plane("bootstrap")
         if faults.clock_is_unsynced:
-            await asyncio.sleep(self._node.settings.pace.time_sync_wait)
+            await asyncio.sleep(self._node.settings.timings.time_sync_wait)
             raise CallError(Status.FAILED_PRECONDITION, "time is not in sync yet")
         if not self._node.etcd_directory_is_empty:
             raise CallError(Status.ALREADY_EXISTS, "etcd data directory is not empty")

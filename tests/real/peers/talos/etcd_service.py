@@ -123,7 +123,7 @@ class EtcdService:
                 self._run_in_background(stack, request_promotion(node, self._learner_id))
             while True:
                 await self._run_process(arguments)
-                await asyncio.sleep(node.settings.pace.restart_after)
+                await asyncio.sleep(node.settings.timings.restart_after)
 
     def _run_in_background(self, stack: contextlib.AsyncExitStack, coroutine: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(coroutine)
@@ -137,7 +137,7 @@ class EtcdService:
             if message != last_message:
                 self.history.enter("Waiting", message)
                 last_message = message
-            await asyncio.sleep(self._node.settings.pace.condition)
+            await asyncio.sleep(self._node.settings.timings.condition)
             met = [name for name in pending if not (name == "time sync" and self._node.faults.clock_is_unsynced)]
             pending = [name for name in pending if name not in met[:1]]
 
@@ -163,7 +163,7 @@ class EtcdService:
         """Retry while the image pull fault is set. Raises PreStageFailed after the timeout."""
         faults = self._node.faults
         image = f"registry.k8s.io/etcd:v{self._node.settings.binaries.version}"
-        timings = self._node.settings.pace
+        timings = self._node.settings.timings
         errors = RetryErrors(self._node)
         deadline = asyncio.get_running_loop().time() + timings.pull_timeout
         while faults.image_pull_fails_with is not None:
@@ -210,7 +210,7 @@ class EtcdService:
         self.history.record_health(is_healthy=False, message="service not running")
 
     async def _monitor_health(self) -> None:
-        timings = self._node.settings.pace
+        timings = self._node.settings.timings
         await asyncio.sleep(timings.health_delay)
         while True:
             error = await self._check_health()
@@ -220,7 +220,7 @@ class EtcdService:
     async def _check_health(self) -> str | None:
         async with self._node.etcd_client() as client:
             try:
-                async with asyncio.timeout(self._node.settings.pace.health_timeout):
+                async with asyncio.timeout(self._node.settings.timings.health_timeout):
                     await client.wait_until_listening()
                     await client.check_quorum()
             except GRPCError as error:

@@ -50,7 +50,7 @@ async def join_cluster(node: Node) -> tuple[str, int]:
 
     RetryErrors until the join timeout, then raises PreStageFailed.
     """
-    timings = node.settings.pace
+    timings = node.settings.timings
     errors = RetryErrors(node)
     now = asyncio.get_running_loop().time
     deadline = now() + timings.join_timeout
@@ -121,7 +121,7 @@ async def request_promotion(node: Node, learner_id: int) -> None:
     """
     if node.faults.is_never_promoted:
         return
-    timings = node.settings.pace
+    timings = node.settings.timings
     now = asyncio.get_running_loop().time
     requests = 0
     deadline = now() + timings.promote_timeout

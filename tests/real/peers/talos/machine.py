@@ -64,7 +64,7 @@ class Machine:
         return self.node.faults
 
     @property
-    def serves(self) -> bool:
+    def is_serving(self) -> bool:
         """Whether etcd is healthy and kube-apiserver, which starts after etcd, is listening."""
         listens = API_SERVER_PORT in self.faults.closed_ports or self.other_ports.is_open(API_SERVER_PORT)
         return self.etcd.is_healthy and listens
@@ -84,7 +84,7 @@ class Machine:
         self.boot_id = str(uuid.uuid4())
         self.static_pods = ()
         self._create_root_file_system()
-        await asyncio.sleep(self.node.settings.pace.boot)
+        await asyncio.sleep(self.node.settings.timings.boot)
         names = (*_SERVICES, "trustd") if self.node.is_control_plane else _SERVICES
         self.services = {name: ServiceHistory(name, on_change=self._service_changed) for name in names}
         for name in names:
@@ -103,7 +103,7 @@ class Machine:
         self.stage = "running"
         self._on_change()
 
-    async def switch_off(self) -> None:
+    async def power_off(self) -> None:
         """Stop everything immediately, as in a power failure."""
         if self._sequence is not None and self._sequence is not asyncio.current_task():
             self._sequence.cancel()
@@ -112,14 +112,14 @@ class Machine:
         await self.etcd.cut_power()
         self._on_change()
 
-    def begin(self, sequence: str, *, wipes: Collection[str] = ()) -> None:
+    def start_sequence(self, sequence: str, *, wipes: Collection[str] = ()) -> None:
         """Wipe the partitions in `wipes` and reboot, in the background.
 
         If a sequence is already running, the new one is dropped with only a log message (v1alpha1_controller.go, Run).
         """
 
         async def run() -> None:
-            await asyncio.sleep(self.node.settings.pace.sequence)
+            await asyncio.sleep(self.node.settings.timings.sequence)
             await self.etcd.stop()  # The API is still available.
             self.wipe(wipes)
             await self.restart()
@@ -135,7 +135,7 @@ class Machine:
         self.is_on = False
         await self._close_ports()
         await self.etcd.stop()
-        await asyncio.sleep(self.node.settings.pace.reboot)
+        await asyncio.sleep(self.node.settings.timings.reboot)
         await self.boot()
 
     async def _close_ports(self) -> None:

@@ -115,7 +115,7 @@ class MachineCalls:
     async def reboot(self, call: Call, request: machine_pb2.RebootRequest) -> machine_pb2.RebootResponse:
         if self._node.settings.mode == "container":
             raise CallError(Status.FAILED_PRECONDITION, "method is not supported in container mode")
-        self._machine.begin("reboot")
+        self._machine.start_sequence("reboot")
         return machine_pb2.RebootResponse(messages=[machine_pb2.Reboot(actor_id=str(uuid.uuid4()))])
 
     async def reset(self, call: Call, request: machine_pb2.ResetRequest) -> machine_pb2.ResetResponse:
@@ -132,5 +132,5 @@ class MachineCalls:
             if settings.mode == "container" or (label == "ETCD" and not settings.etcd_volume):
                 raise unknown(f'failed to reset: volume "{label}" is not located')
         self._machine.stage = "resetting"
-        self._machine.begin("reset", wipes=labels)
+        self._machine.start_sequence("reset", wipes=labels)
         return machine_pb2.ResetResponse(messages=[machine_pb2.Reset(actor_id=str(uuid.uuid4()))])

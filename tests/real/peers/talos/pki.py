@@ -24,14 +24,14 @@ _SERVER_AND_CLIENT = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIEN
 
 
 @dataclass(frozen=True, slots=True)
-class Pair:
+class CertificateAndKey:
     """A PEM certificate and its private key. The key has the standard PEM label."""
 
     certificate: bytes
     key: bytes
 
     @property
-    def key_as_talos_writes_it(self) -> bytes:
+    def talos_key_pem(self) -> bytes:
         return self.key.replace(b"PRIVATE KEY", b"ED25519 PRIVATE KEY")
 
     def write(self, directory: Path, name: str, *, ca: bytes) -> TlsFiles:
@@ -59,7 +59,7 @@ class Authority:
         self.certificate = _pem(self._sign(builder))
 
     @classmethod
-    def of_ten_years(cls, organization: str = "talos") -> Authority:
+    def generate(cls, organization: str = "talos") -> Authority:
         """Return a CA that is valid for ten years from yesterday. As in Talos, only the `talos` CA uses Ed25519."""
         start = datetime.now(UTC) - timedelta(days=1)
         is_ed25519 = organization == "talos"
@@ -74,7 +74,7 @@ class Authority:
         names: Sequence[str] = (),
         valid_from: datetime | None = None,
         valid_until: datetime | None = None,
-    ) -> Pair:
+    ) -> CertificateAndKey:
         """Issue a client certificate. With `addresses` or `names`, it is also a server certificate."""
         key = self._new_key()
         subject = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, name) for name in organizations]
@@ -87,7 +87,7 @@ class Authority:
         if is_server:
             alternative_names = [*map(x509.IPAddress, map(ipaddress.ip_address, addresses)), *map(x509.DNSName, names)]
             builder = builder.add_extension(x509.SubjectAlternativeName(alternative_names), critical=False)
-        return Pair(_pem(self._sign(builder)), _key_pem(key))
+        return CertificateAndKey(_pem(self._sign(builder)), _key_pem(key))
 
     def _new_key(self) -> PrivateKey:
         return ed25519.Ed25519PrivateKey.generate() if self._is_ed25519 else ec.generate_private_key(ec.SECP256R1())

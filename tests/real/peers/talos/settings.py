@@ -62,7 +62,7 @@ class TalosRelease:
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class Timings:
     """Delays and timeouts in seconds. The defaults are shortened for tests. The values for real nodes follow below."""
 
     boot: float = 0.05
@@ -85,7 +85,7 @@ class Pace:
     pull_timeout: float = 600.0
 
 
-REAL_PACE = Pace(
+REAL_TIMINGS = Timings(
     boot=6.0,
     condition=0.3,
     health_delay=5.0,
@@ -126,5 +126,5 @@ class TalosSettings:
     machine_types: dict[int, MachineType] = field(default_factory=dict)
     etcd_volume: bool = False
     load_balancer: bool = False
-    pace: Pace = field(default_factory=Pace)
+    timings: Timings = field(default_factory=Timings)
     etcd_flags: tuple[str, ...] = ()

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import yaml
 
-from real.peers.talos.pki import Authority, Pair
+from real.peers.talos.pki import Authority, CertificateAndKey
 
 
 def write_talosconfig(
-    path: Path, *, context: str, ca: bytes, pair: Pair, endpoints: Sequence[str], nodes: Sequence[str]
+    path: Path, *, context: str, ca: bytes, pair: CertificateAndKey, endpoints: Sequence[str], nodes: Sequence[str]
 ) -> Path:
     """Write a file with one context, readable by its owner only, and return its path."""
     entry: dict[str, object] = {
@@ -20,7 +20,7 @@ def write_talosconfig(
         **({"nodes": list(nodes)} if nodes else {}),
         "ca": _base64(ca),
         "crt": _base64(pair.certificate),
-        "key": _base64(pair.key_as_talos_writes_it),
+        "key": _base64(pair.talos_key_pem),
     }
     path.touch(mode=0o600)
     path.write_text(yaml.safe_dump({"context": context, "contexts": {context: entry}}, sort_keys=False))

@@ -22,7 +22,7 @@ from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.domain.auth_users import BCRYPT_HASH_BYTES
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import hint_commands
-from fakes.etcd_section import authority_in, etcd_section
+from fakes.etcd_section import create_authority, etcd_section
 
 
 def read_material(files: TlsFiles | None = None, **settings: object) -> TlsMaterial:
@@ -31,7 +31,7 @@ def read_material(files: TlsFiles | None = None, **settings: object) -> TlsMater
 
 @pytest.fixture
 def files(tmp_path: Path) -> TlsFiles:
-    return authority_in(tmp_path / "pki").issue("client", serves=False)
+    return create_authority(tmp_path / "pki").issue("client", serves=False)
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_rejects_a_url_with_a_password_without_revealing_it() -> None:
 def test_reads_an_expired_certificate_and_omits_the_key_from_repr(tmp_path: Path) -> None:
     """The member checks validity by its own clock. The expiry date is kept to explain a rejection."""
     expiry = datetime(2020, 2, 1, tzinfo=UTC)
-    expired_files = authority_in(tmp_path).issue("old", valid_from=expiry.replace(month=1), valid_until=expiry)
+    expired_files = create_authority(tmp_path).issue("old", valid_from=expiry.replace(month=1), valid_until=expiry)
 
     material = read_material(expired_files)
 
@@ -137,7 +137,7 @@ def test_reports_a_tls_file_that_is_not_pem(files: TlsFiles, tmp_path: Path, set
 
 
 def test_rejects_a_key_that_does_not_match_the_certificate(files: TlsFiles, tmp_path: Path) -> None:
-    other_files = authority_in(tmp_path / "other").issue("other")
+    other_files = create_authority(tmp_path / "other").issue("other")
     files.key.write_bytes(other_files.key.read_bytes())
 
     with pytest.raises(ConfigError) as raised:

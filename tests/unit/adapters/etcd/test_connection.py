@@ -27,10 +27,10 @@ from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, Me
 from etcd_dr.ports.etcd import SnapshotChunk, SnapshotStream
 from fakes.balancer import DOWN, Balancer
 from fakes.clock import FakeClock
-from fakes.etcd_section import HeldClock, authority_in, connected, etcd_section
+from fakes.etcd_section import PausedClock, connect_to_member, create_authority, etcd_section
 from fakes.loopback import closed_port
-from fakes.served_etcd import answer_with
-from real.peers.silent_server import silent_port
+from fakes.served_etcd import register_servicer
+from real.peers.unresponsive_server import unresponsive_port
 
 HOUR = 3600.0  # If the code waits for this deadline, the test times out.
 
@@ -46,11 +46,11 @@ class ScriptedMember(ExitStack):
         self.login_count = 0
         self.snapshot_metadata: list[dict[str, str]] = []
         self.call_finished = threading.Event()
-        self.clock = HeldClock()
+        self.clock = PausedClock()
         self.login_settings = {"username": "root", "password_file": directory / "password"}
         (directory / "password").write_text("sesame")
         server = grpc.server(self.enter_context(ThreadPoolExecutor(4)))
-        answer_with(self, server)
+        register_servicer(self, server)
         self.port = server.add_insecure_port("127.0.0.1:0")
         server.start()
         self.callback(lambda: server.stop(grace=0).wait())
@@ -59,7 +59,7 @@ class ScriptedMember(ExitStack):
     def connect(self, *backends: int | Literal["down"], **settings: Any) -> GrpcEtcdMember:
         """Connect through a load balancer that uses the backend ports in turn. The default backend is this member."""
         self.balancer = self.enter_context(Balancer(*(backends or [self.port])))
-        return self.enter_context(connected(f"http://{self.balancer.address}", clock=self.clock, **settings))
+        return self.enter_context(connect_to_member(f"http://{self.balancer.address}", clock=self.clock, **settings))
 
     def send_half_and_hang(self, context: Any) -> Iterator[tuple[bytes, int]]:
         yield b"half", 4
@@ -95,17 +95,17 @@ def read_snapshot(connection: GrpcEtcdMember, *, stall: float = HOUR, total: flo
 
 def test_skips_dead_backends_and_reconnects_after_a_disconnect(member: ScriptedMember, tmp_path: Path) -> None:
     """Load balancers close idle connections after a few minutes. An http:// endpoint ignores the TLS files."""
-    connection = member.connect(DOWN, DOWN, member.port, tls=authority_in(tmp_path).issue("client"))
+    connection = member.connect(DOWN, DOWN, member.port, tls=create_authority(tmp_path).issue("client"))
 
     assert connection.status(deadline=HOUR).version == "3.5.30"
-    member.balancer.cut()
+    member.balancer.drop_connections()
     assert connection.status(deadline=HOUR).version == "3.5.30"
 
 
 @pytest.mark.parametrize("is_second_up", [True, False], ids=["second attempt succeeds", "third attempt succeeds"])
 def test_dials_again_while_the_first_attempt_hangs(member: ScriptedMember, is_second_up: bool) -> None:
-    with silent_port() as unresponsive_port, closed_port() as dead_port:
-        ports = [unresponsive_port, member.port if is_second_up else dead_port, member.port]
+    with unresponsive_port() as hanging_port, closed_port() as dead_port:
+        ports = [hanging_port, member.port if is_second_up else dead_port, member.port]
         endpoints = [parse_endpoint(f"http://127.0.0.1:{port}") for port in ports]
         channels = (open_channel(endpoint, None, None, HOUR, MAX_MESSAGE_BYTES) for endpoint in endpoints)
 
@@ -202,7 +202,7 @@ def test_reports_a_server_error_after_the_first_chunk_as_a_broken_stream(member:
 
 
 def test_stall_deadline_applies_to_the_login_and_the_first_message(member: ScriptedMember) -> None:
-    member.clock.runs = True
+    member.clock.is_running = True
     member.on_login = lambda context: member.call_finished.wait()
     member.on_snapshot = lambda context: member.call_finished.wait() and []
     connection = member.connect()
@@ -238,7 +238,7 @@ def pending_read(member: ScriptedMember) -> Iterator[PendingRead]:
 
 def test_stall_deadline_interrupts_a_pending_read(member: ScriptedMember) -> None:
     with pending_read(member) as read:
-        member.clock.runs = True
+        member.clock.is_running = True
         error = read.future.exception()
 
     assert type(error) is MemberTimeout
@@ -248,7 +248,7 @@ def test_stall_deadline_interrupts_a_pending_read(member: ScriptedMember) -> Non
 
 def test_connection_reset_is_not_mistaken_for_the_end_of_the_stream(member: ScriptedMember) -> None:
     with pending_read(member) as read:
-        member.balancer.cut()
+        member.balancer.drop_connections()
         error = read.future.exception()
 
     assert type(error) is MemberUnreachable

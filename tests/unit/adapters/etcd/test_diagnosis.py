@@ -26,9 +26,9 @@ from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.domain.members.observation import CertificateRole
 from etcd_dr.errors import Failure, MemberTimeout, MemberUnreachable, TlsRefused
 from fakes.clock import FakeClock
-from fakes.etcd_section import authority_in, connected, etcd_section
+from fakes.etcd_section import connect_to_member, create_authority, etcd_section
 from fakes.loopback import Serve, closed_port, listening, server_tls
-from real.peers.silent_server import silent_port
+from real.peers.unresponsive_server import unresponsive_port
 
 NOW = datetime.now(UTC)  # The `ssl` module validates certificates against the system clock.
 DAY = timedelta(days=1)
@@ -38,7 +38,7 @@ NOT_YET_VALID = {"valid_from": NOW + DAY, "valid_until": NOW + 9 * DAY}
 
 @pytest.fixture
 def authority(tmp_path: Path) -> LocalAuthority:
-    return authority_in(tmp_path)
+    return create_authority(tmp_path)
 
 
 def tls_server(files: TlsFiles, *protocols: str, verify_mode: ssl.VerifyMode = ssl.CERT_REQUIRED) -> Serve:
@@ -177,7 +177,7 @@ def test_dial_timeout_applies_to_a_hung_member(scheme: str, skip_verify: bool) -
     """The kernel still accepts connections after SIGSTOP or a disk hang. The timeout also limits the diagnosis."""
     settings = {"dial_timeout": "600ms", "insecure_skip_tls_verify": skip_verify}
 
-    with silent_port() as port, connected(f"{scheme}://127.0.0.1:{port}", **settings) as member:
+    with unresponsive_port() as port, connect_to_member(f"{scheme}://127.0.0.1:{port}", **settings) as member:
         with pytest.raises(MemberTimeout) as raised:
             member.status(deadline=3600)
         assert raised.value.context == {"reason": "silent", "waited_seconds": 0.6}
@@ -186,7 +186,7 @@ def test_dial_timeout_applies_to_a_hung_member(scheme: str, skip_verify: bool) -
 @pytest.mark.parametrize("key", [ed25519.Ed25519PrivateKey.generate(), ec.generate_private_key(ec.SECP521R1())])
 def test_diagnoses_a_key_algorithm_that_grpc_does_not_support(tmp_path: Path, key: Any) -> None:
     """BoringSSL offers neither Ed25519 nor P-521. Such a member must not be reported as down."""
-    files = authority_in(tmp_path).issue("member")
+    files = create_authority(tmp_path).issue("member")
     template = x509.load_pem_x509_certificate(files.certificate.read_bytes())
     builder = x509.CertificateBuilder(template.subject, template.subject, key.public_key(), 1, NOW - DAY, NOW + DAY)
     builder = builder.add_extension(
@@ -198,7 +198,7 @@ def test_diagnoses_a_key_algorithm_that_grpc_does_not_support(tmp_path: Path, ke
 
     with (
         listening(tls_server(files, "h2", verify_mode=ssl.CERT_NONE)) as port,
-        connected(f"https://127.0.0.1:{port}", cacert=files.certificate) as member,
+        connect_to_member(f"https://127.0.0.1:{port}", cacert=files.certificate) as member,
         pytest.raises(TlsRefused) as raised,
     ):
         member.status(deadline=120)

@@ -9,8 +9,8 @@ import pytest
 
 from etcd_dr.errors import EtcdError
 from fakes.etcd import FakeCluster
-from fakes.etcd_section import connected
-from fakes.served_etcd import served
+from fakes.etcd_section import connect_to_member
+from fakes.served_etcd import serve_cluster
 
 SECONDS = 120.0
 
@@ -25,12 +25,12 @@ def mesh() -> Iterator[FakeCluster]:
         cluster["m1"].id = next(member_ids)
 
     cluster.on_call = switch_member
-    with served(cluster):
+    with serve_cluster(cluster):
         yield cluster
 
 
 def test_pinned_request_is_not_sent_if_several_members_respond(mesh: FakeCluster) -> None:
-    with connected(mesh["m1"].endpoint) as connection:
+    with connect_to_member(mesh["m1"].endpoint) as connection:
         connection.pin(mesh["m2"].id)
         with pytest.raises(EtcdError) as raised:
             connection.hash_kv(revision=0, deadline=SECONDS)
@@ -40,7 +40,7 @@ def test_pinned_request_is_not_sent_if_several_members_respond(mesh: FakeCluster
 
 
 def test_unpinned_connection_accepts_any_member_again(mesh: FakeCluster) -> None:
-    with connected(mesh["m1"].endpoint) as connection:
+    with connect_to_member(mesh["m1"].endpoint) as connection:
         connection.pin(mesh["m2"].id)
         connection.pin(None)
 

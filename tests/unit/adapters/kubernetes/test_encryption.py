@@ -12,7 +12,7 @@ import yaml
 
 from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 from etcd_dr.errors import ConfigError, DecryptionFailed, FileUnreadable
-from fakes.sealed_values import KEY, VALUE, encryption_config, seal
+from fakes.encrypted_values import KEY, VALUE, encrypt_value, encryption_config
 
 CORRECT_KEY = bytes(range(32))
 WRONG_KEY = bytes(32)
@@ -38,7 +38,9 @@ def test_finds_the_correct_key_among_keys_with_the_same_name(provider: str, tmp_
 
     decryptor = read_encryption_config(config)
 
-    assert {decryptor.decrypt(KEY, seal(provider, CORRECT_KEY, nonce=nonce)) for nonce in range(256)} == {VALUE}
+    assert {decryptor.decrypt(KEY, encrypt_value(provider, CORRECT_KEY, nonce=nonce)) for nonce in range(256)} == {
+        VALUE
+    }
 
 
 @pytest.mark.parametrize("provider", PROVIDERS)
@@ -46,13 +48,13 @@ def test_undecryptable_value_is_reported_and_does_not_affect_other_values(provid
     failures: dict[str, type] = {}
     config = write_keys(tmp_path, (provider, "key1", CORRECT_KEY))
     decryptor = read_encryption_config(config, on_failure=lambda key, error: failures.update({key.name: type(error)}))
-    encrypted = seal(provider, CORRECT_KEY)
+    encrypted = encrypt_value(provider, CORRECT_KEY)
     damaged = {
-        "wrong-key": seal(provider, WRONG_KEY),
+        "wrong-key": encrypt_value(provider, WRONG_KEY),
         "truncated": encrypted[:-1],
         "empty": encrypted[: encrypted.index(b"key1:") + 5],
     }
-    undecryptable = {**damaged, "unknown": seal(provider, CORRECT_KEY, name="key2")}
+    undecryptable = {**damaged, "unknown": encrypt_value(provider, CORRECT_KEY, name="key2")}
 
     assert {
         name: decryptor.decrypt(KEY[:-1] + name.encode(), value) for name, value in undecryptable.items()
@@ -66,10 +68,10 @@ def test_undecryptable_value_is_reported_and_does_not_affect_other_values(provid
     [
         pytest.param(VALUE, id="unencrypted"),
         pytest.param(b"", id="empty"),
-        pytest.param(seal("aescbc", CORRECT_KEY), id="another provider"),
+        pytest.param(encrypt_value("aescbc", CORRECT_KEY), id="another provider"),
         pytest.param(b"k8s:enc:kms:v2:key1:\x0a\x01a", id="kms"),
         pytest.param(
-            seal("aesgcm", CORRECT_KEY, key=b"/registry/secrets/other/a"),
+            encrypt_value("aesgcm", CORRECT_KEY, key=b"/registry/secrets/other/a"),
             id="moved from another etcd key, which aesgcm authenticates",
         ),
     ],
@@ -103,7 +105,7 @@ def test_key_may_have_any_name(name: str, provider: str, tmp_path: Path) -> None
 
     decryptor = read_encryption_config(config)
 
-    assert decryptor.decrypt(KEY, seal(provider, CORRECT_KEY, name=name)) == VALUE
+    assert decryptor.decrypt(KEY, encrypt_value(provider, CORRECT_KEY, name=name)) == VALUE
 
 
 SECRET = b64encode(CORRECT_KEY).decode()
@@ -115,7 +117,7 @@ CONFIG_JSON = json.dumps(yaml.safe_load(CONFIG_YAML), indent="\t")
 def test_unquoted_key_name_is_read_as_a_string(name: str, tmp_path: Path) -> None:
     decryptor = read_encryption_config(write_config(tmp_path, CONFIG_YAML.replace("key1", name).encode()))
 
-    assert decryptor.decrypt(KEY, seal("aescbc", CORRECT_KEY, name=name)) == VALUE
+    assert decryptor.decrypt(KEY, encrypt_value("aescbc", CORRECT_KEY, name=name)) == VALUE
 
 
 @pytest.mark.parametrize(
@@ -149,7 +151,7 @@ def test_unquoted_key_name_is_read_as_a_string(name: str, tmp_path: Path) -> Non
 def test_file_is_read_as_the_api_server_reads_it(content: bytes, tmp_path: Path) -> None:
     decryptor = read_encryption_config(write_config(tmp_path, content))
 
-    assert decryptor.decrypt(KEY, seal("aescbc", CORRECT_KEY)) == VALUE
+    assert decryptor.decrypt(KEY, encrypt_value("aescbc", CORRECT_KEY)) == VALUE
 
 
 INVALID_SECRETS = {

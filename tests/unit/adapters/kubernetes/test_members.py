@@ -26,16 +26,16 @@ from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.config.connections import EtcdInPods, EtcdSection
 from etcd_dr.errors import ConfigError, EtcdError, MemberNotAsked, MemberUnreachable
 from fakes.etcd import FakeCluster
-from fakes.etcd_section import authority_in
+from fakes.etcd_section import create_authority
 from fakes.loopback import Http, listening, server_tls
-from fakes.served_etcd import served
-from fakes.statefulset import SetDocuments
-from fakes.until import until
+from fakes.polling import eventually
+from fakes.served_etcd import serve_cluster
+from fakes.statefulset import StatefulSetDocuments
 
 URL = "http://etcd-0.etcd.shop.svc:2379"
 
 
-class FakeApiServer(SetDocuments):
+class FakeApiServer(StatefulSetDocuments):
     """The state of an API server. `forwarded_ports` maps each pod to the local target port of its port-forward."""
 
     def __init__(self, directory: Path) -> None:
@@ -135,7 +135,7 @@ def test_commands_connect_by_statefulset_name_and_explain_access_errors(api: Fak
     cli = CommandLine(tmp_path)
     cluster = FakeCluster.of_three(database=b"")
     options = ["--statefulset", "shop/etcd", "--pods-kubeconfig", tmp_path / "kubeconfig", "--dial-timeout", "1m"]
-    with served(cluster):
+    with serve_cluster(cluster):
         api.forwarded_ports = {
             f"etcd-{n}": int(member.endpoint.rpartition(":")[2]) for n, member in enumerate(cluster.members)
         }
@@ -182,7 +182,7 @@ def test_member_is_unreachable_if_its_pod_is_missing(api: FakeApiServer) -> None
 
 
 def test_member_is_unreachable_if_a_scheduling_gate_blocks_its_pod(api: FakeApiServer) -> None:
-    api.hold()
+    api.block_scheduling()
     api.make_pod("etcd-0")
 
     assert_connection_fails(api, MemberUnreachable, match="gate")
@@ -250,8 +250,8 @@ def test_member_state_is_unknown_if_etcd_does_not_listen_on_localhost(api: FakeA
 
 def enable_tls(api: FakeApiServer) -> TlsFiles:
     """Mount trusted and untrusted certificates through a subPath and a projected volume. Return the server's files."""
-    authority = authority_in(api.directory)
-    other = authority_in(api.directory / "other")
+    authority = create_authority(api.directory)
+    other = create_authority(api.directory / "other")
     server = authority.issue("server")
     client = authority.issue("me", serves=False)
     untrusted = other.issue("root")
@@ -371,7 +371,7 @@ def test_follows_changes_and_keeps_the_last_state_while_the_api_is_unavailable(a
     api.failures.clear()
     api.spec["replicas"] = 5
     now[0] += 60
-    until(lambda: len(members.endpoints) == 5)
+    eventually(lambda: len(members.endpoints) == 5)
     api.put_secret("server", ca=b"rotated")
     members.refresh()
     api.secrets.clear()

@@ -16,7 +16,7 @@ from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
 from etcd_dr.domain.objects.resources import ApiResource
 from etcd_dr.domain.operator.requests import RequestKind
 from etcd_dr.errors import ApiSlow, Cancelled, ResourceMissing
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 from .scripted_server import Fault, RecordedRequest, Response, ScriptedServer
 
@@ -148,7 +148,7 @@ def test_paginated_list_returns_every_object_once(responses: list[Response], que
 def test_request_list_is_consistent_after_the_continue_token_expires() -> None:
     """A watch starts at the list's resource version, so the list must not include objects that were deleted earlier."""
     with ScriptedServer(page("a", "b", continue_token="c"), EXPIRED, page("b", "c", version="9")) as server:
-        requests = KubernetesRequestApi(server.api(), now=lambda: MORNING, holder="test").list(RequestKind.SNAPSHOT)
+        requests = KubernetesRequestApi(server.api(), now=lambda: START_TIME, holder="test").list(RequestKind.SNAPSHOT)
 
     assert [request.name for request in requests.requests] == ["b", "c"]
     assert requests.version == "9"

@@ -9,8 +9,8 @@ import pytest
 from etcd_dr.adapters.kubernetes.owners import find_owners
 from etcd_dr.domain.nodes.owners import OwnerState, raise_if_not_paused, resume_hints
 from etcd_dr.errors import ApiDenied, OwnerActive, ResourceMissing
-from fakes.clock import MORNING
-from fakes.statefulset import Document, SetDocuments
+from fakes.clock import START_TIME
+from fakes.statefulset import Document, StatefulSetDocuments
 
 
 class FakeApi:
@@ -170,10 +170,10 @@ SUSPENDED = {f"{DRUID}/suspend-etcd-spec-reconcile": ""}
 def test_detects_owners_and_requires_them_to_be_paused(
     metadata: Document, responses: Document, expected: list[tuple[str, OwnerState]]
 ) -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.document["metadata"] |= metadata
 
-    owners = find_owners(FakeApi(responses), documents.report(), now=MORNING)
+    owners = find_owners(FakeApi(responses), documents.report(), now=START_TIME)
 
     assert [(owner.name, owner.state) for owner in owners] == expected
     states = {owner.state for owner in owners}
@@ -198,7 +198,7 @@ def test_detects_owners_and_requires_them_to_be_paused(
 )
 def test_bitnami_scripts_are_paused_in_the_template_and_then_in_running_pods(key: str, value: object) -> None:
     """The OnDelete update strategy prevents a restart, so existing pods keep the old settings."""
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.container[key] = value
     documents.make_pod("etcd-1")
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from etcd_dr.adapters.kubernetes.requests import compose_request, compose_status, parse_request, record_name
 from etcd_dr.domain.operator.requests import RequestCondition, RequestKind, RequestPhase, RequestSpec, RequestStatus
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 
 def document(spec: Any = None, status: Any = None, **metadata: Any) -> dict[str, Any]:
@@ -49,7 +49,7 @@ def test_unchanged_condition_keeps_its_last_transition_time() -> None:
         RequestPhase.RUNNING, (unchanged, RequestCondition("Failed", holds=False, reason="No", message="not"))
     )
 
-    composed = compose_status(RequestKind.SNAPSHOT, status, observed=(3, before), now=MORNING)
+    composed = compose_status(RequestKind.SNAPSHOT, status, observed=(3, before), now=START_TIME)
 
     times = [condition["lastTransitionTime"] for condition in composed["conditions"]]
     assert times == ["2026-08-19T00:00:00Z", "2026-08-20T03:00:00Z"]
@@ -58,7 +58,7 @@ def test_unchanged_condition_keeps_its_last_transition_time() -> None:
 
 def test_status_patch_sets_unused_fields_to_null() -> None:
     """A merge patch leaves omitted fields unchanged."""
-    composed = compose_status(RequestKind.SNAPSHOT, RequestStatus(RequestPhase.PENDING), observed=None, now=MORNING)
+    composed = compose_status(RequestKind.SNAPSHOT, RequestStatus(RequestPhase.PENDING), observed=None, now=START_TIME)
 
     assert composed["claimedBy"] is None
     assert composed["snapshotID"] is None

@@ -28,7 +28,7 @@ from etcd_dr.adapters.platforms.utility_pod import as_node_errors
 from etcd_dr.errors import ApiDenied, ConfigError, NodeDenied
 from fakes.loopback import Http, closed_port, listening, server_tls
 from fakes.pod_api import ServerStream
-from fakes.statefulset import SetDocuments
+from fakes.statefulset import StatefulSetDocuments
 
 SECONDS = 60
 NOW = datetime.now(UTC)
@@ -90,7 +90,7 @@ class Cluster(ExitStack):
             )
             request.close_connection = True  # without the last chunk, as a load balancer closes an idle connection
         else:
-            request.reply(200, {}, json.dumps(SetDocuments().pods["etcd-0"]).encode())
+            request.reply(200, {}, json.dumps(StatefulSetDocuments().pods["etcd-0"]).encode())
 
 
 def _forward_after_ping(websocket: ServerStream) -> None:

@@ -86,7 +86,7 @@ def test_variables_apply_if_the_config_map_is_forbidden_and_the_utility_pod_find
 
 
 def test_file_is_read_for_a_member_whose_pvc_is_lost(api: PodApi, node: PodNode) -> None:
-    api.documents.lose_claim("etcd-1")
+    api.documents.delete_claim("etcd-1")
 
     report = node.inspect(deadline=DEADLINE)
 
@@ -106,7 +106,7 @@ def test_recovery_starts_etcd_with_the_flags_of_the_script(
     command: list[str],
 ) -> None:
     api.config_maps["settings"] = {key: api.config_maps["settings"]["etcd.yaml"]}
-    api.documents.hold()
+    api.documents.block_scheduling()
     api.documents.make_pod("etcd-1")
     changes = []
     monkeypatch.setattr(pods.gate, "hold", lambda **_: pods.api.statefulset())

@@ -21,7 +21,7 @@ from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSe
 from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
 from etcd_dr.errors import NodeFault
 from fakes.clock import FakeClock
-from real.peers.node_of_files import NodeOfFiles
+from real.peers.stub_node import StubNode
 
 LOCAL_SHELL = LocalShell("m1", location="here", cancellation=CancellationSwitch())
 
@@ -112,9 +112,9 @@ def test_wrapper_script_that_may_ignore_its_arguments_is_not_run(tmp_path: Path)
     ],
 )
 def test_api_server_url_comes_from_its_manifest(tmp_path: Path, command: str, url: str | None) -> None:
-    files = NodeOfFiles(tmp_path)
+    files = StubNode(tmp_path)
     name = command.partition(" ")[0]
-    files.put_manifest(f"{name}.yaml", command.split(), pod=name)
+    files.write_manifest(f"{name}.yaml", command.split(), pod=name)
     (tmp_path / "admin.conf").write_bytes(b"kind: Config")
     paths = {"manifests_dir": str(files.manifests), "kubeconfig": str(tmp_path / "admin.conf")}
     settings = StaticPodSection(**paths, writers=(f"{name}.yaml",))
@@ -132,8 +132,8 @@ def test_api_server_url_comes_from_its_manifest(tmp_path: Path, command: str, ur
 
 def test_hanging_kubelet_restart_is_a_node_fault_before_the_deadline(tmp_path: Path) -> None:
     """A recovery reports a NodeFault and continues, but it stops if a node does not respond."""
-    node = NodeOfFiles(tmp_path, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
-    node.answers("systemctl", "case $1 in show) echo active ;; restart) exec sleep 600 ;; esac")
+    node = StubNode(tmp_path, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
+    node.stub_program("systemctl", "case $1 in show) echo active ;; restart) exec sleep 600 ;; esac")
 
     with pytest.raises(NodeFault, match="timed out waiting for the kubelet to restart"):
         node.node().restart_kubelet(deadline=3)

@@ -9,19 +9,19 @@ from etcd_dr.adapters.platforms.pods import _container_overrides
 from etcd_dr.adapters.platforms.scheduling_gate import _template_patch
 from etcd_dr.adapters.platforms.utility_pod import build_utility_pod
 from etcd_dr.domain.nodes.statefulset import STATEFULSET_LABEL, StatefulSet
-from fakes.statefulset import SetDocuments
+from fakes.statefulset import StatefulSetDocuments
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 
 
-def utility_pod_spec(documents: SetDocuments, *, writes: bool = False) -> Any:
+def utility_pod_spec(documents: StatefulSetDocuments, *, writes: bool = False) -> Any:
     return build_utility_pod(StatefulSet(documents.document), documents.report(), "etcd-1", image="sh", writes=writes)[
         "spec"
     ]
 
 
 def test_inspection_pod_is_read_only_and_runs_on_the_node_of_its_member() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.container["volumeMounts"][0]["subPathExpr"] = "$(POD)"
 
     spec = utility_pod_spec(documents)
@@ -34,10 +34,10 @@ def test_inspection_pod_is_read_only_and_runs_on_the_node_of_its_member() -> Non
 
 def test_utility_pods_for_new_pvcs_inherit_the_anti_affinity_of_the_members() -> None:
     """Otherwise, all three volumes could be provisioned on a node that can run only one member."""
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     anti_affinity = {"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "etcd"}}}
     documents.template["spec"]["affinity"] = {"podAntiAffinity": {REQUIRED: [anti_affinity]}}
-    documents.hold()
+    documents.block_scheduling()
     documents.make_pod("etcd-1")
 
     terms = utility_pod_spec(documents, writes=True)["affinity"]["podAntiAffinity"][REQUIRED]
@@ -50,7 +50,7 @@ def test_utility_pods_for_new_pvcs_inherit_the_anti_affinity_of_the_members() ->
 
 def test_bitnami_member_joins_without_its_script_and_keeps_the_original_template() -> None:
     """The script would remove the learner. Variables are used because arguments would replace the image's command."""
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     del documents.container["command"]
     documents.container["env"] = [
         {"name": "ETCD_ON_K8S", "value": "yes"},

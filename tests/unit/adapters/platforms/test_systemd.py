@@ -16,7 +16,7 @@ from etcd_dr.adapters.platforms.systemd import (
     resolve_launch,
 )
 from etcd_dr.errors import NodeDenied, NodeError, NodeFault
-from real.peers.node_of_files import NodeOfFiles
+from real.peers.stub_node import StubNode
 
 # Output of `systemctl show` in systemd 252 for Debian's etcd.
 DEBIAN = """\
@@ -129,12 +129,12 @@ def test_inspection_fails_with_the_last_error_line_of_systemctl(
     tmp_path: Path, failing_unit: str, message: str, error_type: type[NodeError]
 ) -> None:
     """A recovery must not continue if etcd or one of its clients may still be running."""
-    node = NodeOfFiles(tmp_path, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
-    node.answers(
+    node = StubNode(tmp_path, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
+    node.stub_program(
         "systemctl",
         f"case $* in *{failing_unit}) echo 'No systemd.' >&2; echo '{message}' >&2; exit 1 ;; esac\necho LoadState=loaded",
     )
     with pytest.raises(error_type, match=message) as raised:
-        node.unit_node().inspect(deadline=20)
+        node.systemd_node().inspect(deadline=20)
 
     assert raised.value.next_step

@@ -60,7 +60,7 @@ def level_of(pod: Any) -> str | None:
 
 
 def stop_member(api: PodApi) -> None:
-    api.documents.hold()
+    api.documents.block_scheduling()
     api.documents.make_pod("etcd-1")
 
 
@@ -234,14 +234,14 @@ def test_only_a_private_volume_on_an_selinux_node_requires_a_level(output: str, 
 def test_preflight_fails_if_streamed_data_is_truncated(api: PodApi, node: PodNode, has_pvc: bool) -> None:
     api.filter_input = lambda data: data[:30_000]
     if not has_pvc:
-        api.documents.lose_claim("etcd-1")
+        api.documents.delete_claim("etcd-1")
 
     with pytest.raises(NodeError, match="was incomplete or corrupted"):
         node.free_disk_bytes(deadline=DEADLINE)
 
 
 def test_preflight_of_a_member_without_a_pvc_uses_a_temporary_pod_without_volumes(api: PodApi, node: PodNode) -> None:
-    api.documents.lose_claim("etcd-1")
+    api.documents.delete_claim("etcd-1")
 
     free_bytes = node.free_disk_bytes(deadline=DEADLINE)
 
@@ -253,7 +253,7 @@ def test_preflight_of_a_member_without_a_pvc_uses_a_temporary_pod_without_volume
 @pytest.mark.parametrize("has_pvc", [True, False])
 def test_preflight_fails_if_the_members_need_a_port_forward_that_is_denied(api: PodApi, has_pvc: bool) -> None:
     if not has_pvc:
-        api.documents.lose_claim("etcd-1")
+        api.documents.delete_claim("etcd-1")
     with closing(
         StatefulSetControlPlane(api.client(), PodsSection(statefulset="shop/etcd"), CancellationSwitch())
     ) as pods:
@@ -279,7 +279,7 @@ def test_inspection_reports_the_liveness_probe_of_the_running_pod(api: PodApi, n
 
 
 def test_force_deletion_is_suggested_for_a_pod_that_does_not_terminate(api: PodApi) -> None:
-    api.documents.hold()
+    api.documents.block_scheduling()
     api.documents.pods["etcd-1"]["metadata"]["deletionTimestamp"] = "2026-08-20T03:00:00Z"
 
     with closing(api.client()) as client, pytest.raises(NodeFault) as raised:

@@ -30,7 +30,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.operator.logs import library_logs_as_events
 from fakes.blob_service import MODIFIED, BlobService, Response, failure, listing, serve_blobs, success, xml
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.context import fake_context
 from fakes.events import RecordingEvents
 from fakes.loopback import closed_port, listening, server_tls
@@ -241,7 +241,7 @@ def test_upload_with_a_failed_block_cannot_be_committed(service: BlobService, op
 def test_immutable_version_is_deleted_only_after_its_policy_expires(
     service: BlobService, open_store: OpenStore
 ) -> None:
-    until = MORNING.replace(microsecond=0) + timedelta(days=1)
+    until = START_TIME.replace(microsecond=0) + timedelta(days=1)
     properties = success(headers={"x-ms-immutability-policy-until-date": format_datetime(until, usegmt=True)})
     service.responses = [properties, properties, properties, success(202)]
     context = fake_context()
@@ -415,7 +415,7 @@ def test_identity_presigns_one_blob_with_a_user_delegation_key(
     query = dict(parse_qsl(urlsplit(presigned.url).query))
     assert presigned.url.startswith(f"{tls_service.endpoint}/backups/v1/data?")
     assert query.items() >= {"sp": "r", "sr": "b", "spr": "https", "skoid": "identity"}.items()
-    assert query["se"] == f"{MORNING + timedelta(seconds=60):%Y-%m-%dT%H:%M:%SZ}"
+    assert query["se"] == f"{START_TIME + timedelta(seconds=60):%Y-%m-%dT%H:%M:%SZ}"
     assert presigned.ca_bundle == tls_files.ca.read_text()
 
 

@@ -28,7 +28,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.context import Context
 from fakes.context import fake_context
-from fakes.etcd_section import authority_in
+from fakes.etcd_section import create_authority
 from fakes.gcs import Handler, ScriptedEndpoint, disconnect, error_response, json_response, scripted_endpoint
 from fakes.loopback import closed_port, server_tls
 from real.peers.gcs_server import SERVICE_ACCOUNT, issue_token, reply_json, write_service_account
@@ -349,7 +349,7 @@ def test_reports_a_rejected_tunnel_without_the_proxy_password(
 def test_trusts_a_private_ca_only_if_it_is_configured(
     open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    files = authority_in(tmp_path / "pki").issue("storage")
+    files = create_authority(tmp_path / "pki").issue("storage")
 
     with scripted_endpoint(json_response(OBJECT), tls=server_tls(files)) as server:
         store = open_store(endpoint=server.url, ca_file=files.ca)

@@ -48,7 +48,7 @@ def reject_after_delay(context: ssl.SSLContext, test_finished: threading.Event, 
     connection.sendall(outgoing.read())
 
 
-TRUSTED_CA = Authority.of_ten_years()
+TRUSTED_CA = Authority.generate()
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def port(tmp_path: Path) -> Iterator[int]:
 @pytest.mark.parametrize(
     ("signer", "valid_from", "reason"),
     [
-        pytest.param(Authority.of_ten_years(), None, "client-authority", id="signed by another CA"),
+        pytest.param(Authority.generate(), None, "client-authority", id="signed by another CA"),
         pytest.param(
             TRUSTED_CA,
             datetime.now(UTC) + timedelta(days=1),

@@ -61,7 +61,7 @@ def closed_address() -> Iterator[str]:
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> TalosNodes:
-    authority = Authority.of_ten_years()
+    authority = Authority.generate()
     client = authority.issue("", organizations=["os:reader"])
     file = write_talosconfig(
         tmp_path / "config", context="x", ca=authority.certificate, pair=client, endpoints=(), nodes=()

@@ -14,7 +14,7 @@ import pytest
 from etcd_dr.adapters.talos.node import GrpclibTalosNode, extract_kubeconfig, parse_clock_reading
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2
 from etcd_dr.errors import EtcdError
-from fakes.backup_files import tarred
+from fakes.backup_files import tar_archive
 
 MULTILINE_ERROR = "1 error occurred:\n\t* context deadline exceeded\n\n"
 SINGLE_LINE_ERROR = "1 error occurred: * context deadline exceeded"
@@ -132,7 +132,7 @@ def tar_header(name: str = "kubeconfig", *, size: int = len(KUBECONFIG), kind: b
 
 def complete_tar(*names: str) -> bytes:
     """Return a tar archive in which every file contains KUBECONFIG."""
-    return tarred(dict.fromkeys(names, KUBECONFIG))
+    return tar_archive(dict.fromkeys(names, KUBECONFIG))
 
 
 def compress(data: bytes) -> bytes:

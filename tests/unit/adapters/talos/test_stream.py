@@ -32,7 +32,7 @@ from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext
 from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError, MemberTimeout, StreamBroken
 from fakes.clock import FakeClock
 from fakes.loopback import server_tls
-from fakes.until import until
+from fakes.polling import eventually
 from real.peers.talos.pki import Authority
 
 HANG = None
@@ -69,7 +69,7 @@ def node() -> ScriptedNode:
 @pytest.fixture
 def connection(node: ScriptedNode, tmp_path: Path) -> Iterator[NodeConnection]:
     """Serve the node on loopback, and connect with the os:reader role."""
-    authority = Authority.of_ten_years()
+    authority = Authority.generate()
     server_pair = authority.issue("node", addresses=["127.0.0.1"])
     client_pair = authority.issue("", organizations=["os:reader"])
     tls = server_tls(server_pair.write(tmp_path, "node", ca=authority.certificate), "h2")
@@ -158,7 +158,7 @@ def test_slow_consumer_causes_backpressure_instead_of_a_timeout(
     with open_stream(connection) as stream:
         chunks = iter(stream)
         received = len(next(chunks).blob)
-        until(lambda: stream._queue.is_full)
+        eventually(lambda: stream._queue.is_full)
         advance_past_stall_deadline(clock, connection)
         sent_while_paused = node.sent_bytes
         received += sum(len(chunk.blob) for chunk in chunks)

@@ -18,8 +18,8 @@ from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, Latest, parse_time_selector
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import RevisionAmbiguous, UsageError
-from fakes.catalog import catalog_of, snapshot, trusting_catalog
-from fakes.change_log import compared
+from fakes.catalog import catalog_of, signature_checked_catalog, snapshot
+from fakes.change_log import with_log_comparison
 
 NOON = datetime(2026, 8, 20, 12, tzinfo=UTC)
 
@@ -41,9 +41,9 @@ SECOND = snapshot_at(60, 160)
 SEGMENTS = [segment(FIRST, 101 + start, 110 + start, start, start + 10) for start in range(0, 100, 10)]
 """One change per second, starting at the first snapshot."""
 BOTH = [FIRST, SECOND]
-MISMATCHED = [FIRST, compared(SECOND, FIRST, agrees=False)]
-OTHER_RECORDING_MISMATCH = compared(SECOND, FIRST, agrees=False, recording_base=SECOND)
-LATER_MISMATCH = compared(snapshot_at(90, 190), snapshot_at(30, 130), agrees=False, recording_base=FIRST)
+MISMATCHED = [FIRST, with_log_comparison(SECOND, FIRST, agrees=False)]
+OTHER_RECORDING_MISMATCH = with_log_comparison(SECOND, FIRST, agrees=False, recording_base=SECOND)
+LATER_MISMATCH = with_log_comparison(snapshot_at(90, 190), snapshot_at(30, 130), agrees=False, recording_base=FIRST)
 WITH_GAP = SEGMENTS[:3] + SEGMENTS[4:]
 LONG = [segment(FIRST, 99, 700, -1, 600)]
 SECOND_RECORDING = segment(SECOND, 161, 460, 60, 360)
@@ -104,7 +104,7 @@ def test_selects_the_base_snapshot_and_segments_for_a_revision(
     [
         pytest.param(SEGMENTS, MISMATCHED, 30, id="invalidated by a mismatched snapshot"),
         pytest.param(WITH_GAP, BOTH, 45, id="after a missing segment"),
-        pytest.param(SEGMENTS, trusting_catalog(FIRST).snapshots, 50, id="snapshot has no trusted signature"),
+        pytest.param(SEGMENTS, signature_checked_catalog(FIRST).snapshots, 50, id="snapshot has no trusted signature"),
     ],
 )
 def test_uncovered_time_has_no_restore_point(segments: list[Segment], snapshots: list[Snapshot], second: int) -> None:
@@ -189,11 +189,11 @@ def recorded_histories(draw: st.DrawFn) -> tuple[list[int], list[Snapshot], list
     for second in sorted(draw(st.sets(st.integers(2, 299), max_size=4))):
         late = draw(st.integers(0, 2))  # A snapshot includes writes made while it was starting.
         current = snapshot_at(
-            second, revision_at(second + late), state=draw(st.sampled_from(["proven", "proven", "damaged"]))
+            second, revision_at(second + late), state=draw(st.sampled_from(["verified", "verified", "damaged"]))
         )
         agrees = draw(st.sampled_from([True, True, True, False]))
         if draw(st.booleans()):
-            current = compared(current, snapshots[-1], recording_base=first, agrees=agrees)
+            current = with_log_comparison(current, snapshots[-1], recording_base=first, agrees=agrees)
             invalid_revisions |= set() if agrees else set(range(before + 1, revision_of(current) + 1))
         snapshots.append(current)
         before = revision_of(current)

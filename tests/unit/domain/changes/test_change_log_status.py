@@ -36,8 +36,8 @@ from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.manifest import LatePeriod
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
-from fakes.catalog import catalog_of, moment, snapshot
-from fakes.change_log import RECORDING_ENABLED, changes_known, compared, segment
+from fakes.catalog import catalog_of, snapshot, utc_time
+from fakes.change_log import RECORDING_ENABLED, make_change_log_status, segment, with_log_comparison
 
 SECOND = timedelta(seconds=1)
 MINUTE = timedelta(minutes=1)
@@ -48,7 +48,7 @@ SNAPSHOT_0400 = snapshot("2026-08-20 04:00", minutes=1)
 
 
 def at(time: str, *, day: int = 20) -> datetime:
-    return moment(f"2026-08-{day} {time}")
+    return utc_time(f"2026-08-{day} {time}")
 
 
 def recorder_state(until: str, base: Snapshot = SNAPSHOT_0300, **options: Any) -> RecordingState:
@@ -62,13 +62,13 @@ HOURLY = [
     segment(SNAPSHOT_0300, since=at(start), until=at(end))
     for start, end in pairwise(("03:00", "04:00", "05:00", "05:30"))
 ]
-MISMATCHED_0500 = compared(snapshot(at("05:00")), SNAPSHOT_0400, agrees=False, recording_base=SNAPSHOT_0300)
+MISMATCHED_0500 = with_log_comparison(snapshot(at("05:00")), SNAPSHOT_0400, agrees=False, recording_base=SNAPSHOT_0300)
 
 
 def status_at(
     now: str, segments: list[Segment] = HALF_AN_HOUR, *later: Snapshot, day: int = 20, **options: Any
 ) -> ChangeLogStatus:
-    return changes_known(ChangeLog.of(segments), SNAPSHOT_0300, *later, now=at(now, day=day), **options)
+    return make_change_log_status(ChangeLog.of(segments), SNAPSHOT_0300, *later, now=at(now, day=day), **options)
 
 
 @pytest.mark.parametrize(
@@ -243,7 +243,7 @@ def history(
     now: datetime, segments: list[Segment], *later: Snapshot, days: int = 1, monitored_since: datetime | None = None
 ) -> RpoHistory:
     objectives = Objectives(rpo=MINUTE, rpo_share=0.99, window=days * DAY)
-    changes = changes_known(ChangeLog.of(segments), SNAPSHOT_0300, *later, now=now) if segments else None
+    changes = make_change_log_status(ChangeLog.of(segments), SNAPSHOT_0300, *later, now=now) if segments else None
     return evaluate_objectives(
         catalog_of(SNAPSHOT_0300, *later),
         objectives,
@@ -272,7 +272,9 @@ def test_rpo_history_counts_only_the_gap_in_the_log_as_missed() -> None:
 
 def test_rpo_history_counts_a_store_outage_as_missed() -> None:
     """The segments were uploaded late, so the log has no gap. The next snapshot records the delay."""
-    next_snapshot = compared(SNAPSHOT_0400, SNAPSHOT_0300, late=(LatePeriod(since=at("03:10"), until=at("03:20")),))
+    next_snapshot = with_log_comparison(
+        SNAPSHOT_0400, SNAPSHOT_0300, late=(LatePeriod(since=at("03:10"), until=at("03:20")),)
+    )
 
     past = history(at("05:00"), [segment(SNAPSHOT_0300, until=at("05:00"))], next_snapshot, monitored_since=at("03:00"))
 
@@ -286,7 +288,7 @@ def test_rpo_history_counts_the_period_of_a_pruned_log_as_unknown() -> None:
     later = snapshot(at("04:00", day=28))
     now = at("05:00", day=28)
 
-    past = history(now, [segment(later, until=now)], compared(SNAPSHOT_0400, SNAPSHOT_0300), later, days=30)
+    past = history(now, [segment(later, until=now)], with_log_comparison(SNAPSHOT_0400, SNAPSHOT_0300), later, days=30)
 
     assert past.unknown == at("05:00", day=21) - at("04:01")
     assert past.missed == later.taken_at - at("05:00", day=21)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from etcd_dr.domain.changes.comparison import POSITION_COLUMN, RECORD_COLUMN, FingerprintBlock, merge_blocks
 from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload, revision_key
 from etcd_dr.domain.protobuf import MalformedProtobuf, encode_field
-from fakes.objects import message
+from fakes.objects import protobuf_message
 
 # Protobuf field numbers in a payload.
 LEASE = 100
@@ -30,7 +30,7 @@ def payload_of(revisions: Revisions) -> bytes:
         if has_lease:
             writer.add_lease(number + 1, 3600)
         encoded = [
-            message(_1=[1] * is_deletion, _2=message(_1=key, _3=70, _5=[] if is_deletion else value))
+            protobuf_message(_1=[1] * is_deletion, _2=protobuf_message(_1=key, _3=70, _5=[] if is_deletion else value))
             for is_deletion, key, value in events
         ]
         writer.add_revision(encoded, received_ms=1 + number // 3)
@@ -43,7 +43,7 @@ def test_parsed_keys_and_records_match_the_etcd_storage_format(revisions: Revisi
     expected = []
     for revision, (events, _) in enumerate(revisions, start=50):
         for sub, (is_deletion, key, value) in enumerate(events):
-            record = message(_1=key) if is_deletion else message(_1=key, _3=70, _5=value)
+            record = protobuf_message(_1=key) if is_deletion else protobuf_message(_1=key, _3=70, _5=value)
             expected += [revision_key(revision, sub << 1 | is_deletion), record]
 
     changes = parse_payload(payload_of(revisions), 50)
@@ -66,7 +66,7 @@ def test_rejects_empty_events_before_allocating_memory_for_them(monkeypatch: pyt
     assert peak < 80 << 15
 
 
-ONE_EVENT = message(_11=message(_2=message(_1="k")))
+ONE_EVENT = protobuf_message(_11=protobuf_message(_2=protobuf_message(_1="k")))
 
 
 @pytest.mark.parametrize(
@@ -74,9 +74,11 @@ ONE_EVENT = message(_11=message(_2=message(_1="k")))
     [
         pytest.param(b"\x5a" + b"\xff" * 9 + b"\x01", id="an event of 2^64 bytes"),
         pytest.param(b"\x5a", id="an event without a length"),
-        pytest.param(message(_102=2) + ONE_EVENT, id="revision with one of two events"),
-        pytest.param(message(_102=2) + ONE_EVENT + message(_102=2) + ONE_EVENT * 2, id="nested revision"),
-        pytest.param(message(_102=1 << 63) + ONE_EVENT, id="revision with one of 2^63 events"),
+        pytest.param(protobuf_message(_102=2) + ONE_EVENT, id="revision with one of two events"),
+        pytest.param(
+            protobuf_message(_102=2) + ONE_EVENT + protobuf_message(_102=2) + ONE_EVENT * 2, id="nested revision"
+        ),
+        pytest.param(protobuf_message(_102=1 << 63) + ONE_EVENT, id="revision with one of 2^63 events"),
     ],
 )
 def test_rejects_an_incomplete_payload(payload: bytes) -> None:

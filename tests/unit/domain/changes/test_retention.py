@@ -14,10 +14,10 @@ from etcd_dr.domain.changes.retention import RetainedLog, redundant_segments, re
 from etcd_dr.domain.retention.policy import RetentionPlan, RetentionPolicy, RetentionReasonCode, decide_retention
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalog import State, catalog_of, moment, snapshot
-from fakes.change_log import compared
+from fakes.catalog import State, catalog_of, snapshot, utc_time
+from fakes.change_log import with_log_comparison
 
-NOW = moment("2026-08-20 12:00")
+NOW = utc_time("2026-08-20 12:00")
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)
 KEEP = 3 * DAY
@@ -74,7 +74,7 @@ def test_keeps_one_base_snapshot_per_day_and_one_at_the_start_of_the_window() ->
         "19 23h",
         "20 12h",
     ]
-    assert remaining.segments[0].name.until == moment("2026-08-17 12:00")
+    assert remaining.segments[0].name.until == utc_time("2026-08-17 12:00")
     reasons = [reason for decision in plan.kept[:2] for reason in decision.reasons]
     assert [reason.code for reason in reasons] == [RetentionReasonCode.CHANGES] * 2
     assert "point-in-time recovery since 2026-08-17 12:00" in str(reasons[0])
@@ -83,7 +83,9 @@ def test_keeps_one_base_snapshot_per_day_and_one_at_the_start_of_the_window() ->
 def test_period_invalidated_by_a_damaged_snapshot_stays_invalid() -> None:
     """The manifest records the mismatch, so it matters even if the snapshot's data is damaged."""
     first, *others = hourly_snapshots(1)
-    mismatched = compared(snapshot(others[3].taken_at, state="damaged"), others[2], agrees=False, recording_base=first)
+    mismatched = with_log_comparison(
+        snapshot(others[3].taken_at, state="damaged"), others[2], agrees=False, recording_base=first
+    )
     before = Backups((first, *others[:3], mismatched, *others[4:]), tuple(segments_after(first, until=NOW)))
     half_past = others[2].taken_at + HOUR / 2
 
@@ -129,7 +131,7 @@ def test_removes_segments_without_a_base_snapshot_after_a_day() -> None:
 
 def test_removes_no_segments_if_no_snapshot_is_verified() -> None:
     """As for snapshots, retention cannot determine which data is needed until a snapshot is verified."""
-    unverified = snapshot(NOW - 30 * DAY, state="unproven")
+    unverified = snapshot(NOW - 30 * DAY, state="unverified")
 
     assert not removable_segments(segments_after(unverified, until=NOW), [unverified], keep=KEEP)
 
@@ -152,7 +154,7 @@ class Recording:
     missing_index: int
 
 
-STATES = st.sampled_from(["proven", "proven", "unproven", "damaged"])
+STATES = st.sampled_from(["verified", "verified", "unverified", "damaged"])
 SNAPSHOTS = st.dictionaries(st.integers(0, 32), st.tuples(STATES, st.sampled_from([0, 0, 5])), min_size=2, max_size=7)
 """Maps a six-hour slot to the snapshot's state and the delay in seconds before the member sent it."""
 RECORDINGS = st.lists(
@@ -165,7 +167,7 @@ POLICIES = st.builds(RetentionPolicy, keep_last=st.integers(0, 2), keep_daily=st
 
 @given(SNAPSHOTS, RECORDINGS, POLICIES)
 @example(  # The log ends exactly at the start of the retention period.
-    dict.fromkeys([3, 5, 32], ("proven", 0)), [Recording(0, 102, 12, 0)], RetentionPolicy(keep_last=1)
+    dict.fromkeys([3, 5, 32], ("verified", 0)), [Recording(0, 102, 12, 0)], RetentionPolicy(keep_last=1)
 )
 def test_retention_preserves_recent_restore_points_and_is_idempotent(
     snapshot_specs: dict[int, tuple[State, int]], recordings: list[Recording], policy: RetentionPolicy

@@ -22,8 +22,8 @@ from etcd_dr.domain.backup_names import (
     time_in_name,
 )
 from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, FileKind, detect_file_kind
-from fakes.backup_files import zipped
-from fakes.catalog import moment
+from fakes.backup_files import zip_archive
+from fakes.catalog import utc_time
 
 ISO = "2023-08-20T10:00:00Z"
 UNIX = 1692525600
@@ -43,7 +43,7 @@ NAMES_BY_PLATFORM = {
 def test_time_and_platform_are_read_from_the_names_of_known_tools(platform: str) -> None:
     for facts in map(parse_backup_name, NAMES_BY_PLATFORM[platform]):
         assert facts.platform == platform
-        assert facts.taken_at == moment("2023-08-20 10:00")
+        assert facts.taken_at == utc_time("2023-08-20 10:00")
         assert facts.unusable_reason == ""
 
 
@@ -61,9 +61,9 @@ def test_time_in_the_file_name_overrides_the_directory_name() -> None:
     in_folder = parse_backup_name("/backups/2023-08-20/etcd.db")
     in_name = parse_backup_name("/2020-01-01/2023-08-20_100000.db")
 
-    assert (in_folder.taken_at, in_folder.is_approximate) == (moment("2023-08-20"), True)
+    assert (in_folder.taken_at, in_folder.is_approximate) == (utc_time("2023-08-20"), True)
     assert "directory name" in in_folder.assumption
-    assert (in_name.taken_at, in_name.is_approximate) == (moment("2023-08-20 10:00"), False)
+    assert (in_name.taken_at, in_name.is_approximate) == (utc_time("2023-08-20 10:00"), False)
 
 
 @pytest.mark.parametrize(
@@ -110,13 +110,13 @@ def test_unusable_file_has_a_reason_and_advice(names: list[str]) -> None:
 )
 def test_parses_an_exact_time_in_any_common_format(names: list[str]) -> None:
     for parsed in map(time_in_name, names):
-        assert (parsed.timestamp, parsed.assumption) == (moment("2020-10-15 15:35:35"), "")
+        assert (parsed.timestamp, parsed.assumption) == (utc_time("2020-10-15 15:35:35"), "")
 
 
 def test_parses_the_unix_minutes_in_a_cronjob_pod_name() -> None:
     parsed = time_in_name("etcd-backup-26712935-x7k2p.db")
 
-    assert (parsed.timestamp, parsed.assumption) == (moment("2020-10-15 15:35"), "")
+    assert (parsed.timestamp, parsed.assumption) == (utc_time("2020-10-15 15:35"), "")
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_parses_the_unix_minutes_in_a_cronjob_pod_name() -> None:
 )
 def test_time_without_a_zone_is_assumed_to_be_utc(names: list[str], is_date_only: bool) -> None:
     for parsed in map(time_in_name, names):
-        assert parsed.timestamp == moment("2024-01-31" if is_date_only else "2024-01-31 03:00")
+        assert parsed.timestamp == utc_time("2024-01-31" if is_date_only else "2024-01-31 03:00")
         assert parsed.is_date_only is is_date_only
         assert "UTC" in parsed.assumption
 
@@ -194,8 +194,8 @@ def test_partial_date_matches_only_compatible_days(name: str, matching_days: lis
     """This reveals a modification time that belongs to a later copy of the backup."""
     partial_date = partial_date_in_name(name)
 
-    assert all(partial_date.matches(moment(day)) for day in matching_days)
-    assert not partial_date.matches(moment(other_day))
+    assert all(partial_date.matches(utc_time(day)) for day in matching_days)
+    assert not partial_date.matches(utc_time(other_day))
 
 
 def test_does_not_mistake_other_names_for_a_partial_date() -> None:
@@ -225,7 +225,7 @@ def test_does_not_mistake_other_names_for_a_partial_date() -> None:
 def test_parses_a_time_from_directory_names(path: str, taken_at: str | None) -> None:
     parsed = time_in_folders(path.split("/") if path else [])
 
-    assert (parsed and parsed.timestamp) == (taken_at and moment(taken_at))
+    assert (parsed and parsed.timestamp) == (taken_at and utc_time(taken_at))
 
 
 def test_removes_copy_markers_from_a_name() -> None:
@@ -291,7 +291,7 @@ LAYERS = {
     FileFormat.ZLIB: [zlib.compress(b"x" * 99, level) for level in (1, 6, 9)],
     FileFormat.XZ: [lzma.compress(b"x" * 99, preset=0)],
     FileFormat.BZIP2: [bz2.compress(b"x" * 99), bz2.compress(b"")],
-    FileFormat.ZIP: [zipped({"db": b"x"})],
+    FileFormat.ZIP: [zip_archive({"db": b"x"})],
     FileFormat.AGE: [pyrage.encrypt(b"x", [KEY]), pyrage.encrypt(b"x", [KEY], armored=True)],
 }
 

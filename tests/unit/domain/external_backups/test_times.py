@@ -18,21 +18,21 @@ from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation, TopologyMe
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotDamaged, TimeUnknown
 from etcd_dr.workflows.external_backups.import_file import newest_time_in
-from fakes.catalog import catalog_of, moment, snapshot
+from fakes.catalog import catalog_of, snapshot, utc_time
 from fakes.etcd_database import EtcdDatabase
 
-NOW = moment("2026-08-20 12:00")
-EXACT = ParsedBackupName(taken_at=moment("2023-08-20 10:00"))
-NO_ZONE = ParsedBackupName(taken_at=moment("2023-08-20 10:00"), assumption="the node's time zone is UTC")
+NOW = utc_time("2026-08-20 12:00")
+EXACT = ParsedBackupName(taken_at=utc_time("2023-08-20 10:00"))
+NO_ZONE = ParsedBackupName(taken_at=utc_time("2023-08-20 10:00"), assumption="the node's time zone is UTC")
 FOLDER = ParsedBackupName(
-    taken_at=moment("2026-08-20"), assumption="the directory name contains the backup date", is_approximate=True
+    taken_at=utc_time("2026-08-20"), assumption="the directory name contains the backup date", is_approximate=True
 )
 NO_DATE = ParsedBackupName()
 PARTIAL_DATE = ParsedBackupName(partial_date=partial_date_in_name("etcd-04-05-2024.db"))
 FUTURE = NOW + timedelta(seconds=1)
-MAY = moment("2024-05-04 03:00")
-DATABASE_TIME = moment("2023-08-20 09:59")
-MODIFIED_AT = moment("2026-08-20 11:59")
+MAY = utc_time("2024-05-04 03:00")
+DATABASE_TIME = utc_time("2023-08-20 09:59")
+MODIFIED_AT = utc_time("2026-08-20 11:59")
 
 
 def make_evidence(
@@ -88,7 +88,7 @@ def catalog_with(revisions: dict[str, int]) -> Catalog:
             id="exact name despite a revision regression",
         ),
         pytest.param(
-            make_evidence(ParsedBackupName(taken_at=moment("2036-01-01")), DATABASE_TIME),
+            make_evidence(ParsedBackupName(taken_at=utc_time("2036-01-01")), DATABASE_TIME),
             {},
             DATABASE_TIME,
             "database",
@@ -151,7 +151,7 @@ def test_adjusts_an_approximate_time_to_match_the_revision_order(name: ParsedBac
 
     time = determine_imported_time(make_evidence(name), catalog, now=NOW)
 
-    assert (time.taken_at, time.origin) == (moment("2026-08-19 22:59:59"), "name")
+    assert (time.taken_at, time.origin) == (utc_time("2026-08-19 22:59:59"), "name")
     assert str(catalog.snapshots[1].id) in time.warnings[0]
 
 
@@ -181,7 +181,7 @@ def test_backup_is_not_foreign_if_either_member_list_is_unknown() -> None:
     assert not catalog_of(snapshot_with_members(member())).shares_no_member_with(())
 
 
-TAKEN = moment("2020-10-15 15:35:35")
+TAKEN = utc_time("2020-10-15 15:35:35")
 
 
 def stored(body: bytes) -> bytes:
@@ -201,7 +201,7 @@ def event(last: datetime) -> bytes:
 
 def database_with(directory: Path, *records: tuple[bytes, bytes], others: int = 50) -> Path:
     """Write a database with these records among others, in order."""
-    database = EtcdDatabase.of_keys(others)
+    database = EtcdDatabase.with_keys(others)
     for key, value in records:
         database.put(key, value)
         database.put(b"/registry/pods/default/web", b"k8s\0 /events/ and /leases/ in a value mean nothing")
@@ -239,7 +239,7 @@ def test_skips_encrypted_and_unparsable_objects(tmp_path: Path) -> None:
 def test_uses_the_newest_plausible_time_in_the_database(tmp_path: Path) -> None:
     """One node with a wrong clock must not make a backup appear newer."""
     key = b"/registry/leases/kube-node-lease/cp%d"
-    times = (moment("2020-10-15 15:30"), TAKEN, moment("2036-01-01"), moment("1970-01-02"))
+    times = (utc_time("2020-10-15 15:30"), TAKEN, utc_time("2036-01-01"), utc_time("1970-01-02"))
     path = database_with(tmp_path, *((key % number, lease(at)) for number, at in enumerate(times)))
 
     assert newest_time_in(path, now=NOW) == TAKEN
@@ -272,7 +272,7 @@ def external_backup(name: str, *, hours_ago: int, member: str = "srv-1") -> Snap
 )
 def test_date_in_a_name_is_combined_with_the_modification_time(name: str, hour: int) -> None:
     """`etcd-$(date +%F).db` is dated at midnight only if it was copied later. A backup is never newer than its file."""
-    assert ListedBackupFile(name, 9, moment("2026-08-20 03:00")).taken_at.hour == hour
+    assert ListedBackupFile(name, 9, utc_time("2026-08-20 03:00")).taken_at.hour == hour
 
 
 @pytest.mark.parametrize("hours_ahead", [-8, -2.5, 0, 1, 5.5, 13.75])
@@ -292,7 +292,7 @@ def test_infers_the_time_zone_from_a_constant_offset_between_names_and_mtimes(
 @pytest.mark.parametrize("is_copy", [False, True])
 def test_mtime_on_the_next_utc_day_is_used_unless_all_files_were_copied(name: str, is_copy: bool) -> None:
     """21:00 in Los Angeles is already the next day in UTC."""
-    days = [moment("2026-08-30 00:00") + 24 * HOUR * index for index in range(4)]
+    days = [utc_time("2026-08-30 00:00") + 24 * HOUR * index for index in range(4)]
     mtimes = [(days[-1] if is_copy else day) + 29 * HOUR for day in days]
     files = [ListedBackupFile(name.format(day), 9, mtime) for day, mtime in zip(days, mtimes, strict=True)]
 

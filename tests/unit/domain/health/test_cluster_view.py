@@ -12,7 +12,16 @@ from etcd_dr.domain.health.report import member_rows
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import EndpointObservation, MemberMetrics, ProbeResult
 from etcd_dr.domain.members.urls import same_host_port
-from fakes.observations import CLUSTER_ID, REFUSED, all_list, endpoint_of, healthy, member_id, row, silent
+from fakes.observations import (
+    CLUSTER_ID,
+    REFUSED,
+    endpoint_of,
+    healthy,
+    member_id,
+    member_list_entry,
+    with_member_list,
+    with_unreachable,
+)
 
 M1, M2, M3 = map(endpoint_of, ("m1", "m2", "m3"))
 
@@ -71,8 +80,8 @@ def test_member_bootstrapped_again_with_its_old_ids_is_foreign() -> None:
 
 
 def test_unreachable_endpoint_is_matched_only_to_a_member_that_advertises_it() -> None:
-    view = ClusterView.of(silent(healthy(), "m3"))
-    empty = ClusterView.of(silent(healthy(), "m1", "m2", "m3"))
+    view = ClusterView.of(with_unreachable(healthy(), "m3"))
+    empty = ClusterView.of(with_unreachable(healthy(), "m1", "m2", "m3"))
 
     assert view.listed[2].observation is None
     assert [observed.endpoint for observed in view.listed[2].failed_endpoints] == [M3]
@@ -106,7 +115,7 @@ def unreachable_endpoint(url: str, *addresses: str) -> EndpointObservation:
 
 def unreachable_rows(*unreachable: EndpointObservation, listed: tuple[Member, ...]) -> list[tuple[str, str | None]]:
     """Return the label and endpoint of each unreachable row. Only m1 responds, and it lists itself and `listed`."""
-    observation = all_list(healthy(1), row("m1"), *listed)
+    observation = with_member_list(healthy(1), member_list_entry("m1"), *listed)
     observation = replace(observation, endpoints=(*observation.endpoints, *unreachable))
     return [
         (member.label, member.endpoint)
@@ -158,7 +167,7 @@ def test_member_that_advertises_a_dns_name_is_matched_to_its_ip_address() -> Non
     configured = unreachable_endpoint("https://10.0.0.3:2379")
     own = replace(unreachable_endpoint(M3, "10.0.0.3"), is_configured=False)
 
-    assert unreachable_rows(configured, own, listed=(row("m3"),)) == [("m3", configured.endpoint)]
+    assert unreachable_rows(configured, own, listed=(member_list_entry("m3"),)) == [("m3", configured.endpoint)]
 
 
 def test_ambiguous_endpoint_gets_its_own_row() -> None:

@@ -18,7 +18,7 @@ from etcd_dr.domain.members.quorum import (
     may_be_electing,
 )
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
-from fakes.observations import all_bent, healthy, member_id, row
+from fakes.observations import healthy, member_id, member_list_entry, with_all_responses
 
 
 @st.composite
@@ -178,7 +178,7 @@ def test_learners_do_not_count_toward_quorum() -> None:
 
 def test_unstarted_voter_increases_the_quorum_size() -> None:
     health = HealthCheckBuilder(voters=1)
-    unstarted = row("m2", has_started=False)
+    unstarted = member_list_entry("m2", has_started=False)
     health.set_member_list("m1", voters=["m1"], extra=unstarted)
     health.lose_quorum()
 
@@ -327,7 +327,7 @@ def test_unknown_quorum_suggests_checking_the_containers() -> None:
 
 
 def test_status_responses_alone_do_not_confirm_quorum() -> None:
-    observation = all_bent(healthy(), quorum_read=NOT_PROBED)
+    observation = with_all_responses(healthy(), quorum_read=NOT_PROBED)
 
     assert evaluate_quorum(ClusterView.of(observation)).verdict is QuorumVerdict.CANNOT_TELL
 

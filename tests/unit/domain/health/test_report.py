@@ -16,9 +16,9 @@ from etcd_dr.domain.health.report import MemberRole
 from etcd_dr.domain.members.observation import CertificateRole, Observation
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import ConfigError
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.health_report import health_report
-from fakes.observations import all_list, healthy, row, silent, without_quorum
+from fakes.observations import healthy, member_list_entry, with_member_list, with_unreachable, without_quorum
 
 
 @pytest.mark.parametrize(
@@ -26,9 +26,9 @@ from fakes.observations import all_list, healthy, row, silent, without_quorum
     [
         pytest.param(healthy(), Severity.OK, 0, id="ok"),
         pytest.param(healthy(voters=1), Severity.INFO, 0, id="info"),
-        pytest.param(silent(healthy(), "m2"), Severity.WARNING, 1, id="warning"),
-        pytest.param(silent(healthy(), "m1", "m2", "m3"), Severity.UNKNOWN, 3, id="unknown"),
-        pytest.param(without_quorum(silent(healthy(), "m2", "m3")), Severity.CRITICAL, 2, id="critical"),
+        pytest.param(with_unreachable(healthy(), "m2"), Severity.WARNING, 1, id="warning"),
+        pytest.param(with_unreachable(healthy(), "m1", "m2", "m3"), Severity.UNKNOWN, 3, id="unknown"),
+        pytest.param(without_quorum(with_unreachable(healthy(), "m2", "m3")), Severity.CRITICAL, 2, id="critical"),
     ],
 )
 def test_exit_status_follows_the_nagios_convention(
@@ -144,7 +144,7 @@ def test_document_lists_every_certificate_and_uses_utc_timestamps() -> None:
     health = HealthCheckBuilder()
     health.add_local_certificate(CertificateRole.CLIENT, days_left=1)
     health.add_local_certificate(CertificateRole.CA, days_left=3000)
-    observation = replace(health.observation, taken_at=MORNING + timedelta(milliseconds=250))
+    observation = replace(health.observation, taken_at=START_TIME + timedelta(milliseconds=250))
 
     document = HealthDocument.of(health_report(observation, cluster="prod")).to_dict()
 
@@ -155,11 +155,17 @@ def test_document_lists_every_certificate_and_uses_utc_timestamps() -> None:
 
 
 def test_member_rows_distinguish_every_role() -> None:
-    listed = (row("m1"), row("m2"), row("m3"), row("m5", is_learner=True), row("m6", has_started=False))
+    listed = (
+        member_list_entry("m1"),
+        member_list_entry("m2"),
+        member_list_entry("m3"),
+        member_list_entry("m5", is_learner=True),
+        member_list_entry("m6", has_started=False),
+    )
     health = HealthCheckBuilder(voters=4, learners=1)
     health.make_unreachable("m3")
 
-    report = health_report(all_list(health.observation, *listed), cluster="prod")
+    report = health_report(with_member_list(health.observation, *listed), cluster="prod")
 
     assert {member.label: member.role for member in report.members} == {
         "m1": MemberRole.LEADER,
@@ -182,7 +188,7 @@ def test_member_rows_include_quota_lag_expiry_and_unprobed_members() -> None:
     assert lagging.revision_lag == 10
     assert lagging.applied_lag == 10
     assert lagging.db_quota_bytes == 2 << 30
-    assert lagging.certificate_not_after == MORNING + timedelta(days=3)
+    assert lagging.certificate_not_after == START_TIME + timedelta(days=3)
     assert unprobed.label == "m3"
     assert unprobed.is_reachable is False
     assert unprobed.is_configured is False
@@ -191,12 +197,12 @@ def test_member_rows_include_quota_lag_expiry_and_unprobed_members() -> None:
 
 def test_loopback_only_members_are_not_reported_as_unreachable() -> None:
     """On k0s, all members advertise the same loopback address."""
-    listed = (replace(row(name), client_urls=("https://127.0.0.1:2379",)) for name in ("m1", "m2", "m3"))
+    listed = (replace(member_list_entry(name), client_urls=("https://127.0.0.1:2379",)) for name in ("m1", "m2", "m3"))
     health = HealthCheckBuilder()
     health.remove_endpoint("m2")
     health.remove_endpoint("m3")
 
-    report = health_report(all_list(health.observation, *listed), cluster="prod")
+    report = health_report(with_member_list(health.observation, *listed), cluster="prod")
 
     assert outlines(report.findings) == [info("member.unwatched")]
     assert [member.was_queried for member in report.members] == [True, False, False]

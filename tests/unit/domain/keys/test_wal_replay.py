@@ -58,7 +58,7 @@ class ModelStore:
         """Replay the WAL from the given request, using a database that was just compacted."""
         file = MemberLogFile()
         file.add(*self.requests[first_request:])
-        raw = file.sealed()
+        raw = file.committed_bytes()
         requests = [parse_wal_request(raw, start, end, base=0) for _, start, end in parse_wal_file(raw).entries]
         writes = [request for request in requests if request is not None]
         revisions = {(key, hash(value)): revision for key, (revision, value, _) in self._live_keys.items()}

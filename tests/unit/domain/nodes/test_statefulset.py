@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.nodes.statefulset import StatefulSet
-from fakes.statefulset import SetDocuments
+from fakes.statefulset import StatefulSetDocuments
 
 VALUES = {("configMap", "state"): {"A": "$(POD)", "B": "map"}, ("secret", "keys"): {"word": "secret"}}
 ENV_FROM = [{"configMapRef": {"name": "state"}}, {"secretRef": {"name": "keys"}, "prefix": "S_"}]
@@ -49,7 +49,7 @@ POD_INDEX = {"fieldRef": {"fieldPath": "metadata.labels['apps.kubernetes.io/pod-
 def test_arguments_are_resolved_or_marked_as_uncertain(
     command: list[str], variable: dict[str, Any], arguments: list[str] | None
 ) -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.container.update(command=command, envFrom=ENV_FROM)
     if variable:
         documents.container["env"].append({"name": "B", **variable})

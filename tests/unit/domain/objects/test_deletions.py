@@ -26,9 +26,9 @@ from etcd_dr.domain.objects.inventory import (
     rank_affected_namespaces,
 )
 from etcd_dr.domain.objects.resources import ApiResource
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.etcd_history import key_value
-from fakes.objects import document, entry
+from fakes.objects import document, etcd_entry
 
 CONFIG_MAP = "ConfigMap/a"
 NAMESPACE = "Namespace/shop"
@@ -36,7 +36,7 @@ CRD = "CustomResourceDefinition/widgets.example.com"
 
 
 def timestamp(seconds: int) -> str:
-    return f"{MORNING + timedelta(seconds=seconds):%Y-%m-%dT%H:%M:%SZ}"
+    return f"{START_TIME + timedelta(seconds=seconds):%Y-%m-%dT%H:%M:%SZ}"
 
 
 class WriteHistory:
@@ -46,10 +46,10 @@ class WriteHistory:
         self._versions: list[KeyVersion] = []
 
     def create(self, reference: str, **fields: object) -> int:
-        return self._put(*entry(reference, **fields), version=1)
+        return self._put(*etcd_entry(reference, **fields), version=1)
 
     def update(self, reference: str, **fields: object) -> int:
-        return self._put(*entry(reference, **fields), version=2)
+        return self._put(*etcd_entry(reference, **fields), version=2)
 
     def mark_terminating(self, reference: str, *, seconds: int = 0) -> int:
         return self.update(reference, deletionTimestamp=timestamp(seconds))
@@ -59,14 +59,14 @@ class WriteHistory:
 
     def delete(self, reference: str, **fields: object) -> int:
         revision = len(self._versions) + 1
-        self._versions.append(KeyVersion(entry(reference, **fields)[0], revision, None))
+        self._versions.append(KeyVersion(etcd_entry(reference, **fields)[0], revision, None))
         return revision
 
     def find_deletions(self) -> RecentDeletions:
         return find_recent_deletions(reversed(self._versions))
 
     def deletion_of(self, reference: str) -> ObjectDeletion:
-        return self.find_deletions().deletions[entry(reference)[0]]
+        return self.find_deletions().deletions[etcd_entry(reference)[0]]
 
     def _put(self, key: bytes, value: bytes, *, version: int) -> int:
         revision = len(self._versions) + 1
@@ -189,14 +189,14 @@ def test_deletion_time_comes_from_the_next_lease_renewal(history: WriteHistory) 
     history.delete(CONFIG_MAP)
     history.renew_lease(seconds=10)
 
-    assert history.deletion_of(CONFIG_MAP).at == MORNING + timedelta(seconds=10)
+    assert history.deletion_of(CONFIG_MAP).at == START_TIME + timedelta(seconds=10)
 
 
 def test_deletion_time_comes_from_the_next_creation_if_no_lease_is_renewed(history: WriteHistory) -> None:
     history.delete(CONFIG_MAP)
     history.create("ConfigMap/b", creationTimestamp=timestamp(0))
 
-    assert history.deletion_of(CONFIG_MAP).at == MORNING
+    assert history.deletion_of(CONFIG_MAP).at == START_TIME
 
 
 def test_deletion_time_ignores_the_old_timestamp_of_a_stuck_namespace(history: WriteHistory) -> None:
@@ -205,7 +205,7 @@ def test_deletion_time_ignores_the_old_timestamp_of_a_stuck_namespace(history: W
     history.mark_terminating(NAMESPACE, seconds=-18000)
     history.renew_lease(seconds=10)
 
-    assert history.deletion_of(CONFIG_MAP).at == MORNING + timedelta(seconds=10)
+    assert history.deletion_of(CONFIG_MAP).at == START_TIME + timedelta(seconds=10)
 
 
 def test_deletion_time_is_unknown_if_no_write_has_a_timestamp(history: WriteHistory) -> None:
@@ -244,7 +244,7 @@ def counts_of(*groups: Objects, encrypted: bool = False) -> ObjectCounts:
     live = []
     for group in groups:
         for name in names[: group.count]:
-            key, value = entry(group.kind, name=name, namespace=group.namespace, prefix=group.prefix)
+            key, value = etcd_entry(group.kind, name=name, namespace=group.namespace, prefix=group.prefix)
             record = key_value(key, create=2, mod=2, version=1, value=b"k8s:enc:aescbc:v1:k:x" if encrypted else value)
             live.append((key, memoryview(record)))
     return count_objects(live)
@@ -342,8 +342,8 @@ def test_namespace_that_several_clusters_lost_counts_once() -> None:
         ObjectCollection("shop", "configmaps", "ConfigMap", "", prefix): n for prefix, n in (("/a", 50), ("/b", 1))
     }
     before[ObjectCollection("cart", "configmaps", "ConfigMap", "", "/a")] = 20
-    then = SnapshotObjects("1", MORNING, before)
-    now = SnapshotObjects("2", MORNING, {})
+    then = SnapshotObjects("1", START_TIME, before)
+    now = SnapshotObjects("2", START_TIME, {})
 
     assert now.compared_with(then).most_affected_namespaces == ("shop", "cart")
 

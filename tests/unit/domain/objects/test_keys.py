@@ -17,7 +17,7 @@ from etcd_dr.domain.object_keys import (
 )
 from etcd_dr.domain.objects.selector import ObjectSelector, kind_display_names, matches_kind, parse_names
 from etcd_dr.domain.objects.stored import StoredObject, read_object
-from fakes.objects import entry, read, stored_object
+from fakes.objects import etcd_entry, parse_stored_object, stored_object
 
 
 @pytest.mark.parametrize(
@@ -154,15 +154,15 @@ def test_recognizes_events_under_any_prefix(key: bytes, folder: bytes | None, ev
     assert is_event(key) == event
 
 
-DEPLOYMENT = entry("Deployment")
-CUSTOM_DEPLOYMENT = entry("Deployment", apiVersion="apps.example/v1")
-STATEFUL_SET = entry("StatefulSet")
-SERVICE = entry("Service")
-KNATIVE_SERVICE = entry("Service", apiVersion="serving.knative.dev/v1")
-NODE = entry("Node")
-INGRESS = entry("Ingress")
-WIDGET = entry("Widget")
-CRD = entry("CustomResourceDefinition")
+DEPLOYMENT = etcd_entry("Deployment")
+CUSTOM_DEPLOYMENT = etcd_entry("Deployment", apiVersion="apps.example/v1")
+STATEFUL_SET = etcd_entry("StatefulSet")
+SERVICE = etcd_entry("Service")
+KNATIVE_SERVICE = etcd_entry("Service", apiVersion="serving.knative.dev/v1")
+NODE = etcd_entry("Node")
+INGRESS = etcd_entry("Ingress")
+WIDGET = etcd_entry("Widget")
+CRD = etcd_entry("CustomResourceDefinition")
 ENTRIES = [DEPLOYMENT, CUSTOM_DEPLOYMENT, STATEFUL_SET, SERVICE, KNATIVE_SERVICE, NODE, INGRESS, WIDGET, CRD]
 MATCHING_ENTRY = {
     "deploy": DEPLOYMENT,
@@ -196,14 +196,14 @@ def test_resolves_a_kind_argument_like_kubectl(argument: str) -> None:
 
     for key, value in ENTRIES:
         should_match = (key, value) == MATCHING_ENTRY[argument]
-        assert matches_kind(argument, read(key, value)) == should_match, key
+        assert matches_kind(argument, parse_stored_object(key, value)) == should_match, key
         assert by_kind.may_match_parsed_key(ANY_PREFIX.parse_key(key)) == should_match, key
         assert by_name.may_match_parsed_key(ANY_PREFIX.parse_key(key)) == should_match, key
 
 
 def test_kind_in_a_custom_group_is_not_builtin() -> None:
-    builtin = read(*SERVICE)
-    custom = read(*KNATIVE_SERVICE)
+    builtin = parse_stored_object(*SERVICE)
+    custom = parse_stored_object(*KNATIVE_SERVICE)
 
     assert builtin.builtin_kind == "Service"
     assert builtin.builtin_resource == "services"

@@ -20,7 +20,15 @@ from etcd_dr.domain.objects.preparation import (
 )
 from etcd_dr.domain.objects.resources import ApiResource, ApiResources, convert_crd_to_v1, convert_to_served_version
 from etcd_dr.domain.objects.stored import StoredObject
-from fakes.objects import GOING, document, message, owned_object, owner, schemaless_object, stored_object
+from fakes.objects import (
+    DELETION_TIMESTAMP,
+    document,
+    owned_object,
+    owner_reference,
+    protobuf_message,
+    schemaless_object,
+    stored_object,
+)
 from fakes.stored_objects import Document, document_of
 
 OLD_UID = "11111111-2222-3333-4444-555555555555"
@@ -39,7 +47,7 @@ TOKEN = "kubernetes.io/service-account-token"
 ACCOUNT_ANNOTATION = {"kubernetes.io/service-account.name": "web"}
 TOKEN_DATA = dict.fromkeys(("token", "ca.crt", "namespace", "extra"), "YQ==")
 SERVICE = {"clusterIP": "10.0.0.7", "clusterIPs": ["10.0.0.7"], "ports": [{"port": 80, "nodePort": 30080}]}
-LIVE_OWNER = {"ownerReferences": [owner("Widget", "living")]}
+LIVE_OWNER = {"ownerReferences": [owner_reference("Widget", "living")]}
 
 
 def job(labels: Document, **spec: Any) -> Document:
@@ -64,11 +72,14 @@ def request_body(stored: StoredObject) -> Document:
     ("kind", "fields", "expected"),
     [
         pytest.param(
-            "Secret", {"ownerReferences": [owner("Widget"), owner("Widget", "living")]}, LIVE_OWNER, id="deleted owner"
+            "Secret",
+            {"ownerReferences": [owner_reference("Widget"), owner_reference("Widget", "living")]},
+            LIVE_OWNER,
+            id="deleted owner",
         ),
         pytest.param(
             "ReplicaSet",
-            {"ownerReferences": [owner("Deployment", "living")]},
+            {"ownerReferences": [owner_reference("Deployment", "living")]},
             {},
             id="owner that will adopt the ReplicaSet again",
         ),
@@ -130,13 +141,17 @@ LIVE_METADATA = {"finalizers": ["new"], **LIVE_OWNER}
     [
         pytest.param(
             "Pod",
-            {"finalizers": ["old"], "ownerReferences": [owner("Job")]},
+            {"finalizers": ["old"], "ownerReferences": [owner_reference("Job")]},
             LIVE_METADATA,
             LIVE_METADATA,
             id="owners and finalizers",
         ),
         pytest.param(
-            "ConfigMap", {"deletionTimestamp": GOING, "deletionGracePeriodSeconds": 30}, {}, {}, id="deletion metadata"
+            "ConfigMap",
+            {"deletionTimestamp": DELETION_TIMESTAMP, "deletionGracePeriodSeconds": 30},
+            {},
+            {},
+            id="deletion metadata",
         ),
         pytest.param(VOLUME, OLD_BINDING, NEW_BINDING, NEW_BINDING, id="bound volume is not released"),
         pytest.param(VOLUME, OLD_BINDING, {"spec": {}}, {"spec": {}}, id="unbound volume stays unbound"),
@@ -194,7 +209,7 @@ def test_dry_run_copy_has_a_temporary_name_in_the_default_namespace() -> None:
 
 @pytest.mark.parametrize("kind", ["ConfigMap", "Widget"])
 def test_returns_managed_fields_in_the_api_format(kind: str) -> None:
-    manager = {"manager": "argocd", "operation": "Apply", "apiVersion": "v1", "time": GOING}
+    manager = {"manager": "argocd", "operation": "Apply", "apiVersion": "v1", "time": DELETION_TIMESTAMP}
     managers = [{**manager, "fieldsType": "FieldsV1", "fieldsV1": {"f:data": {}}}]
 
     assert json.loads(json.dumps(managed_fields(stored_object(kind, managedFields=managers)))) == managers
@@ -300,27 +315,41 @@ def test_converted_disruption_budget_selects_the_same_pods(selector: Document) -
     assert request_body(converted)["spec"].get("selector") == (selector or None)
 
 
-CEL = message(_1=message(_1="device.driver == 'x'"))
-TAINT = message(_1="example.com/broken")
+CEL = protobuf_message(_1=protobuf_message(_1="device.driver == 'x'"))
+TAINT = protobuf_message(_1="example.com/broken")
 # resource/v1beta1 and resource/v1, generated.proto
 OLD_REQUESTS = [
-    message(_1="one", _2="gpu", _3=[CEL, CEL], _4="ExactCount", _5=2, _6=1, _8=TAINT),
-    message(_1="any", _2="", _4="", _5=0, _7=[message(_1="big", _2="gpu", _3=CEL, _5=1, _7=TAINT), message(_1="s")]),
+    protobuf_message(_1="one", _2="gpu", _3=[CEL, CEL], _4="ExactCount", _5=2, _6=1, _8=TAINT),
+    protobuf_message(
+        _1="any",
+        _2="",
+        _4="",
+        _5=0,
+        _7=[protobuf_message(_1="big", _2="gpu", _3=CEL, _5=1, _7=TAINT), protobuf_message(_1="s")],
+    ),
 ]
 NEW_REQUESTS = [
-    message(_1="one", _2=message(_1="gpu", _2=[CEL, CEL], _3="ExactCount", _4=2, _5=1, _6=TAINT)),
-    message(_1="any", _3=[message(_1="big", _2="gpu", _3=CEL, _5=1, _6=TAINT), message(_1="s")]),
+    protobuf_message(_1="one", _2=protobuf_message(_1="gpu", _2=[CEL, CEL], _3="ExactCount", _4=2, _5=1, _6=TAINT)),
+    protobuf_message(
+        _1="any", _3=[protobuf_message(_1="big", _2="gpu", _3=CEL, _5=1, _6=TAINT), protobuf_message(_1="s")]
+    ),
 ]
 OLD_AND_NEW_SPECS = {
-    "ResourceClaim": [message(_1=message(_1=requests)) for requests in (OLD_REQUESTS, NEW_REQUESTS)],
+    "ResourceClaim": [protobuf_message(_1=protobuf_message(_1=requests)) for requests in (OLD_REQUESTS, NEW_REQUESTS)],
     "ResourceClaimTemplate": [
-        message(_2=message(_1=message(_1=requests))) for requests in (OLD_REQUESTS, NEW_REQUESTS)
+        protobuf_message(_2=protobuf_message(_1=protobuf_message(_1=requests)))
+        for requests in (OLD_REQUESTS, NEW_REQUESTS)
     ],
     "ResourceSlice": [
-        message(_1="driver", _3="node-1", _5=0, _6=message(_1="gpu-0", _2=message(_1=b"", _4="node-1", _14=b""))),
-        message(_1="driver", _3="node-1", _6=message(_1="gpu-0", _2=b"", _5="node-1", _14=b"")),
+        protobuf_message(
+            _1="driver",
+            _3="node-1",
+            _5=0,
+            _6=protobuf_message(_1="gpu-0", _2=protobuf_message(_1=b"", _4="node-1", _14=b"")),
+        ),
+        protobuf_message(_1="driver", _3="node-1", _6=protobuf_message(_1="gpu-0", _2=b"", _5="node-1", _14=b"")),
     ],
-    "DeviceClass": [message(_1=CEL)] * 2,
+    "DeviceClass": [protobuf_message(_1=CEL)] * 2,
 }
 
 
@@ -350,7 +379,7 @@ def test_sends_an_object_unconverted_only_to_a_compatible_version(
     stored_version: str, kind: str, served_version: str, is_compatible: bool
 ) -> None:
     """A partly decoded object would behave differently. The cluster may also be older than the snapshot."""
-    stored = schemaless_object(stored_version, kind, _2=message(_5=1))
+    stored = schemaless_object(stored_version, kind, _2=protobuf_message(_5=1))
 
     converted = convert_to_served_version(stored, served(kind, f"{stored.group}/{served_version}"))
 

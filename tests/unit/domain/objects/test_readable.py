@@ -17,7 +17,14 @@ from etcd_dr.domain.objects.readable import (
     mask_secrets,
     prepare_for_apply,
 )
-from fakes.objects import GOING, document, message, owner, schemaless_object, stored_object
+from fakes.objects import (
+    DELETION_TIMESTAMP,
+    document,
+    owner_reference,
+    protobuf_message,
+    schemaless_object,
+    stored_object,
+)
 
 KUBECTL_ANNOTATION = "kubectl.kubernetes.io/last-applied-configuration"
 KAPP_ANNOTATION = "kapp.k14s.io/original"
@@ -33,8 +40,8 @@ def test_lifecycle_metadata_is_shown_but_omitted_for_apply(kind: str) -> None:
     """The garbage collector would delete an object whose owner no longer exists."""
     fields = {"labels": {"app": "web"}, "annotations": {"note": "line\nline"}, **FIELDS_BY_KIND[kind]}
     lifecycle_fields = {
-        "creationTimestamp": GOING,
-        "ownerReferences": [owner("Job")],
+        "creationTimestamp": DELETION_TIMESTAMP,
+        "ownerReferences": [owner_reference("Job")],
         "finalizers": ["a/b", "foregroundDeletion"],
     }
     stored = stored_object(kind, resourceVersion="7", generation=2, **fields, **lifecycle_fields)
@@ -61,7 +68,7 @@ def test_converts_a_crd_to_v1_for_apply() -> None:
 
 def test_shows_field_numbers_for_a_kind_without_a_schema() -> None:
     """The output is nested under `protobuf`, so that a partly decoded object cannot be applied."""
-    spec = message(_1="web.example", _3=message(_1="Service", _2="web" * 3), _4=[80, 81])
+    spec = protobuf_message(_1="web.example", _3=protobuf_message(_1="Service", _2="web" * 3), _4=[80, 81])
     route = schemaless_object("route.openshift.io/v1", "Route", _2=spec, _3=b"\xff\x00", _5="two\nlines")
 
     shown = decode_without_schema(route)
@@ -75,16 +82,16 @@ def test_limits_the_nesting_depth() -> None:
     """Otherwise, only the size of a message would limit the recursion."""
     deep = b"\xff"
     for _ in range(5000):
-        deep = message(_1=deep)
+        deep = protobuf_message(_1=deep)
 
     assert "too deep" in str(decode_without_schema(schemaless_object("route.openshift.io/v1", "Route", _2=deep)))
 
 
 SECRETS = {
     "OAuthAccessToken": {"_2": "s3cret"},
-    "Route": {"_2": message(_6=message(_3="-----BEGIN PRIVATE KEY-----\ns3cret"))},
-    "BuildConfig": {"_2": message(_1=message(_1="GitHub", _2=message(_1="s3cret")))},
-    "Template": {"_3": message(_1='{"kind": "Secret", "data": "s3cret"}')},
+    "Route": {"_2": protobuf_message(_6=protobuf_message(_3="-----BEGIN PRIVATE KEY-----\ns3cret"))},
+    "BuildConfig": {"_2": protobuf_message(_1=protobuf_message(_1="GitHub", _2=protobuf_message(_1="s3cret")))},
+    "Template": {"_3": protobuf_message(_1='{"kind": "Secret", "data": "s3cret"}')},
     "ImageStream": {"_2": '{"auths": {"registry": "s3cret"}}'},
 }
 

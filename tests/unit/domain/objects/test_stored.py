@@ -21,16 +21,16 @@ from etcd_dr.domain.objects.stored import (
     may_be_terminating,
     read_object,
 )
-from fakes.objects import GOING, document, entry, owned_object, owner, read
+from fakes.objects import DELETION_TIMESTAMP, document, etcd_entry, owned_object, owner_reference, parse_stored_object
 from fakes.stored_objects import METADATA as METADATA_SCHEMA
-from fakes.stored_objects import protobuf_of, stored, stored_as_cbor
+from fakes.stored_objects import encode_stored_value, protobuf_of, stored_as_cbor
 
 KEY = b"/registry/example.com/widgets/shop/a"
 
 
 @pytest.mark.parametrize("kind", ["ReplicaSet", "Widget"])
 def test_reads_metadata_from_protobuf_and_json(kind: str) -> None:
-    parsed = owned_object(kind, "Deployment/web", uid="u2", labels={"app": "web"}, deletionTimestamp=GOING)
+    parsed = owned_object(kind, "Deployment/web", uid="u2", labels={"app": "web"}, deletionTimestamp=DELETION_TIMESTAMP)
 
     assert parsed.name == "a"
     assert parsed.namespace == "shop"
@@ -38,7 +38,7 @@ def test_reads_metadata_from_protobuf_and_json(kind: str) -> None:
     assert parsed.revision == 7
     assert parsed.labels == {"app": "web"}
     assert parsed.controller == OwnerReference("apps/v1", "Deployment", "web", "u1", is_controller=True)
-    assert parsed.controller.document() == owner("Deployment/web")
+    assert parsed.controller.document() == owner_reference("Deployment/web")
     assert parsed.is_terminating
 
 
@@ -51,13 +51,15 @@ def test_cbor_custom_resource_is_encoded_as_json() -> None:
     spec = {"size": 7, "less": -(1 << 63), "ratio": 0.5, "is": True, "none": None, "tags": ["x", {"y": ""}]}
     manifest = document("Widget", uid="u1", labels={"app": "tüte"}, spec=spec)
 
-    parsed = read(KEY, stored_as_cbor(manifest))
+    parsed = parse_stored_object(KEY, stored_as_cbor(manifest))
 
     assert parsed.identity == ("example.com", "Widget", "shop", "a")
     assert parsed.uid == "u1"
     assert parsed.labels == {"app": "tüte"}
     assert json.loads(parsed.encoded()) == manifest
-    assert json.loads(read(KEY, widget(raw=cbor2.CBORTag(22, b"\xff\xfe"))).encoded())["spec"] == {"raw": "//4="}
+    assert json.loads(parse_stored_object(KEY, widget(raw=cbor2.CBORTag(22, b"\xff\xfe"))).encoded())["spec"] == {
+        "raw": "//4="
+    }
 
 
 DAMAGED = [
@@ -69,7 +71,7 @@ DAMAGED = [
     # Every list references the previous list twice, so a few hundred bytes expand to 2^30 values.
     widget(grows=[cbor2.CBORTag(28, [cbor2.CBORTag(29, index - 1)] * 2 if index else []) for index in range(30)]),
     # The name becomes part of a URL path, so these names would address another resource.
-    *(entry(kind, name=name)[1] for kind in ("Role", "ConfigMap") for name in (".", "..", "a/b", "a%2fb", "")),
+    *(etcd_entry(kind, name=name)[1] for kind in ("Role", "ConfigMap") for name in (".", "..", "a/b", "a%2fb", "")),
 ]
 
 
@@ -95,7 +97,7 @@ def test_identifies_an_encrypted_object_by_its_etcd_key(
     key: str, identity: ObjectIdentity, kind_names: tuple[str, ...]
 ) -> None:
     """The result also names the encryption key that is needed to decrypt the object."""
-    parsed = read(f"/registry/{key}".encode(), b"k8s:enc:aescbc:v1:key-7:\x00\n\xff:more")
+    parsed = parse_stored_object(f"/registry/{key}".encode(), b"k8s:enc:aescbc:v1:key-7:\x00\n\xff:more")
 
     assert parsed.identity == identity
     assert parsed.encrypted == "aescbc key-7"
@@ -109,17 +111,17 @@ KEY_NAMES = ["aescbckey-2026-03-09T09:46:54+01:00", "2026-03-09T09:46:54Z", "tea
 def test_reports_the_full_name_of_the_encryption_key(name: str) -> None:
     """Key names in k3s and RKE2 contain a timestamp with colons. The ciphertext may also start with a colon."""
     for data in (b"\x00:", b":\xff:", b"a:b", b"\xc3\xa4:bc:"):
-        assert read(KEY, f"k8s:enc:aescbc:v1:{name}:".encode() + data).encrypted == f"aescbc {name}"
+        assert parse_stored_object(KEY, f"k8s:enc:aescbc:v1:{name}:".encode() + data).encrypted == f"aescbc {name}"
 
 
 @pytest.mark.parametrize("kind", ["ConfigMap", "Widget"])
-@pytest.mark.parametrize("encode", [stored, stored_as_cbor])
+@pytest.mark.parametrize("encode", [encode_stored_value, stored_as_cbor])
 def test_detects_a_terminating_object_without_parsing_it(kind: str, encode: Callable[[dict[str, Any]], bytes]) -> None:
     """A change log has tens of thousands of values, and few of them are terminating."""
     metadata = {"uid": "6c1f7d6e", "creationTimestamp": "2026-01-01T00:00:00Z"}
 
     assert not may_be_terminating(encode(document(kind, **metadata)))
-    assert may_be_terminating(encode(document(kind, **metadata, deletionTimestamp=GOING)))
+    assert may_be_terminating(encode(document(kind, **metadata, deletionTimestamp=DELETION_TIMESTAMP)))
 
 
 NAME = ObjectField(1, "name")

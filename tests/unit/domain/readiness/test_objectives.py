@@ -18,7 +18,7 @@ from etcd_dr.domain.readiness.objectives import (
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult, drill_record
 from etcd_dr.domain.text import format_duration_over_limit, format_prose_duration
-from fakes.catalog import catalog_of, moment, snapshot, with_proof
+from fakes.catalog import catalog_of, snapshot, utc_time, with_verification
 
 SECOND = timedelta(seconds=1)
 MINUTE = timedelta(minutes=1)
@@ -26,7 +26,7 @@ HOUR = timedelta(hours=1)
 
 
 def at(time: str) -> datetime:
-    return moment(f"2026-08-20 {time}")
+    return utc_time(f"2026-08-20 {time}")
 
 
 def hourly_rpo(*, now: str, objective: timedelta | None = 2 * HOUR, next_run: str = "", failures: int = 0) -> RpoStatus:
@@ -37,7 +37,7 @@ def hourly_rpo(*, now: str, objective: timedelta | None = 2 * HOUR, next_run: st
 
 
 def test_data_loss_is_the_age_of_the_newest_verified_snapshot() -> None:
-    catalog = catalog_of(snapshot(at("03:00")), snapshot(at("04:00"), state="unproven"))
+    catalog = catalog_of(snapshot(at("03:00")), snapshot(at("04:00"), state="unverified"))
 
     rpo = evaluate_rpo(catalog, 2 * HOUR, now=at("04:30"))
 
@@ -138,7 +138,7 @@ def drilled(
     *, day: int, phases: dict[str, float] = PHASES, result: VerificationResult = VerificationResult.PASSED
 ) -> Snapshot:
     record = drill_record(phases, objective=None, restored_with="", started_with="", keys_compared=0)
-    return with_proof(undrilled(day=day), VerificationLevel.RESTORABLE, result, drill=record)
+    return with_verification(undrilled(day=day), VerificationLevel.RESTORABLE, result, drill=record)
 
 
 def rto_for(*snapshots: Snapshot, objective: timedelta | None = 3 * MINUTE) -> RtoStatus:

@@ -29,9 +29,9 @@ from etcd_dr.domain.snapshots.catalog import (
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
-from fakes.catalog import catalog_of, moment, signed, snapshot
-from fakes.change_log import compared
-from fakes.objectives import drilled
+from fakes.catalog import catalog_of, signed, snapshot, utc_time
+from fakes.change_log import with_log_comparison
+from fakes.objectives import with_passed_drill
 
 NOVEMBER = Month(2026, 11)
 DAY = timedelta(days=1)
@@ -57,9 +57,9 @@ def november_report(
     retained_times = tuple(entry.taken_at for entry in catalog.all_snapshots)
     facts = MonthFacts(
         month=NOVEMBER,
-        now=moment(now),
+        now=utc_time(now),
         catalog=catalog,
-        monitored_since=moment(monitored_since),
+        monitored_since=utc_time(monitored_since),
         retained_times=retained_times,
         **fields,
     )
@@ -88,7 +88,7 @@ def removal_record(pruned: Snapshot, signature: SignatureCheck = TRUSTED, **over
 
 
 def test_verdict_is_yes_with_verified_backups_a_drill_and_no_gaps() -> None:
-    drill = drilled(DAILY[9], seconds=60).verifications[-1].replace(at=moment("2026-11-20"))
+    drill = with_passed_drill(DAILY[9], seconds=60).verifications[-1].replace(at=utc_time("2026-11-20"))
 
     report = november_report(catalog_of(*DAILY), drills=((str(DAILY[9].id), drill),))
 
@@ -179,7 +179,7 @@ def test_signed_backups_need_no_remark() -> None:
 def test_report_for_the_current_month_ends_now() -> None:
     report = november_report(catalog_of(*map(signed, DAILY[:10])), now="2026-11-09 12:00")
 
-    assert report.until == moment("2026-11-09 12:00")
+    assert report.until == utc_time("2026-11-09 12:00")
     assert report.gaps == ()
     assert report.taken == 9
     assert report.remarks == ("The month is not over. This report covers the period up to 2026-11-09 12:00.",)
@@ -187,7 +187,7 @@ def test_report_for_the_current_month_ends_now() -> None:
 
 def test_gaps_are_unknown_if_the_backups_were_imported_later() -> None:
     imported = [
-        Snapshot.of(entry.manifest.replace(finished_at=moment("2026-12-03")), entry.verifications)
+        Snapshot.of(entry.manifest.replace(finished_at=utc_time("2026-12-03")), entry.verifications)
         for entry in DAILY[1:]
     ]
 
@@ -208,7 +208,7 @@ def test_adds_a_remark_if_signatures_were_not_checked() -> None:
 
 def test_change_log_coverage_counts_after_the_log_and_its_snapshots_are_pruned() -> None:
     """A removal record states whether the snapshot was compared with the change log that preceded it."""
-    snapshots = [compared(entry, previous) for previous, entry in pairwise(DAILY)]
+    snapshots = [with_log_comparison(entry, previous) for previous, entry in pairwise(DAILY)]
     records = [removal_record(entry, revision=int(entry.taken_at.timestamp())) for entry in snapshots[:20]]
     records_with_log = [
         replace(record, removed=record.removed.replace(recorded_after=record.removed.revision - 86400))
@@ -217,10 +217,10 @@ def test_change_log_coverage_counts_after_the_log_and_its_snapshots_are_pruned()
     settings = ReportSettings(objectives=Objectives(rpo=timedelta(minutes=1)), policy=RetentionPolicy(keep_last=1))
     facts = MonthFacts(
         month=NOVEMBER,
-        now=moment("2026-12-05"),
+        now=utc_time("2026-12-05"),
         catalog=catalog_of(DAILY[0], *snapshots[20:]),
         retained_times=tuple(entry.taken_at for entry in snapshots[20:]),
-        deletions_recorded_since=moment("2026-10-01"),
+        deletions_recorded_since=utc_time("2026-10-01"),
     )
 
     with_log = build_monthly_report(replace(facts, removed=tuple(records_with_log)), settings).history
@@ -257,7 +257,7 @@ def test_groups_removal_reasons_that_differ_only_in_the_file_name() -> None:
     assert group.count == 5
 
 
-NOW = moment("2026-12-22 03:00")
+NOW = utc_time("2026-12-22 03:00")
 NOVEMBER_SPELLINGS = [
     "2026-11",
     "2026-11 ",
@@ -277,7 +277,7 @@ def test_parses_common_month_formats() -> None:
     months = dict.fromkeys(NOVEMBER_SPELLINGS, "2026-11") | {"december": "2026-12", "january": "2026-01"}
 
     assert {text: str(Month.parse(text, now=NOW, time_zone="UTC")) for text in months} == months
-    assert str(Month.parse("december", now=moment("2027-01-02"), time_zone="UTC")) == "2026-12"
+    assert str(Month.parse("december", now=utc_time("2027-01-02"), time_zone="UTC")) == "2026-12"
 
 
 @pytest.mark.parametrize("text", ["13/2026", "ju 2026", "ma", ""])
@@ -296,8 +296,8 @@ def test_month_ends_at_midnight_in_its_time_zone() -> None:
     month = Month(2026, 10, "Europe/Berlin")
     days = list(month.days())
 
-    assert (month.start, month.end) == (moment("2026-09-30 22:00"), moment("2026-10-31 23:00"))
+    assert (month.start, month.end) == (utc_time("2026-09-30 22:00"), utc_time("2026-10-31 23:00"))
     assert len(days) == 31
     assert {end - start for start, end in days} == {timedelta(hours=24), timedelta(hours=25)}
-    assert str(Month.of(moment("2026-12-31 23:30"), "Europe/Berlin")) == "2027-01"
+    assert str(Month.of(utc_time("2026-12-31 23:30"), "Europe/Berlin")) == "2027-01"
     assert [str(month) for month in (Month(2026, 1).previous, Month(2026, 12).following)] == ["2025-12", "2027-01"]

@@ -20,9 +20,9 @@ from etcd_dr.domain.readiness.rpo_history import (
 )
 from etcd_dr.domain.retention.policy import RetentionPolicy, decide_retention
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalog import catalog_of, moment, snapshot
+from fakes.catalog import catalog_of, snapshot, utc_time
 
-START = moment("2026-08-01 00:00")
+START = utc_time("2026-08-01 00:00")
 HOUR = timedelta(hours=1)
 LONG_AGO = START - 5000 * HOUR
 KEEP_ALL = RetentionPolicy()
@@ -103,7 +103,12 @@ def test_snapshot_counts_only_after_it_finishes() -> None:
 
 
 def test_ignores_damaged_and_unverified_snapshots() -> None:
-    snapshots = [snapshot(at(0)), snapshot(at(1), state="damaged"), snapshot(at(2), state="unproven"), snapshot(at(3))]
+    snapshots = [
+        snapshot(at(0)),
+        snapshot(at(1), state="damaged"),
+        snapshot(at(2), state="unverified"),
+        snapshot(at(3)),
+    ]
 
     assert rpo_history(snapshots, now=at(4)).missed == HOUR
 

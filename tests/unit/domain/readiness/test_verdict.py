@@ -40,9 +40,9 @@ from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.verification import DrillRecord, VerificationLevel, VerificationOrigin, VerificationResult
 from etcd_dr.errors import Failure
 from etcd_dr.workflows.readiness.settings import drill_max_age, readiness_settings
-from fakes.catalog import catalog_of, moment, snapshot, with_proof
+from fakes.catalog import catalog_of, snapshot, utc_time, with_verification
 
-NOW = moment("2026-08-20 03:30")
+NOW = utc_time("2026-08-20 03:30")
 DIGEST = Digest.of_sha256(b"0" * 32)
 PHASES = {"fetching": 10.0, "verifying": 5.0, "restoring": 5.0, "starting": 10.0, "comparing": 99.0}
 MINUTE = timedelta(minutes=1)
@@ -75,11 +75,13 @@ def drilled(
     base: Snapshot, result: VerificationResult = VerificationResult.PASSED, *, days_ago: int = 0, **fields: object
 ) -> Snapshot:
     record = DrillRecord(phases=PHASES, rto_seconds=30.0)
-    return with_proof(base, VerificationLevel.RESTORABLE, result, at=NOW - days_ago * DAY, drill=record, **fields)
+    return with_verification(
+        base, VerificationLevel.RESTORABLE, result, at=NOW - days_ago * DAY, drill=record, **fields
+    )
 
 
 def basic_snapshot(
-    at: str = "03:00", *, recipients: frozenset[str] = frozenset(), state: str = "proven", **manifest_fields: object
+    at: str = "03:00", *, recipients: frozenset[str] = frozenset(), state: str = "verified", **manifest_fields: object
 ) -> Snapshot:
     """Return a snapshot with companion files that was never compared with the cluster, decrypted or drilled."""
     stages = (StageFacts(name="zstd"), StageFacts(name="age", parameters={"recipients": tuple(sorted(recipients))}))
@@ -89,7 +91,7 @@ def basic_snapshot(
 
 def good_snapshot(at: str = "03:00", **options: object) -> Snapshot:
     """Return a snapshot that passed every verification, including a drill."""
-    return drilled(with_proof(basic_snapshot(at, **options), VerificationLevel.CONSISTENT, at=NOW))
+    return drilled(with_verification(basic_snapshot(at, **options), VerificationLevel.CONSISTENT, at=NOW))
 
 
 def snapshot_with_keys(at: str, *, count: int, reason: str = "on-demand") -> Snapshot:
@@ -143,7 +145,7 @@ def test_cluster_is_not_recoverable(facts: ReadinessFacts, reasons: list[str]) -
     assert_verdict(facts, ReadinessVerdict.NO, reasons=reasons)
 
 
-@pytest.mark.parametrize("state", ["unproven", "stored", "damaged", "diverged", "inconclusive"])
+@pytest.mark.parametrize("state", ["unverified", "stored", "damaged", "diverged", "inconclusive"])
 def test_cluster_is_not_recoverable_without_a_verified_snapshot(state: str) -> None:
     assert_verdict(make_facts(basic_snapshot(state=state)), ReadinessVerdict.NO, reasons=["snapshot.none_proven"])
 
@@ -261,7 +263,7 @@ def test_configured_key_needs_no_recorded_test() -> None:
 
 
 def test_verifying_the_stored_snapshot_tests_the_key() -> None:
-    facts = make_facts(with_proof(NEVER_DECRYPTED, VerificationLevel.INTACT, at=NOW))
+    facts = make_facts(with_verification(NEVER_DECRYPTED, VerificationLevel.INTACT, at=NOW))
 
     assert_verdict(facts, ReadinessVerdict.YES, reasons=[])
 

@@ -9,7 +9,7 @@ from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.recovery.assessment import MemberHash
 from etcd_dr.domain.recovery.divergence import detect_divergence, plan_hash_request
-from fakes.observations import all_bent, bent, healthy, member_id, silent, without_quorum
+from fakes.observations import healthy, member_id, with_all_responses, with_responses, with_unreachable, without_quorum
 
 
 def hashes(*values: int, last_compact_revision: int = -1) -> tuple[MemberHash, ...]:
@@ -36,14 +36,14 @@ def test_members_with_equal_hashes_match() -> None:
             healthy(3), hashes(7, 7, 9, last_compact_revision=500), [], False, id="different compact revisions"
         ),
         pytest.param(
-            bent(healthy(3), "m3", status={"revision": 990}),
+            with_responses(healthy(3), "m3", status={"revision": 990}),
             (),
             ["m3"],
             False,
             id="different revision at the same index",
         ),
         pytest.param(
-            bent(healthy(3), "m3", status={"revision": 990, "raft_applied_index": 1990}),
+            with_responses(healthy(3), "m3", status={"revision": 990, "raft_applied_index": 1990}),
             (),
             [],
             False,
@@ -62,9 +62,9 @@ def test_detects_outliers_and_conflicts(
 
 def test_large_serving_database_is_hashed_only_if_divergence_is_suspected() -> None:
     """Hashing a large database stalls the member for seconds."""
-    large = all_bent(healthy(3), status={"db_size_bytes": 1 << 30})
-    with_revision_mismatch = bent(large, "m3", status={"revision": 990})
-    with_alarm = bent(large, "m3", status={"errors": ("memberID:259 alarm:CORRUPT ",)})
+    large = with_all_responses(healthy(3), status={"db_size_bytes": 1 << 30})
+    with_revision_mismatch = with_responses(large, "m3", status={"revision": 990})
+    with_alarm = with_responses(large, "m3", status={"errors": ("memberID:259 alarm:CORRUPT ",)})
 
     assert plan_hash_request(ClusterView.of(large), None) is None
     assert plan_hash_request(ClusterView.of(healthy(3)), None) is not None
@@ -74,8 +74,10 @@ def test_large_serving_database_is_hashed_only_if_divergence_is_suspected() -> N
 
 def test_survivors_without_quorum_are_hashed_at_their_common_revision() -> None:
     """A cluster without quorum serves no clients that hashing could delay."""
-    large = all_bent(healthy(5), status={"db_size_bytes": 1 << 30})
-    observation = without_quorum(silent(bent(large, "m2", status={"revision": 800}), "m3", "m4", "m5"))
+    large = with_all_responses(healthy(5), status={"db_size_bytes": 1 << 30})
+    observation = without_quorum(
+        with_unreachable(with_responses(large, "m2", status={"revision": 800}), "m3", "m4", "m5")
+    )
 
     request = plan_hash_request(ClusterView.of(observation), None)
 

@@ -8,21 +8,21 @@ import pytest
 
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 ID = "20260820T040100Z-000000000001"
-LOCK = RecoveryLock(recovery_id=ID, by="alice@home", place="/state", since=MORNING)
+LOCK = RecoveryLock(recovery_id=ID, by="alice@home", place="/state", since=START_TIME)
 
 
 def entry(kind: EntryKind, step: str = "") -> JournalEntry:
-    return JournalEntry(recovery_id=ID, number=1, at=MORNING, kind=kind, step=step)
+    return JournalEntry(recovery_id=ID, number=1, at=START_TIME, kind=kind, step=step)
 
 
 def journal(*entries: JournalEntry) -> list[JournalEntry]:
     """Return a BEGUN entry followed by `entries`, numbered consecutively and one minute apart."""
     return [
         template.model_copy(
-            update={"number": number, "at": MORNING + timedelta(minutes=number), "facts": {"number": number}}
+            update={"number": number, "at": START_TIME + timedelta(minutes=number), "facts": {"number": number}}
         )
         for number, template in enumerate([entry(EntryKind.BEGUN), *entries], start=1)
     ]
@@ -180,7 +180,7 @@ def test_suggests_abort_for_a_lock_without_a_journal() -> None:
     monitored = MonitoredRecovery.from_lock(LOCK)
 
     assert monitored.state is MonitoredRecoveryState.LOCKED
-    assert monitored.changed_at == MORNING
+    assert monitored.changed_at == START_TIME
     assert f"recover abort {ID}" in monitored.next_step
 
 

@@ -26,10 +26,10 @@ from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
 from fakes.catalog import catalog_of, snapshot
-from fakes.clock import MORNING
-from fakes.observations import CLUSTER_ID, healthy, member_id, row
+from fakes.clock import START_TIME
+from fakes.observations import CLUSTER_ID, healthy, member_id, member_list_entry
 
-NO_RESPONSES = Observation(MORNING, ())
+NO_RESPONSES = Observation(START_TIME, ())
 UNREACHABLE: ProbeResult[NodeReport] = ProbeResult.failed(Failure("node.unreachable", "no route"))
 
 
@@ -53,7 +53,7 @@ def stopped_node(
 
 
 def member_table(observation: Observation, *inspections: NodeInspection, **input_fields: Any) -> MemberTable:
-    inputs = AssessmentInput("prod", "local", MORNING, observation, inspections, **input_fields)
+    inputs = AssessmentInput("prod", "local", START_TIME, observation, inspections, **input_fields)
     return build_member_table(inputs, ClusterView.of(observation), cluster_id=CLUSTER_ID)
 
 
@@ -95,7 +95,7 @@ def test_uses_the_newest_manifest_if_no_member_responds() -> None:
         TopologyMember(
             id=format_etcd_id(member.id), name=member.name, peer_urls=member.peer_urls, client_urls=member.client_urls
         )
-        for member in (row("m1"), row("m2"))
+        for member in (member_list_entry("m1"), member_list_entry("m2"))
     )
     catalog = catalog_of(Snapshot.of(snapshot("2026-08-20 02:00").manifest.replace(topology=topology)))
 
@@ -118,7 +118,7 @@ NODES_WITHOUT_M3 = (
     stopped_node("m1", member_count=2, applied_index=3000),
     stopped_node("m2", member_count=2, applied_index=3000),
 )
-ONLY_M3 = Observation(MORNING, healthy(3).endpoints[2:])
+ONLY_M3 = Observation(START_TIME, healthy(3).endpoints[2:])
 
 
 @pytest.mark.parametrize(
@@ -169,7 +169,12 @@ def test_newest_database_identifies_a_member_that_never_started() -> None:
 
     table = member_table(
         NO_RESPONSES,
-        stopped_node("m1", member_count=2, applied_index=3000, members=(row("m1"), row("m2", has_started=False))),
+        stopped_node(
+            "m1",
+            member_count=2,
+            applied_index=3000,
+            members=(member_list_entry("m1"), member_list_entry("m2", has_started=False)),
+        ),
         NodeInspection("m2", "", ProbeResult(empty)),
     )
 

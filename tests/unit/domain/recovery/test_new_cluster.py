@@ -23,7 +23,7 @@ from etcd_dr.domain.recovery.new_cluster import (
 from etcd_dr.domain.recovery.plan import ExpectedCluster, ExpectedMember, SourceChoice
 from etcd_dr.domain.recovery.step_list import StepList
 from fakes.catalog import catalog_of
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 MEMBER = ExpectedMember(name="m", node="n", id="1", peer_urls=("https://n:2380",), client_urls=())
 
@@ -50,7 +50,7 @@ def planned_steps(
     restore_point: LogRestorePoint | None = None,
 ) -> StepList:
     steps = StepList(
-        assess(AssessmentInput("prod", "local", MORNING, Observation(MORNING, ()), (), ProbeResult(catalog_of())))
+        assess(AssessmentInput("prod", "local", START_TIME, Observation(START_TIME, ()), (), ProbeResult(catalog_of())))
     )
     expected = ExpectedCluster(token="", cluster_id="2", members=() if restore_point else (MEMBER,))
     revisions = {"bump_revision": 2_000_000, "lowest_revision": 51}
@@ -99,7 +99,7 @@ def test_plans_compaction_if_the_change_log_may_exceed_the_default_quota(
     """etcd would reject every write. If the snapshot alone exceeds the default, the cluster has a larger quota."""
     source = SourceChoice(kind="snapshot", name="S", revision=9, plain_size_bytes=size_mb * 10**6)
     log = LogRestorePoint(
-        revision=9, at=MORNING, stretch="S", changes=1, size_bytes=changes_mb * 10**6, digest=f"sha256:{0:064}"
+        revision=9, at=START_TIME, stretch="S", changes=1, size_bytes=changes_mb * 10**6, digest=f"sha256:{0:064}"
     )
 
     assert [step.kind for step in planned_steps(add_alarm_steps, source, log)] == kinds

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from builders.recovery import made_plan
+from builders.recovery import make_empty_plan
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts
 from etcd_dr.domain.recovery.losses import Loss
@@ -23,7 +23,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 _NOON = datetime(2026, 8, 20, 12, 0, tzinfo=UTC)
 _STEP_TEXTS = {"title": "do it", "why": "needed", "check": "a check"}
-PLAN = made_plan("r1").model_copy(
+PLAN = make_empty_plan("r1").model_copy(
     update={
         "chosen": Candidate(
             way=RecoveryMethod.RESTORE, target="s1", summary="restore", loss=Loss(revisions=40, text="at most 40")

@@ -11,9 +11,9 @@ from etcd_dr.domain.snapshots.catalog import Catalog, VanishedSnapshot
 from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalog import catalog_of, following, moment, signed, snapshot, trusting_catalog
+from fakes.catalog import catalog_of, signature_checked_catalog, signed, snapshot, utc_time, with_predecessor
 
-AT = moment("2026-08-20 02:10")
+AT = utc_time("2026-08-20 02:10")
 KEY_DROP = KeyCountDrop(keys_before=2000, before_at=AT, keys_after=500, at=AT)
 
 
@@ -50,8 +50,8 @@ def test_never_proposes_a_snapshot_without_a_trusted_signature() -> None:
     trusted = signed(snapshot("2026-08-20 02:00"))
     unsigned = snapshot("2026-08-20 03:00")
 
-    choice = choose(trusting_catalog(trusted, unsigned))
-    empty_choice = choose(trusting_catalog(unsigned))
+    choice = choose(signature_checked_catalog(trusted, unsigned))
+    empty_choice = choose(signature_checked_catalog(unsigned))
 
     assert choice.snapshot == trusted
     assert "skipped 1 newer snapshot" in choice.reasons[0]
@@ -63,7 +63,7 @@ def test_warns_if_a_newer_snapshot_is_missing() -> None:
     """An attacker who can only delete snapshots could otherwise restore an administrator's revoked access."""
     older = signed(snapshot("2026-08-20 02:00"))
     newer = snapshot("2026-08-20 03:00")
-    catalog = replace(trusting_catalog(older), vanished=(VanishedSnapshot(str(newer.id), "newest.json"),))
+    catalog = replace(signature_checked_catalog(older), vanished=(VanishedSnapshot(str(newer.id), "newest.json"),))
 
     choice = choose(catalog)
     empty_choice = choose(replace(catalog, snapshots=()))
@@ -78,7 +78,7 @@ def test_warns_if_snapshots_are_signed_but_no_signer_is_configured() -> None:
     first = snapshot("2026-08-20 02:00")
     second = snapshot("2026-08-20 03:00")
 
-    choice = choose(catalog_of(first, following(second, first)))
+    choice = choose(catalog_of(first, with_predecessor(second, first)))
 
     assert "--signer" in choice.reasons[0]
     assert choose(catalog_of(first)).reasons == ()

@@ -33,14 +33,14 @@ from etcd_dr.domain.recovery.steps import DefragmentMember, DisarmAlarms, Remove
 from etcd_dr.domain.recovery.talos import IN_CONTAINER, REPLACE_CONTAINER
 from etcd_dr.errors import Failure
 from fakes.catalog import catalog_of, snapshot
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 WIPED = DataState("/var/lib/etcd", exists=True)
 HAS_DATA = DataState(
-    "/var/lib/etcd", exists=True, has_wal=True, database_bytes=1 << 20, written_at=MORNING - timedelta(minutes=5)
+    "/var/lib/etcd", exists=True, has_wal=True, database_bytes=1 << 20, written_at=START_TIME - timedelta(minutes=5)
 )
-ORIGIN = PlanOrigin("R", "etcd-dr-token", MORNING, "a@b", "0")
-_SNAPSHOT = snapshot(MORNING - timedelta(hours=1), cluster_id=None)
+ORIGIN = PlanOrigin("R", "etcd-dr-token", START_TIME, "a@b", "0")
+_SNAPSHOT = snapshot(START_TIME - timedelta(hours=1), cluster_id=None)
 _TALOS_SOURCE = _SNAPSHOT.manifest.source.replace(kind="talos")
 CATALOG = catalog_of(_SNAPSHOT.with_records(manifest=_SNAPSHOT.manifest.replace(source=_TALOS_SOURCE)))
 UNREACHABLE_NODE = NodeInspection(
@@ -95,10 +95,10 @@ def failed_node(number: int, **node_options: Any) -> NodeInspection:
 
 
 def assess_nodes(*inspections: NodeInspection, statements: Mapping[str, UserDeclaration] | None = None) -> Assessment:
-    no_responses = Observation(MORNING, ())
+    no_responses = Observation(START_TIME, ())
     return assess(
         AssessmentInput(
-            "prod", "talos", MORNING, no_responses, inspections, ProbeResult(CATALOG), declarations=statements or {}
+            "prod", "talos", START_TIME, no_responses, inspections, ProbeResult(CATALOG), declarations=statements or {}
         )
     )
 
@@ -352,7 +352,7 @@ def test_survivor_is_verified_and_copied_before_any_wipe() -> None:
 
 
 def test_prefers_a_snapshot_that_is_newer_than_the_survivors_last_write() -> None:
-    old = replace(HAS_DATA, written_at=MORNING - timedelta(days=2))
+    old = replace(HAS_DATA, written_at=START_TIME - timedelta(days=2))
 
     assert (
         plan_for(assess_nodes(node(1, old, service_state="Failed"), node(2), node(3))).method is RecoveryMethod.RESTORE

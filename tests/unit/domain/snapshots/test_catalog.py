@@ -23,10 +23,10 @@ from etcd_dr.domain.snapshots.verification import (
 from fakes.catalog import (
     catalog_of,
     daily_snapshots,
-    moment,
     snapshot,
+    utc_time,
     with_manifest,
-    with_proof,
+    with_verification,
 )
 
 FOREIGN_DIGITS = "".join(chr(0x660 + int(digit)) for digit in "20260820")
@@ -35,8 +35,8 @@ VERIFICATION_NAME = "stored-20260820T000000Z-0123456789ab.json"
 
 
 def test_names_round_trip() -> None:
-    snapshot_id = SnapshotId(moment("2026-08-20"), "9f2c41d07b6a")
-    name = VerificationName(VerificationLevel.STORED, moment("2026-08-20"), "0123456789ab")
+    snapshot_id = SnapshotId(utc_time("2026-08-20"), "9f2c41d07b6a")
+    name = VerificationName(VerificationLevel.STORED, utc_time("2026-08-20"), "0123456789ab")
 
     assert SnapshotId.parse(str(snapshot_id)) == snapshot_id
     assert str(name) == VERIFICATION_NAME
@@ -178,27 +178,27 @@ def facts_of(*snapshots: Snapshot, marker: ClusterMarker | None = None) -> Snaps
 @pytest.mark.parametrize(
     "newest",
     [
-        pytest.param(snapshot("2026-08-20", state="unproven"), id="unverified"),
+        pytest.param(snapshot("2026-08-20", state="unverified"), id="unverified"),
         pytest.param(replace(snapshot("2026-08-20"), data=DataPresence.MISSING), id="data missing"),
     ],
 )
 def test_backup_age_ignores_an_unusable_snapshot(newest: Snapshot) -> None:
     facts = facts_of(snapshot("2026-08-19"), newest)
 
-    assert facts.newest_verified_taken_at == moment("2026-08-19")
-    assert facts.newest.taken_at == moment("2026-08-20")
+    assert facts.newest_verified_taken_at == utc_time("2026-08-19")
+    assert facts.newest.taken_at == utc_time("2026-08-20")
 
 
 def test_facts_of_an_empty_store_come_from_the_marker() -> None:
     """Invalid cluster IDs in the marker are skipped."""
     ids = ("9e2fa4cf38d7116f", "not hex", "f" * 17)
 
-    marker = ClusterMarker(cluster="prod", etcd_cluster_ids=ids, created_at=moment("2026-08-01"), created_by="test")
+    marker = ClusterMarker(cluster="prod", etcd_cluster_ids=ids, created_at=utc_time("2026-08-01"), created_by="test")
     facts = facts_of(marker=marker)
 
     assert facts.newest is None
     assert facts.newest_verified_taken_at is None
-    assert facts.expected_since == moment("2026-08-01")
+    assert facts.expected_since == utc_time("2026-08-01")
     assert facts.marker_cluster_ids == (0x9E2FA4CF38D7116F,)
 
 
@@ -217,7 +217,7 @@ def test_tracks_the_highest_revision_per_cluster_until_a_later_snapshot_is_pinne
     assert after_pin.highest_revision_snapshots == {"9e2fa4cf38d7116f": acknowledged.summary}
 
 
-NOW = moment("2026-08-20 03:17")
+NOW = utc_time("2026-08-20 03:17")
 
 
 def due_for_reverification(snapshots: list[Snapshot], *, fraction: float) -> list[Snapshot]:
@@ -233,14 +233,14 @@ def test_reverifies_the_least_recently_verified_snapshots() -> None:
 
 def test_reverification_uses_the_age_of_the_verification_not_of_the_snapshot() -> None:
     snapshots = daily_snapshots("2026-08-10", "2026-08-19")
-    snapshots[0] = with_proof(snapshots[0], VerificationLevel.STORED, at=moment("2026-08-18"))
+    snapshots[0] = with_verification(snapshots[0], VerificationLevel.STORED, at=utc_time("2026-08-18"))
 
     assert due_for_reverification(snapshots, fraction=0.2) == snapshots[1:3]
 
 
 def test_second_run_in_a_day_uses_the_rest_of_the_daily_quota() -> None:
     snapshots = daily_snapshots("2026-08-10", "2026-08-19")
-    snapshots[0] = with_proof(snapshots[0], VerificationLevel.STORED, at=moment("2026-08-20 02:00"))
+    snapshots[0] = with_verification(snapshots[0], VerificationLevel.STORED, at=utc_time("2026-08-20 02:00"))
 
     assert due_for_reverification(snapshots, fraction=0.2) == [snapshots[1]]
 
@@ -250,7 +250,7 @@ def test_does_not_reverify_a_damaged_snapshot() -> None:
 
 
 def test_unverified_snapshot_has_priority() -> None:
-    unverified = snapshot("2026-08-19 03:00", state="unproven")
+    unverified = snapshot("2026-08-19 03:00", state="unverified")
     snapshots = [*daily_snapshots("2026-08-11", "2026-08-19"), unverified]
 
     assert due_for_reverification(snapshots, fraction=0.1) == [unverified]
@@ -268,6 +268,6 @@ def test_a_tenth_per_day_covers_all_snapshots_in_ten_days() -> None:
         now = NOW + timedelta(days=day)
         for chosen in choose_for_reverification(list(snapshots.values()), fraction=0.1, now=now):
             reverified.add(chosen.id)
-            snapshots[chosen.id] = with_proof(chosen, VerificationLevel.STORED, at=now)
+            snapshots[chosen.id] = with_verification(chosen, VerificationLevel.STORED, at=now)
 
     assert reverified == set(snapshots)

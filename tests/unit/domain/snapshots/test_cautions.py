@@ -8,8 +8,8 @@ from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
 from etcd_dr.domain.snapshots.selection import AtTime
 from fakes.catalog import (
     catalog_of,
-    moment,
     snapshot,
+    utc_time,
     with_manifest,
 )
 
@@ -42,7 +42,7 @@ def test_restore_to_a_time_warns_only_if_the_cluster_was_empty_then() -> None:
     catalog = catalog_of(GOOD, EMPTY, RESTORED)
 
     def warnings_at(time):
-        options = PlanOptions(selector=AtTime(moment(time), ""))
+        options = PlanOptions(selector=AtTime(utc_time(time), ""))
         return choose_snapshot(catalog, known_cluster_ids=(), options=options).warnings
 
     [warning] = warnings_at("2026-08-20 02:30")

@@ -18,12 +18,12 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import hint_commands
 from fakes.catalog import (
     catalog_of,
-    moment,
     snapshot,
+    utc_time,
     with_manifest,
 )
 
-LOST_AT = moment("2026-08-20 12:00")
+LOST_AT = utc_time("2026-08-20 12:00")
 HOUR = timedelta(hours=1)
 OLD_ID = "9e2fa4cf38d7116f"
 NEW_ID = "cdf818194e3a8c32"

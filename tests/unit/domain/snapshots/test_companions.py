@@ -32,8 +32,8 @@ from etcd_dr.errors import SnapshotDamaged
 from fakes.catalog import (
     catalog_of,
     companions_facts,
-    moment,
     snapshot,
+    utc_time,
     with_manifest,
 )
 
@@ -189,7 +189,7 @@ def test_suggests_pinning_an_older_snapshot_with_a_working_key_file() -> None:
 
 def test_wrong_key_file_lowers_the_readiness_verdict() -> None:
     """The database can be restored, but its Secrets cannot be decrypted."""
-    now = moment("2026-08-20 03:30")
+    now = utc_time("2026-08-20 03:30")
     catalog = catalog_of(with_key_file(snapshot("2026-08-20 03:00"), opened=0))
 
     readiness = evaluate_readiness(ReadinessFacts(cluster="prod", now=now, catalog=catalog, read_at=now))

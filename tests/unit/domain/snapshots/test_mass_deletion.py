@@ -26,9 +26,9 @@ from etcd_dr.domain.snapshots.mass_deletion import (
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import hint_commands
-from fakes.catalog import catalog_of, moment, snapshot
+from fakes.catalog import catalog_of, snapshot, utc_time
 
-NOON = moment("2026-08-20 12:00")
+NOON = utc_time("2026-08-20 12:00")
 MINUTE = timedelta(minutes=1)
 CLUSTER_ID = 0x9E2FA4CF38D7116F
 THRESHOLDS = MassDeletionThresholds(fall_percent=30, min_keys=500, within=timedelta(hours=1))
@@ -52,7 +52,7 @@ def snapshot_with_keys(time: str, live_keys: int, *, day: int = 20, events: int 
 
 
 def key_drop(at: str = "12:01") -> KeyCountDrop:
-    return KeyCountDrop(keys_before=2000, before_at=NOON, keys_after=500, at=moment(f"2026-08-20 {at}"))
+    return KeyCountDrop(keys_before=2000, before_at=NOON, keys_after=500, at=utc_time(f"2026-08-20 {at}"))
 
 
 FULL = reading(minute=0, keys=2000)
@@ -143,7 +143,7 @@ def test_compares_the_first_reading_with_the_newest_snapshot(
 def test_compares_the_two_newest_verified_snapshots() -> None:
     """Snapshots cannot be compared across clusters or across a recovery."""
     newer = snapshot_with_keys("12:00", 100, revision=901)
-    unproven = snapshot_with_keys("11:00", 100, state="unproven")
+    unproven = snapshot_with_keys("11:00", 100, state="unverified")
 
     assert (
         drop_between_snapshots(catalog_of(snapshot_with_keys("10:00", 2000), unproven, newer), THRESHOLDS).at
@@ -193,12 +193,12 @@ def test_reports_the_newest_pinned_drop_until_its_hold_expires() -> None:
     stored = catalog_of(*pinned, emptied)
     week = timedelta(days=7)
 
-    deletion = find_unacknowledged_deletion(stored, hold=week, now=moment("2026-08-27 14:00"))
+    deletion = find_unacknowledged_deletion(stored, hold=week, now=utc_time("2026-08-27 14:00"))
 
     assert deletion.drop == key_drop("14:01")
     assert deletion.snapshot_id == str(pinned[-1].id)
     assert deletion.next_id == str(emptied.id)
-    assert find_unacknowledged_deletion(stored, hold=week, now=moment("2026-08-27 15:00")) is None
+    assert find_unacknowledged_deletion(stored, hold=week, now=utc_time("2026-08-27 15:00")) is None
 
 
 def test_pin_reason_gives_the_counts_and_preserves_a_user_reason() -> None:

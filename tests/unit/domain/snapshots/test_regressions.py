@@ -15,13 +15,13 @@ from etcd_dr.domain.snapshots.manifest import (
 from etcd_dr.domain.snapshots.regressions import find_regressions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalog import companions_facts, snapshot, with_manifest
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 CA_KEY = "cp1/etc/kubernetes/pki/ca.key"
 SA_KEY = "cp1/etc/kubernetes/pki/sa.key"
 ENCRYPTED = (StageFacts(name="age", parameters={"recipients": ("age1alice",)}),)
 
-TIMES = [MORNING + timedelta(hours=2 * index) for index in range(4)]
+TIMES = [START_TIME + timedelta(hours=2 * index) for index in range(4)]
 FIRST, SECOND, THIRD, FOURTH = (snapshot(time) for time in TIMES)
 
 

@@ -34,13 +34,13 @@ from fakes.catalog import (
     companions_facts,
     daily_snapshots,
     hourly_snapshots,
-    moment,
     snapshot,
+    utc_time,
     with_manifest,
-    with_proof,
+    with_verification,
 )
 
-NOW = moment("2026-08-20 12:00")
+NOW = utc_time("2026-08-20 12:00")
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -101,12 +101,12 @@ def test_keeps_the_newest_snapshot_per_period_and_lists_every_matching_rule() ->
         pytest.param(
             RetentionPolicy(keep_daily=2),
             [snapshot("2026-08-19 20:00"), snapshot("2026-08-20 11:00")],
-            [snapshot("2026-08-19 21:00", state="unproven"), snapshot("2026-08-19 22:00", state="diverged")],
+            [snapshot("2026-08-19 21:00", state="unverified"), snapshot("2026-08-19 22:00", state="diverged")],
             id="verified is preferred to newer",
         ),
         pytest.param(
             RetentionPolicy(keep_daily=2),
-            [snapshot("2026-08-19 10:00", state="unproven"), snapshot("2026-08-20 11:00")],
+            [snapshot("2026-08-19 10:00", state="unverified"), snapshot("2026-08-20 11:00")],
             [snapshot("2026-08-19 11:00", state="damaged")],
             id="unverified is preferred to damaged",
         ),
@@ -138,7 +138,7 @@ def test_keeps_the_best_snapshot_per_day(
     assert ids(plan.removed) == ids(removed)
 
 
-@pytest.mark.parametrize("state", ["unproven", "stored", "inconclusive", "damaged", "diverged"])
+@pytest.mark.parametrize("state", ["unverified", "stored", "inconclusive", "damaged", "diverged"])
 def test_days_without_a_verified_snapshot_are_kept_but_not_counted(state: State) -> None:
     verified = daily_snapshots("2026-08-10", "2026-08-14")
     not_verified = daily_snapshots("2026-08-15", "2026-08-19", state=state)
@@ -151,7 +151,7 @@ def test_days_without_a_verified_snapshot_are_kept_but_not_counted(state: State)
 def test_keep_within_ignores_the_verification_state() -> None:
     expired = [snapshot("2026-08-15"), snapshot("2026-08-16", state="damaged")]
     damaged = snapshot("2026-08-19", state="damaged")
-    recent = [snapshot("2026-08-17"), snapshot("2026-08-18", state="unproven"), damaged, snapshot("2026-08-20")]
+    recent = [snapshot("2026-08-17"), snapshot("2026-08-18", state="unverified"), damaged, snapshot("2026-08-20")]
 
     plan = decide(RetentionPolicy(keep_within=3 * DAY), *expired, *recent)
 
@@ -162,7 +162,7 @@ def test_keep_within_ignores_the_verification_state() -> None:
 def test_snapshots_do_not_expire_while_no_new_snapshots_are_taken() -> None:
     snapshots = daily_snapshots("2026-06-01", "2026-08-20")
 
-    plan = decide(RetentionPolicy(keep_within=30 * DAY), *snapshots, now=moment("2027-08-20"))
+    plan = decide(RetentionPolicy(keep_within=30 * DAY), *snapshots, now=utc_time("2027-08-20"))
 
     assert ids(plan.kept) == ids(daily_snapshots("2026-07-21", "2026-08-20"))
 
@@ -170,7 +170,7 @@ def test_snapshots_do_not_expire_while_no_new_snapshots_are_taken() -> None:
 def test_hour_that_repeats_when_dst_ends_counts_twice() -> None:
     snapshots = hourly_snapshots("2026-10-25 00:30", "2026-10-25 02:30")
 
-    plan = decide(RetentionPolicy(keep_hourly=3, time_zone=BERLIN), *snapshots, now=moment("2026-11-01"))
+    plan = decide(RetentionPolicy(keep_hourly=3, time_zone=BERLIN), *snapshots, now=utc_time("2026-11-01"))
 
     assert not plan.removed
 
@@ -179,7 +179,7 @@ def test_uses_iso_weeks_across_the_new_year() -> None:
     december = [snapshot("2026-12-20"), snapshot("2026-12-31")]
     january = [snapshot("2027-01-01"), snapshot("2027-01-04")]
 
-    plan = decide(RetentionPolicy(keep_weekly=2), *december, *january, now=moment("2027-01-05"))
+    plan = decide(RetentionPolicy(keep_weekly=2), *december, *january, now=utc_time("2027-01-05"))
 
     assert ids(plan.kept) == ids(january)
 
@@ -216,7 +216,7 @@ def test_combines_all_rules_over_a_year() -> None:
 
 
 def test_removes_nothing_if_no_snapshot_is_verified() -> None:
-    snapshots = hourly_snapshots("2026-08-19 01:00", "2026-08-20 12:00", state="unproven")
+    snapshots = hourly_snapshots("2026-08-19 01:00", "2026-08-20 12:00", state="unverified")
 
     plan = decide(KEEP_ONE, *snapshots)
 
@@ -237,7 +237,7 @@ def test_keeps_everything_after_the_newest_verified_snapshot() -> None:
 def test_keeps_the_newest_verified_snapshot_regardless_of_its_age() -> None:
     verified = snapshot("2020-02-02")
 
-    plan = decide(KEEP_ONE, verified, *hourly_snapshots("2026-08-20 08:00", "2026-08-20 12:00", state="unproven"))
+    plan = decide(KEEP_ONE, verified, *hourly_snapshots("2026-08-20 08:00", "2026-08-20 12:00", state="unverified"))
 
     assert not plan.removed
     assert reasons(plan, verified) == {Reason.NEWEST_VERIFIED, Reason.LAST}
@@ -266,11 +266,13 @@ def test_keeps_the_latest_evidence_of_successful_drills_and_decryption() -> None
         return snapshot(taken_at, stages=(StageFacts(name="age", parameters={"recipients": ("age1alice",)}),))
 
     def drilled(taken_at: str, **fields: object) -> Snapshot:
-        return with_proof(encrypted(taken_at), VerificationLevel.RESTORABLE, at=moment(taken_at) + HOUR, **fields)
+        return with_verification(
+            encrypted(taken_at), VerificationLevel.RESTORABLE, at=utc_time(taken_at) + HOUR, **fields
+        )
 
     record = DrillRecord(phases={}, rto_seconds=30.0)
     older_drill = drilled("2026-08-01", drill=record)
-    decrypted = with_proof(encrypted("2026-08-02"), VerificationLevel.INTACT, at=moment("2026-08-12"))
+    decrypted = with_verification(encrypted("2026-08-02"), VerificationLevel.INTACT, at=utc_time("2026-08-12"))
     latest_drill = drilled("2026-08-03", drill=record)
     scratch_drill = drilled("2026-08-05", made_from=VerificationOrigin.SCRATCH)
     failed_drill = drilled("2026-08-06", result=VerificationResult.FAILED)
@@ -324,7 +326,7 @@ def test_snapshot_within_the_clock_skew_tolerance_counts_normally() -> None:
 def test_removes_nothing_if_the_local_clock_was_reset() -> None:
     snapshots = daily_snapshots("2026-08-01", "2026-08-20")
 
-    plan = decide(KEEP_ONE, *snapshots, now=moment("1970-01-01"))
+    plan = decide(KEEP_ONE, *snapshots, now=utc_time("1970-01-01"))
 
     assert not plan.removed
     assert all(reasons(plan, s) == {Reason.FUTURE} for s in snapshots)
@@ -333,7 +335,7 @@ def test_removes_nothing_if_the_local_clock_was_reset() -> None:
 def test_removes_nothing_extra_if_the_local_clock_is_years_ahead() -> None:
     snapshots = daily_snapshots("2026-08-01", "2026-08-20")
 
-    plan = decide(RetentionPolicy(keep_daily=3, keep_within=10 * DAY), *snapshots, now=moment("2040-08-20"))
+    plan = decide(RetentionPolicy(keep_daily=3, keep_within=10 * DAY), *snapshots, now=utc_time("2040-08-20"))
 
     assert ids(plan.kept) == ids(daily_snapshots("2026-08-10", "2026-08-20"))
 
@@ -426,7 +428,7 @@ def test_snapshots_from_before_signing_expire_as_signed_snapshots_replace_them()
 )
 def test_unsigned_manifest_cannot_keep_its_snapshot_forever(forged: Snapshot) -> None:
     """These values protect a signed snapshot, but anyone with write access can put them in an unsigned manifest."""
-    uploaded_at = moment("2025-01-01")
+    uploaded_at = utc_time("2025-01-01")
     untrusted = unsigned(replace(forged, clock_lead=forged.manifest.taken_at - uploaded_at))
     same_year = replace(catalog_of(snapshot("2025-12-01")), unsigned=untrusted)
     next_year = replace(catalog_of(snapshot("2026-08-20")), unsigned=untrusted)
@@ -436,7 +438,7 @@ def test_unsigned_manifest_cannot_keep_its_snapshot_forever(forged: Snapshot) ->
     assert ids(decide_retention(next_year, policy, now=NOW).removed) == [forged.id]
 
 
-states = st.sampled_from(["proven", "proven", "proven", "unproven", "damaged", "diverged", "inconclusive"])
+states = st.sampled_from(["verified", "verified", "verified", "unverified", "damaged", "diverged", "inconclusive"])
 
 
 @st.composite
@@ -576,7 +578,7 @@ def test_forecast_matches_a_simulation(policy: RetentionPolicy) -> None:
 def test_forecast_explains_why_a_snapshot_never_expires() -> None:
     """The snapshot's key is required until the user takes action."""
     first, *others = MONTH.snapshots
-    drilled = replace(MONTH, snapshots=(with_proof(first, VerificationLevel.RESTORABLE, at=NOW), *others))
+    drilled = replace(MONTH, snapshots=(with_verification(first, VerificationLevel.RESTORABLE, at=NOW), *others))
 
     for catalog, policy, reason in (
         (drilled, RetentionPolicy(keep_last=1), "the latest successful drill"),

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from etcd_dr.domain.snapshots.schedule import CronSchedule, next_run, retry_delay
 from etcd_dr.operator.scheduler import CronSlotTrigger, StaggeredTrigger
-from fakes.catalog import moment
+from fakes.catalog import utc_time
 
 MINUTE = timedelta(minutes=1)
 
@@ -82,10 +82,10 @@ MONDAY = "2026-11-16 12:00"
     ],
 )
 def test_slots_in_utc(cron: CronSchedule, start: str, slots: list[str]) -> None:
-    expected = [moment(slot) for slot in slots]
+    expected = [utc_time(slot) for slot in slots]
 
-    assert [cron.next_after(time) for time in (moment(start), *expected[:-1])] == expected
-    assert fire_times(CronSlotTrigger(cron), moment(start), len(expected)) == expected
+    assert [cron.next_after(time) for time in (utc_time(start), *expected[:-1])] == expected
+    assert fire_times(CronSlotTrigger(cron), utc_time(start), len(expected)) == expected
 
 
 @given(st.datetimes(min_value=datetime(2026, 1, 1), max_value=datetime(2027, 1, 1), timezones=st.just(UTC)))
@@ -109,7 +109,7 @@ def test_previous_and_next_slots_are_adjacent(now: datetime) -> None:
     ],
 )
 def test_slots_are_adjacent_across_dst_changes(cron: CronSchedule, near: str) -> None:
-    for now in (moment(near) + timedelta(minutes=5 * n, seconds=13) for n in range(84)):
+    for now in (utc_time(near) + timedelta(minutes=5 * n, seconds=13) for n in range(84)):
         last = cron.last_at_or_before(now)
         assert last <= now < cron.next_after(now) == cron.next_after(last)
 
@@ -117,32 +117,34 @@ def test_slots_are_adjacent_across_dst_changes(cron: CronSchedule, near: str) ->
 @pytest.mark.parametrize(
     ("newest", "slot", "is_due"),
     [
-        pytest.param(moment("2026-11-22 03:00:20"), "2026-11-22 04:00", False, id="a fulfilled slot is not repeated"),
-        pytest.param(moment("2026-11-21 22:00:05"), "2026-11-22 03:00", True, id="missed slots cause one catch-up run"),
+        pytest.param(utc_time("2026-11-22 03:00:20"), "2026-11-22 04:00", False, id="a fulfilled slot is not repeated"),
+        pytest.param(
+            utc_time("2026-11-21 22:00:05"), "2026-11-22 03:00", True, id="missed slots cause one catch-up run"
+        ),
         pytest.param(None, "2026-11-22 03:00", True, id="an empty store is due immediately"),
         pytest.param(
-            moment("2031-01-01"), "2026-11-22 04:00", False, id="a future snapshot does not block the next slot"
+            utc_time("2031-01-01"), "2026-11-22 04:00", False, id="a future snapshot does not block the next slot"
         ),
     ],
 )
 def test_next_run_at_ten_past_three(newest: datetime | None, slot: str, is_due: bool) -> None:
-    run = next_run(HOURLY, newest_taken_at=newest, now=moment("2026-11-22 03:10"))
+    run = next_run(HOURLY, newest_taken_at=newest, now=utc_time("2026-11-22 03:10"))
 
-    assert run.slot == moment(slot)
-    assert run.is_due(moment("2026-11-22 03:10")) == is_due
+    assert run.slot == utc_time(slot)
+    assert run.is_due(utc_time("2026-11-22 03:10")) == is_due
 
 
 def test_fulfilled_slot_is_not_repeated_when_dst_ends() -> None:
     """During the second 2:00 to 2:30, a comparison of local times would treat the 2:30 slot as upcoming."""
-    check_times = [moment("2026-10-25 00:31") + minute * MINUTE for minute in range(0, 90, 7)]
+    check_times = [utc_time("2026-10-25 00:31") + minute * MINUTE for minute in range(0, 90, 7)]
 
-    slots = {next_run(NIGHTLY, newest_taken_at=moment("2026-10-25 00:30:20"), now=now).slot for now in check_times}
+    slots = {next_run(NIGHTLY, newest_taken_at=utc_time("2026-10-25 00:30:20"), now=now).slot for now in check_times}
 
-    assert slots == {moment("2026-10-26 01:30")}
+    assert slots == {utc_time("2026-10-26 01:30")}
 
 
 def test_jitter_is_bounded_stable_and_different_per_cluster() -> None:
-    slot = moment("2026-11-22 03:00")
+    slot = utc_time("2026-11-22 03:00")
     *delays, again = (schedule("0 * * * *", jitter=5, name=f"c{n}").start_of(slot) - slot for n in (*range(50), 7))
 
     assert all(timedelta(0) <= delay < 5 * MINUTE for delay in delays)
@@ -151,7 +153,7 @@ def test_jitter_is_bounded_stable_and_different_per_cluster() -> None:
 
 
 def test_longest_gap_of_working_days_is_the_weekend() -> None:
-    assert schedule("0 3 * * 1-5").longest_gap(moment(MONDAY)) == timedelta(days=3)
+    assert schedule("0 3 * * 1-5").longest_gap(utc_time(MONDAY)) == timedelta(days=3)
 
 
 def test_retries_double_and_stay_below_half_a_gap() -> None:
@@ -166,7 +168,7 @@ def test_retries_double_and_stay_below_half_a_gap() -> None:
 def test_every_slot_fires_once_with_a_jitter_of_almost_the_interval() -> None:
     cron = schedule("*/10 * * * *", jitter=9)
 
-    fired = fire_times(CronSlotTrigger(cron), moment(MONDAY), 50)
+    fired = fire_times(CronSlotTrigger(cron), utc_time(MONDAY), 50)
 
     slots = [cron.last_at_or_before(time) for time in fired]
     assert fired == [cron.start_of(slot) for slot in slots]

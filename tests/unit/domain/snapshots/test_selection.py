@@ -37,10 +37,10 @@ from etcd_dr.errors import (
 from fakes.catalog import (
     State,
     catalog_of,
-    moment,
+    signature_checked_catalog,
     signed,
     snapshot,
-    trusting_catalog,
+    utc_time,
 )
 
 OLD = snapshot("2026-08-18", token="9f2c41d07b6a", revision=100)
@@ -77,10 +77,10 @@ def test_selects_by_a_prefix_of_the_id_or_token(text: str) -> None:
     [
         pytest.param(parse_selector("latest"), NEWEST_DAMAGED, True, id="latest includes damaged snapshots"),
         pytest.param(parse_selector("latest-verified"), MIDDLE, True, id="latest-verified skips damaged snapshots"),
-        pytest.param(AtTime(moment("2026-08-19")), MIDDLE, True, id="exact time"),
-        pytest.param(AtTime(moment("2026-08-19 23:59:59")), MIDDLE, False, id="a second before the newest snapshot"),
-        pytest.param(AtTime(moment("2026-08-18 23:59:59")), OLD, False, id="a second before the middle snapshot"),
-        pytest.param(AtTime(moment("2030-01-01")), NEWEST_DAMAGED, False, id="time after all snapshots"),
+        pytest.param(AtTime(utc_time("2026-08-19")), MIDDLE, True, id="exact time"),
+        pytest.param(AtTime(utc_time("2026-08-19 23:59:59")), MIDDLE, False, id="a second before the newest snapshot"),
+        pytest.param(AtTime(utc_time("2026-08-18 23:59:59")), OLD, False, id="a second before the middle snapshot"),
+        pytest.param(AtTime(utc_time("2030-01-01")), NEWEST_DAMAGED, False, id="time after all snapshots"),
         pytest.param(AtRevision(200), MIDDLE, True, id="exact revision"),
         pytest.param(AtRevision(300), NEWEST_DAMAGED, True, id="exact revision of the newest snapshot"),
         pytest.param(AtRevision(299), MIDDLE, False, id="revision between snapshots"),
@@ -133,7 +133,7 @@ def test_revision_skipped_by_a_bump_selects_the_snapshot_before_the_recovery() -
             "snapshot list --cluster prod",
             id="similar ID",
         ),
-        pytest.param(AtTime(moment("2026-08-17 23:59:59")), SnapshotNotFound, [OLD], "", id="time is too early"),
+        pytest.param(AtTime(utc_time("2026-08-17 23:59:59")), SnapshotNotFound, [OLD], "", id="time is too early"),
         pytest.param(AtRevision(99), SnapshotNotFound, [OLD], "", id="revision is too low"),
     ],
 )
@@ -148,7 +148,7 @@ def test_error_lists_the_closest_snapshots(
     assert hint in caught.value.next_step
 
 
-@pytest.mark.parametrize(("state", "hint"), [("unproven", "snapshot verify"), ("damaged", "snapshot save")])
+@pytest.mark.parametrize(("state", "hint"), [("unverified", "snapshot verify"), ("damaged", "snapshot save")])
 def test_error_explains_how_to_get_a_verified_snapshot(state: State, hint: str) -> None:
     unusable = snapshot("2026-08-20", state=state)
 
@@ -162,7 +162,7 @@ def test_error_explains_how_to_get_a_verified_snapshot(state: State, hint: str) 
 
 @pytest.mark.parametrize(
     "selector",
-    [Latest(), Latest(verified=True), parse_selector("9f2c"), AtRevision(9), AtTime(moment("2026-08-01"))],
+    [Latest(), Latest(verified=True), parse_selector("9f2c"), AtRevision(9), AtTime(utc_time("2026-08-01"))],
     ids=["latest", "latest-verified", "ID", "revision", "time"],
 )
 def test_nothing_matches_in_an_empty_store(selector: Selector) -> None:
@@ -239,7 +239,7 @@ def test_selecting_an_unreadable_snapshot_raises_the_read_error(code: str, error
 
 
 def test_reports_a_folder_without_a_manifest_as_incomplete() -> None:
-    entry = UncommittedEntry("20260101T000000Z-aaaaaaaaaaaa", moment("2026-01-01"), 1, 9)
+    entry = UncommittedEntry("20260101T000000Z-aaaaaaaaaaaa", utc_time("2026-01-01"), 1, 9)
 
     with pytest.raises(SnapshotNotFound, match="is incomplete"):
         select(replace(CATALOG, uncommitted=(entry,)), parse_selector("20260101"))
@@ -252,7 +252,7 @@ def test_rejects_an_invalid_selector(text: str) -> None:
 
 
 FORGED = snapshot("2026-08-20 04:00", token="9f2c41d0ffff", revision=400)
-CATALOG_WITH_FORGERY = trusting_catalog(signed(OLD), signed(MIDDLE), FORGED)
+CATALOG_WITH_FORGERY = signature_checked_catalog(signed(OLD), signed(MIDDLE), FORGED)
 
 
 @pytest.mark.parametrize("text", ["latest", "latest-verified", "9f2c41d0"])
@@ -290,7 +290,7 @@ def test_cannot_trust_a_snapshot_by_keyword() -> None:
 def test_suggests_signing_if_all_snapshots_are_unsigned(selector: Selector) -> None:
     """Reporting an empty store would be wrong and alarming."""
     with pytest.raises(SnapshotNotFound) as caught:
-        select(trusting_catalog(OLD, MIDDLE), selector)
+        select(signature_checked_catalog(OLD, MIDDLE), selector)
 
     assert "etcd-dr snapshot sign --cluster prod --all" in caught.value.next_step
 
@@ -316,7 +316,7 @@ NOW = datetime(2026, 12, 22, 10, 0, tzinfo=UTC)
     ],
 )
 def test_parses_absolute_times(text: str, expected: str, assumption: str) -> None:
-    assert parse_time_selector(text) == AtTime(moment(expected), assumption)
+    assert parse_time_selector(text) == AtTime(utc_time(expected), assumption)
 
 
 @pytest.mark.parametrize(
@@ -344,7 +344,7 @@ def test_parses_absolute_times(text: str, expected: str, assumption: str) -> Non
     ],
 )
 def test_parses_times_relative_to_now(text: str, expected: str, assumption: str) -> None:
-    assert parse_time_selector(text, now=NOW) == AtTime(moment(expected), assumption)
+    assert parse_time_selector(text, now=NOW) == AtTime(utc_time(expected), assumption)
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from etcd_dr.domain.snapshots.evaluation import evaluate_newest
 from etcd_dr.domain.snapshots.signature_findings import count_unsigned, evaluate_signatures
 from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.hints import hint_commands
-from fakes.catalog import catalog_of, following, moment, signed, snapshot, trusting_catalog
+from fakes.catalog import catalog_of, signature_checked_catalog, signed, snapshot, utc_time, with_predecessor
 
 FIRST, SECOND, THIRD = (snapshot(f"2026-08-20 0{hour}:00") for hour in (1, 2, 3))
 
@@ -26,10 +26,12 @@ def severities_by_code(catalog: Catalog) -> dict[str, Severity]:
 
 def test_warns_only_about_unsigned_snapshots_taken_after_signing_was_enabled() -> None:
     """Signing starts with the first snapshot that was signed at creation. Signing an old snapshot does not count."""
-    assert severities_by_code(trusting_catalog(FIRST, signed(SECOND))) == {"signature.older": Severity.INFO}
-    assert severities_by_code(trusting_catalog(signed(FIRST), SECOND)) == {"signature.missing": Severity.WARNING}
-    signed_later = signed(FIRST, is_later=True)
-    assert severities_by_code(trusting_catalog(signed_later, SECOND, signed(THIRD))) == {
+    assert severities_by_code(signature_checked_catalog(FIRST, signed(SECOND))) == {"signature.older": Severity.INFO}
+    assert severities_by_code(signature_checked_catalog(signed(FIRST), SECOND)) == {
+        "signature.missing": Severity.WARNING
+    }
+    signed_later = signed(FIRST, is_attested=True)
+    assert severities_by_code(signature_checked_catalog(signed_later, SECOND, signed(THIRD))) == {
         "signature.older": Severity.INFO
     }
 
@@ -49,14 +51,16 @@ def test_reports_a_bad_signature_regardless_of_the_snapshot_time(
     signature: SignatureCheck, code: str, severity: Severity
 ) -> None:
     """The time comes from the manifest, which cannot be trusted."""
-    catalog = trusting_catalog(replace(FIRST, signature=signature), signed(SECOND))
+    catalog = signature_checked_catalog(replace(FIRST, signature=signature), signed(SECOND))
 
     assert severities_by_code(catalog) == {code: severity}
     assert count_unsigned(catalog)[code.removeprefix("signature.")] == 1
 
 
 def test_vanished_snapshot_is_critical_and_listed_first() -> None:
-    catalog = replace(trusting_catalog(FIRST, signed(SECOND)), vanished=(VanishedSnapshot("x", str(SECOND.id)),))
+    catalog = replace(
+        signature_checked_catalog(FIRST, signed(SECOND)), vanished=(VanishedSnapshot("x", str(SECOND.id)),)
+    )
 
     assert next(iter(severities_by_code(catalog).items())) == ("snapshot.vanished", Severity.CRITICAL)
 
@@ -66,17 +70,17 @@ def test_does_not_suggest_deleting_a_snapshot_whose_manifest_was_replaced() -> N
     vanished = (VanishedSnapshot(str(FIRST.id), str(SECOND.id)),)
     tampered = replace(FIRST, signature=SignatureCheck(SignatureStatus.BROKEN))
 
-    [replaced, _] = evaluate_signatures(replace(trusting_catalog(FIRST, signed(SECOND)), vanished=vanished))
+    [replaced, _] = evaluate_signatures(replace(signature_checked_catalog(FIRST, signed(SECOND)), vanished=vanished))
 
     assert replaced.code == "snapshot.vanished"
     assert "snapshot delete" not in replaced.next_step
-    assert set(severities_by_code(replace(trusting_catalog(tampered, signed(SECOND)), vanished=vanished))) == {
+    assert set(severities_by_code(replace(signature_checked_catalog(tampered, signed(SECOND)), vanished=vanished))) == {
         "signature.broken"
     }
 
 
 def readiness_reasons(catalog: Catalog, **settings: bool) -> dict[str, ReadinessSeverity]:
-    now = moment("2026-08-20 03:30")
+    now = utc_time("2026-08-20 03:30")
     facts = ReadinessFacts(
         cluster="prod", now=now, catalog=catalog, read_at=now, settings=ReadinessSettings(**settings)
     )
@@ -89,14 +93,17 @@ def readiness_reasons(catalog: Catalog, **settings: bool) -> dict[str, Readiness
 
 def test_missing_signatures_block_readiness_only_if_signers_are_configured() -> None:
     assert readiness_reasons(catalog_of(FIRST), trusts_signers=False) == {"signature.not_asked": ReadinessSeverity.NOTE}
-    assert readiness_reasons(trusting_catalog(FIRST)) == {"signature.none": ReadinessSeverity.BLOCKER}
-    assert readiness_reasons(trusting_catalog(signed(FIRST))) == {}
+    assert readiness_reasons(signature_checked_catalog(FIRST)) == {"signature.none": ReadinessSeverity.BLOCKER}
+    assert readiness_reasons(signature_checked_catalog(signed(FIRST))) == {}
 
 
 def test_warns_if_a_kit_has_no_trusted_signers_for_a_signed_store() -> None:
     """A kit that predates signing may stay unused until a disaster."""
-    assert check_signers(catalog_of(FIRST, following(SECOND, FIRST))).result is KitResult.WARNING
-    assert check_signers(trusting_catalog(signed(FIRST), signed(following(SECOND, FIRST)))).result is KitResult.PASSED
+    assert check_signers(catalog_of(FIRST, with_predecessor(SECOND, FIRST))).result is KitResult.WARNING
+    assert (
+        check_signers(signature_checked_catalog(signed(FIRST), signed(with_predecessor(SECOND, FIRST)))).result
+        is KitResult.PASSED
+    )
 
 
 def test_does_not_suggest_taking_a_snapshot_if_backups_are_external() -> None:

@@ -14,7 +14,7 @@ from etcd_dr.domain.snapshots.stream import CheckedStream, StreamCheck
 from etcd_dr.errors import StreamBroken
 from fakes.etcd_database import EtcdDatabase
 
-DATA = EtcdDatabase.of_keys(50).to_bytes()
+DATA = EtcdDatabase.with_keys(50).to_bytes()
 TRAILER = hashlib.sha256(DATA).digest()
 ALL_DATA_RECEIVED = {"received_bytes": len(DATA), "announced_bytes": len(DATA)}
 Messages = list[tuple[bytes, int | None]]

@@ -13,13 +13,13 @@ from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.undelete import plan_undelete
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.hidden import HiddenObject, HiddenSnapshot
-from fakes.catalog import catalog_of, moment, snapshot
+from fakes.catalog import catalog_of, snapshot, utc_time
 from fakes.change_log import segment
 
 LAYOUT = ClusterLayout("etcd", "prod")
 OLD = snapshot("2026-08-10T00:00:00Z")
 NEWEST = snapshot("2026-08-20T00:00:00Z")
-DELETED_AT = moment("2026-08-20T12:00:00Z")
+DELETED_AT = utc_time("2026-08-20T12:00:00Z")
 EARLIER = DELETED_AT - timedelta(hours=6)
 NEWEST_IS_HIDDEN = replace(catalog_of(OLD), hidden=(HiddenSnapshot(str(NEWEST.id), NEWEST.taken_at, DELETED_AT),))
 SNAPSHOT_KEYS = [LAYOUT.manifest(NEWEST.id), LAYOUT.data(NEWEST.id), LAYOUT.companions(NEWEST.id)]

@@ -158,7 +158,7 @@ def test_v3_requests_and_membership_changes_are_not_v2_requests() -> None:
     log.entry(b"")
     log.entry(encode_field(2, "PATCH"))
     log.entry(b"\x12\xff")
-    raw = log.sealed()
+    raw = log.committed_bytes()
 
     assert list(v2_requests(raw, parse_wal_file(raw), after_index=0)) == []
 
@@ -211,7 +211,7 @@ def with_wal_files(*requests: Sequence[bytes]) -> FakeMemberFiles:
     for sequence, entries in enumerate(requests, 1):
         for entry in entries:
             log.entry(entry)
-        files.files[log.name] = log.sealed()
+        files.files[log.name] = log.committed_bytes()
         log = log.next(sequence=sequence)
     return files
 

@@ -27,22 +27,30 @@ from etcd_dr.domain.snapshots.manifest import Manifest, MisrecordedEntry
 from etcd_dr.domain.stored_membership import RaftMembers
 from etcd_dr.domain.upgrades.report import OutlookVerdict, UpgradeReport, survey_next_minor
 from fakes.catalog import snapshot
-from fakes.clock import MORNING
-from fakes.observations import CLUSTER_ID, all_bent, all_list, healthy, member_id, row, silent
+from fakes.clock import START_TIME
+from fakes.observations import (
+    CLUSTER_ID,
+    healthy,
+    member_id,
+    member_list_entry,
+    with_all_responses,
+    with_member_list,
+    with_unreachable,
+)
 
 HOUR = timedelta(hours=1)
 NAMES = ("m1", "m2", "m3")
 MEMBER_IDS = frozenset(map(member_id, NAMES))
-MEMBERS = tuple(map(row, NAMES))
-MEMBERS_WITH_M9 = (*MEMBERS, row("m9"))
-MEMBERS_WITH_LEARNER = (row("m1"), row("m2"), row("m3", is_learner=True))
+MEMBERS = tuple(map(member_list_entry, NAMES))
+MEMBERS_WITH_M9 = (*MEMBERS, member_list_entry("m9"))
+MEMBERS_WITH_LEARNER = (member_list_entry("m1"), member_list_entry("m2"), member_list_entry("m3", is_learner=True))
 VOTERS = RaftMembers(MEMBER_IDS)
 INTERNAL_REQUEST = V2Request(7, "PUT", "/0/version", is_internal=True)
 HEALTH_PROBE = V2Request(8, "QGET", "/", is_internal=False)
 
 
 def rollback_snapshot(*, age: timedelta = HOUR) -> RollbackSnapshot:
-    return RollbackSnapshot("s", MORNING - age, EtcdVersion(3, 5, 36), 900, MEMBER_IDS)
+    return RollbackSnapshot("s", START_TIME - age, EtcdVersion(3, 5, 36), 900, MEMBER_IDS)
 
 
 def records(
@@ -93,7 +101,7 @@ def upgrade(
         requested_version=to,
         rollback_snapshot=rollback_snapshot(),
         has_store=True,
-        cluster=ClusterCheck(observation or all_bent(healthy(), status={"version": running})),
+        cluster=ClusterCheck(observation or with_all_responses(healthy(), status={"version": running})),
     )
     return replace(facts, **overrides)
 
@@ -103,8 +111,8 @@ def findings_for(facts: UpgradeFacts, code: str) -> list[Finding]:
 
 
 REMOVED_M9_IN_DATABASE = records(database_members=MEMBERS_WITH_M9)
-LISTS_M9 = all_list(healthy(), *MEMBERS_WITH_M9)
-LISTS_M9_ON_3_6 = all_bent(LISTS_M9, status={"version": "3.6.17"})
+LISTS_M9 = with_member_list(healthy(), *MEMBERS_WITH_M9)
+LISTS_M9_ON_3_6 = with_all_responses(LISTS_M9, status={"version": "3.6.17"})
 V2_OFF = {"enable-v2": "false"}
 RENAMED_IN_3_7 = {"experimental-corrupt-check-time": "30m"}
 
@@ -134,14 +142,14 @@ FINDING_CASES = [
         id="one member already upgraded",
     ),
     pytest.param(
-        upgrade(observation=silent(healthy(), "m3")),
+        upgrade(observation=with_unreachable(healthy(), "m3")),
         "upgrade.cluster_unwell",
         Severity.CRITICAL,
         {"voters": 3},
         id="unreachable member",
     ),
     pytest.param(
-        upgrade(observation=all_bent(healthy(), alarms=ProbeResult((Alarm(member_id("m1"), "NOSPACE"),)))),
+        upgrade(observation=with_all_responses(healthy(), alarms=ProbeResult((Alarm(member_id("m1"), "NOSPACE"),)))),
         "upgrade.cluster_unwell",
         Severity.CRITICAL,
         {},
@@ -300,7 +308,9 @@ def test_reports_a_finding_with_evidence_and_a_hint(
         ),
         pytest.param(upgrade(m2_version="3.5.30"), "upgrade.under_way", id="members differ only in the patch version"),
         pytest.param(
-            upgrade(observation=all_bent(healthy(), alarms=ProbeResult(()))), "upgrade.cluster_unwell", id="no alarm"
+            upgrade(observation=with_all_responses(healthy(), alarms=ProbeResult(()))),
+            "upgrade.cluster_unwell",
+            id="no alarm",
         ),
         pytest.param(
             upgrade("3.6.17", to="3.7", m1=REMOVED_M9_IN_DATABASE, observation=LISTS_M9_ON_3_6),
@@ -318,7 +328,7 @@ def test_reports_a_finding_with_evidence_and_a_hint(
                     database_members=MEMBERS_WITH_LEARNER,
                     raft=RaftMembers(MEMBER_IDS - {member_id("m3")}, frozenset({member_id("m3")})),
                 ),
-                observation=all_list(healthy(), *MEMBERS_WITH_LEARNER),
+                observation=with_member_list(healthy(), *MEMBERS_WITH_LEARNER),
             ),
             "members.learner_in_database",
             id="actual learner",
@@ -461,7 +471,7 @@ def manifest(
     downgrade_to: str | None = None,
 ) -> Manifest:
     """Return the manifest of a snapshot that is one hour old."""
-    base = snapshot(MORNING - HOUR, cluster_id=format_etcd_id(cluster_id)).manifest
+    base = snapshot(START_TIME - HOUR, cluster_id=format_etcd_id(cluster_id)).manifest
     return base.replace(
         source=base.source.replace(member_id=format_etcd_id(member_id(source_member)), member_name=source_member),
         database=base.database.replace(misrecorded=misrecorded, downgrade_to=downgrade_to),
@@ -492,7 +502,7 @@ def test_outlook_is_sound_if_every_member_was_inspected() -> None:
 
 
 def test_outlook_is_unproven_if_a_member_is_unreachable() -> None:
-    assert_outlook_for_3_6(outlook(INSPECTED, silent(HEALTHY, "m2")), OutlookVerdict.UNPROVEN)
+    assert_outlook_for_3_6(outlook(INSPECTED, with_unreachable(HEALTHY, "m2")), OutlookVerdict.UNPROVEN)
 
 
 @pytest.mark.parametrize("source_member", ["m1", "m9"], ids=["from a current member", "from a former member"])
@@ -519,7 +529,7 @@ def test_outlook_ignores_a_member_that_was_removed_after_the_snapshot() -> None:
 
 def test_outlook_ignores_a_removed_member_after_all_members_restarted() -> None:
     """A restart repairs the member list in the database."""
-    restarted = all_bent(HEALTHY, metrics={"process_started_at": MORNING.timestamp() - 60})
+    restarted = with_all_responses(HEALTHY, metrics={"process_started_at": START_TIME.timestamp() - 60})
 
     report = outlook(observation=restarted, newest=manifest(misrecorded=(REMOVED_MEMBER,)))
 
@@ -533,13 +543,13 @@ def test_outlook_ignores_a_snapshot_of_another_cluster() -> None:
 
 
 def test_outlook_reports_an_open_downgrade_on_the_nodes() -> None:
-    report = outlook(DOWNGRADING, newest=manifest(), nodes_read_at=MORNING)
+    report = outlook(DOWNGRADING, newest=manifest(), nodes_read_at=START_TIME)
 
     assert_outlook_for_3_6(report, OutlookVerdict.UNSOUND, "etcd.downgrade_open")
 
 
 def test_outlook_ignores_a_downgrade_that_is_closed_in_a_newer_snapshot() -> None:
-    report = outlook(DOWNGRADING, newest=manifest(), nodes_read_at=MORNING - 2 * HOUR)
+    report = outlook(DOWNGRADING, newest=manifest(), nodes_read_at=START_TIME - 2 * HOUR)
 
     assert_outlook_for_3_6(report, OutlookVerdict.SOUND)
 
@@ -558,7 +568,7 @@ def test_outlook_reports_a_flag_that_the_next_version_rejects() -> None:
 
 
 def test_removed_members_do_not_affect_an_upgrade_to_3_5() -> None:
-    observation = all_bent(HEALTHY, status={"version": "3.4.30"})
+    observation = with_all_responses(HEALTHY, status={"version": "3.4.30"})
 
     report = outlook(observation=observation, newest=manifest(misrecorded=(REMOVED_MEMBER,)))
 
@@ -578,7 +588,9 @@ def test_outlook_is_unproven_without_node_access() -> None:
 
 def test_outlook_ignores_findings_about_the_upgrade_procedure() -> None:
     """This upgrade has no rollback snapshot, skips a minor version, and has no fault tolerance."""
-    database = DatabasePeek(1000, 2000, 5, members=(row("m1"),), raft=RaftMembers(frozenset({member_id("m1")})))
+    database = DatabasePeek(
+        1000, 2000, 5, members=(member_list_entry("m1"),), raft=RaftMembers(frozenset({member_id("m1")}))
+    )
     member = replace(inspected("m1"), records=replace(records(), database=database))
     facts = survey_next_minor(ClusterCheck(healthy(1)), [member])
 
@@ -590,9 +602,9 @@ def test_outlook_ignores_findings_about_the_upgrade_procedure() -> None:
 @pytest.mark.parametrize(
     "observation",
     [
-        pytest.param(silent(HEALTHY, *NAMES), id="no member responds"),
-        pytest.param(all_bent(HEALTHY, status={"version": "3.7.4"}), id="newest known version"),
-        pytest.param(Observation(MORNING, ()), id="no endpoints"),
+        pytest.param(with_unreachable(HEALTHY, *NAMES), id="no member responds"),
+        pytest.param(with_all_responses(HEALTHY, status={"version": "3.7.4"}), id="newest known version"),
+        pytest.param(Observation(START_TIME, ()), id="no endpoints"),
     ],
 )
 def test_no_outlook_if_the_next_minor_version_is_unknown(observation: Observation) -> None:

@@ -28,8 +28,8 @@ from etcd_dr.domain.upgrades.status import (
     find_reappeared_members,
 )
 from fakes.catalog import catalog_of, snapshot
-from fakes.clock import MORNING
-from fakes.observations import all_list, bent, healthy, member_id, row, silent
+from fakes.clock import START_TIME
+from fakes.observations import healthy, member_id, member_list_entry, with_member_list, with_responses, with_unreachable
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ FINALIZED = Versions("3.6.17", cluster="3.6.0", storage="3.6.0")
 DOWNGRADING = replace(UPGRADED, downgrade_to="3.5.0")
 ROLLBACK_SNAPSHOT = RollbackSnapshot(
     "s",
-    MORNING - timedelta(hours=5),
+    START_TIME - timedelta(hours=5),
     EtcdVersion(3, 5, 30),
     900,
     frozenset({f"{member_id('m1'):x}"}),
@@ -67,7 +67,7 @@ def running(*members: Versions) -> Observation:
             "downgrade_to": versions.downgrade_to,
         }
         response = ProbeResult(StoredVersions(cluster=versions.cluster, storage=versions.storage))
-        observation = bent(observation, f"m{number}", status=status, http={"versions": response})
+        observation = with_responses(observation, f"m{number}", status=status, http={"versions": response})
     return observation
 
 
@@ -84,9 +84,13 @@ def running(*members: Versions) -> Observation:
         ),
         pytest.param(running(DOWNGRADING, DOWNGRADING, OLD), UpgradeStage.DOWNGRADING, V35, V36, id="one downgraded"),
         pytest.param(
-            silent(running(UPGRADED, OLD, OLD), "m1"), UpgradeStage.SETTLED, None, V35, id="upgraded member unreachable"
+            with_unreachable(running(UPGRADED, OLD, OLD), "m1"),
+            UpgradeStage.SETTLED,
+            None,
+            V35,
+            id="upgraded member unreachable",
         ),
-        pytest.param(silent(running(OLD), "m1"), UpgradeStage.UNKNOWN, None, None, id="no member responds"),
+        pytest.param(with_unreachable(running(OLD), "m1"), UpgradeStage.UNKNOWN, None, None, id="no member responds"),
     ],
 )
 def test_derives_the_stage_from_the_member_versions(
@@ -103,7 +107,7 @@ def test_derives_the_stage_from_the_member_versions(
     [
         pytest.param(running(OLD, OLD, OLD), UpgradeStage.SETTLED, None, V35, id="not started"),
         pytest.param(running(FINALIZED, FINALIZED, FINALIZED), UpgradeStage.SETTLED, V35, V36, id="finished"),
-        pytest.param(silent(running(OLD), "m1"), UpgradeStage.UNKNOWN, V35, None, id="no member responds"),
+        pytest.param(with_unreachable(running(OLD), "m1"), UpgradeStage.UNKNOWN, V35, None, id="no member responds"),
     ],
 )
 def test_rollback_snapshot_provides_the_old_version_if_no_member_runs_it(
@@ -117,7 +121,7 @@ def test_rollback_snapshot_provides_the_old_version_if_no_member_runs_it(
 
 def test_cluster_version_falls_back_to_the_storage_version() -> None:
     """A member whose port does not serve HTTP still reports the storage version in its status."""
-    observation = bent(healthy(1), "m1", status={"version": "3.6.17", "storage_version": "3.5.0"})
+    observation = with_responses(healthy(1), "m1", status={"version": "3.6.17", "storage_version": "3.5.0"})
 
     assert UpgradeProgress.of(ClusterCheck(observation)).cluster == (3, 5)
 
@@ -143,7 +147,7 @@ def test_downgrade_requires_lowered_cluster_and_storage_versions(versions: Versi
 
 def test_removed_members_are_not_reported_as_unreachable() -> None:
     """etcd 3.6 can list members that were removed long ago and cannot be started again."""
-    cluster = ClusterCheck(all_list(running(FINALIZED), row("m1"), row("m9")))
+    cluster = ClusterCheck(with_member_list(running(FINALIZED), member_list_entry("m1"), member_list_entry("m9")))
 
     assert UpgradeProgress.of(cluster).unreachable == ("m9",)
     assert UpgradeProgress.of(cluster, excluded_ids=[member_id("m9")]).unreachable == ()
@@ -156,8 +160,8 @@ def test_parses_the_minor_version_from_any_value_that_etcd_reports() -> None:
 
 def test_detects_reappeared_members_only_with_evidence_of_the_earlier_membership() -> None:
     """The evidence is, in order of preference, an earlier snapshot, another member's list, or a database."""
-    cluster = ClusterCheck(all_list(running(UPGRADED), row("m1"), row("m9")))
-    expected = {"m1": (row("m9"),)}
+    cluster = ClusterCheck(with_member_list(running(UPGRADED), member_list_entry("m1"), member_list_entry("m9")))
+    expected = {"m1": (member_list_entry("m9"),)}
 
     assert find_reappeared_members(cluster, ROLLBACK_SNAPSHOT) == expected
     assert find_reappeared_members(cluster, None) == {}
@@ -166,8 +170,8 @@ def test_detects_reappeared_members_only_with_evidence_of_the_earlier_membership
 
 def test_new_member_is_not_mistaken_for_a_reappeared_member() -> None:
     """A new member is missing from old rollback snapshots and from old raft snapshots."""
-    old_snapshot = replace(ROLLBACK_SNAPSHOT, taken_at=MORNING - timedelta(days=30))
-    m2_unreachable = ClusterCheck(silent(running(FINALIZED, FINALIZED), "m2"))
+    old_snapshot = replace(ROLLBACK_SNAPSHOT, taken_at=START_TIME - timedelta(days=30))
+    m2_unreachable = ClusterCheck(with_unreachable(running(FINALIZED, FINALIZED), "m2"))
 
     assert find_reappeared_members(m2_unreachable, old_snapshot) == {}
     assert (
@@ -182,7 +186,7 @@ def test_new_member_is_not_mistaken_for_a_reappeared_member() -> None:
         pytest.param(running(Versions("3.7.4", "3.7.0", "3.7.0")), "etcd-dr health", "--to 3.8", id="newest version"),
         pytest.param(running(UPGRADED, UPGRADED), "upgrade check --to 3.6", "3.7", id="not finalized"),
         pytest.param(running(DOWNGRADING, OLD), "upgrade back --to 3.5", "Wait", id="downgrading"),
-        pytest.param(silent(running(OLD), "m1"), "etcd-dr doctor", "--to", id="no member responds"),
+        pytest.param(with_unreachable(running(OLD), "m1"), "etcd-dr doctor", "--to", id="no member responds"),
     ],
 )
 def test_hint_suggests_a_command_for_the_current_stage(
@@ -196,7 +200,7 @@ def test_hint_suggests_a_command_for_the_current_stage(
 
 def test_hint_warns_against_removing_reappeared_members() -> None:
     """`member remove` would crash every 3.6 member, so this warning takes priority over all other advice."""
-    advice = advise(UpgradeProgress.of(ClusterCheck(running(UPGRADED, OLD))), {"m1": (row("m9"),)})
+    advice = advise(UpgradeProgress.of(ClusterCheck(running(UPGRADED, OLD))), {"m1": (member_list_entry("m9"),)})
 
     assert "m9" in advice.summary
     assert "Do not remove these members yet" in advice.next_step
@@ -227,7 +231,7 @@ def test_rollback_uses_the_newest_snapshot_of_the_requested_minor_version() -> N
     [
         pytest.param(pinned_snapshot(5, pinned=False), id="not pinned"),
         pytest.param(pinned_snapshot(5, state="damaged"), id="damaged"),
-        pytest.param(pinned_snapshot(5, state="unproven"), id="unverified"),
+        pytest.param(pinned_snapshot(5, state="unverified"), id="unverified"),
         pytest.param(pinned_snapshot(5, version=None), id="unknown etcd version"),
         pytest.param(pinned_snapshot(5, version="3.6.0"), id="next minor version"),
     ],
@@ -287,7 +291,7 @@ class Rollback:
             self.members, self.stage, self.old, max(servers, default=None), max(clusters, default=None)
         )
         facts = RollbackFacts(
-            progress, self.target, get_platform("systemd"), MORNING, rollback_snapshot, self.downgrade_error, 1000
+            progress, self.target, get_platform("systemd"), START_TIME, rollback_snapshot, self.downgrade_error, 1000
         )
         return {path.name: path for path in evaluate_rollback_paths(facts)}
 

@@ -27,9 +27,9 @@ from etcd_dr.workflows.changes.store import RecordedBatch, RecordingWriter
 from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
 from etcd_dr.workflows.snapshots.take import SnapshotOutcome
 from fakes.change_feed import FakeChangeFeeds
-from fakes.clock import MORNING, FakeClock
+from fakes.clock import START_TIME, FakeClock
 from fakes.etcd import FakeCluster, named_member
-from fakes.objects import message
+from fakes.objects import protobuf_message
 
 SECOND = timedelta(seconds=1)
 KEY = b"/registry/configmaps/shop/a"
@@ -47,7 +47,7 @@ class Watch:
     """Connects a `ChangeRecorder` to a fake cluster. The first recorded revision is 3."""
 
     def __init__(self) -> None:
-        self.clock = FakeClock(MORNING)
+        self.clock = FakeClock(START_TIME)
         self.feeds = FakeChangeFeeds(empty_cluster())
         revision = self.feeds.cluster.commit((KEY, b"0"))
         self.recorder = ChangeRecorder(RecordedEnd(revision, "cdf8"), since=None, clock=self.clock)
@@ -90,7 +90,7 @@ def assert_batch(batch: RecordedBatch, *, revisions: tuple[int, int], changes: i
     """Assert the revision range, the number of changes and the time range since the recorder started."""
     assert (batch.first, batch.last) == revisions
     assert batch.changes == changes
-    assert ((batch.since - MORNING) / SECOND, (batch.until - MORNING) / SECOND) == seconds
+    assert ((batch.since - START_TIME) / SECOND, (batch.until - START_TIME) / SECOND) == seconds
 
 
 def test_batch_contains_the_changes_since_the_previous_batch(watch: Watch) -> None:
@@ -115,7 +115,7 @@ def test_missed_changes_get_the_time_of_the_reconnection(watch: Watch) -> None:
     first, second = watch.drain_batches()
     assert_batch(first, revisions=(3, 3), changes=1, seconds=(0, 5))
     assert_batch(second, revisions=(4, 4), changes=1, seconds=(65, 65))
-    assert [change.at for change in parse_payload(second.payload, 4)] == [MORNING + 65 * SECOND]
+    assert [change.at for change in parse_payload(second.payload, 4)] == [START_TIME + 65 * SECOND]
 
 
 def test_timestamps_do_not_decrease_if_the_clock_is_set_back(watch: Watch) -> None:
@@ -125,7 +125,7 @@ def test_timestamps_do_not_decrease_if_the_clock_is_set_back(watch: Watch) -> No
     [batch] = watch.drain_batches()
 
     assert_batch(batch, revisions=(3, 4), changes=2, seconds=(0, 5))
-    assert {change.at for change in parse_payload(batch.payload, 3)} == {MORNING + 5 * SECOND}
+    assert {change.at for change in parse_payload(batch.payload, 3)} == {START_TIME + 5 * SECOND}
 
 
 def test_records_an_idle_period_as_an_empty_batch_unless_changes_are_pending(watch: Watch) -> None:
@@ -220,9 +220,11 @@ def writer(env: FakeEnvironment) -> Iterator[RecordingWriter]:
 
 def make_batch(revision: int, *, seconds: tuple[int, int]) -> RecordedBatch:
     """Return a batch with one change. `seconds` is its time range, relative to `MORNING`."""
-    since, until = (MORNING + offset * SECOND for offset in seconds)
+    since, until = (START_TIME + offset * SECOND for offset in seconds)
     payload = PayloadWriter()
-    payload.add_revision([message(_2=message(_1="/a", _3=revision))], received_ms=int(until.timestamp() * 1000))
+    payload.add_revision(
+        [protobuf_message(_2=protobuf_message(_1="/a", _3=revision))], received_ms=int(until.timestamp() * 1000)
+    )
     return RecordedBatch(revision, revision, since, until, 1, payload.payload(), "cdf8")
 
 
@@ -276,7 +278,7 @@ def test_next_segment_links_to_the_stored_segment_after_a_lost_response(
     env: FakeEnvironment, writer: RecordingWriter
 ) -> None:
     """The retry encrypts the segment again, so its bytes differ from the stored object."""
-    env.store.lose_answer(f"-{(MORNING + 10 * SECOND):%Y%m%dT%H%M%SZ}")
+    env.store.drop_response(f"-{(START_TIME + 10 * SECOND):%Y%m%dT%H%M%SZ}")
     writer.add(make_batch(11, seconds=(0, 10)))
     with pytest.raises(StoreUnreachable):
         upload(env, writer)
@@ -333,7 +335,7 @@ def test_uploads_nothing_until_a_base_snapshot_exists(env: FakeEnvironment, writ
 
 @pytest.fixture
 def base(env: FakeEnvironment) -> Snapshot:
-    return env.take().snapshot
+    return env.take_snapshot().snapshot
 
 
 @pytest.fixture
@@ -356,14 +358,14 @@ def write_keys(
     for key in keys:
         revision = env.database.delete(key) if delete else env.database.put(key, b"original")
         key_value = env.database.records[-1].stored.replace(b"original", recorded_value)
-        event = message(_1=1, _2=key_value) if delete else message(_2=key_value)
+        event = protobuf_message(_1=1, _2=key_value) if delete else protobuf_message(_2=key_value)
         payload.add_revision([event], received_ms=revision)
     digests.add_payload(payload.payload(), first)
 
 
 def take_compared_snapshot(env: FakeEnvironment, digests: ChangeDigests) -> SnapshotOutcome:
-    env.share(env.database)
-    return env.take(hooks=SnapshotHooks(changes=digests))
+    env.set_database(env.database)
+    return env.take_snapshot(hooks=SnapshotHooks(changes=digests))
 
 
 def compare_with_new_snapshot(env: FakeEnvironment, digests: ChangeDigests) -> ComparedChanges:
@@ -481,10 +483,10 @@ def test_digests_spill_to_disk_up_to_a_limit(env: FakeEnvironment, base: Snapsho
 def test_only_the_next_snapshot_records_a_period_of_late_uploads(env: FakeEnvironment, digests: ChangeDigests) -> None:
     """Overlapping late uploads form one period. The normal upload delay does not count."""
     for since, uploaded in ((0, 11), (10, 22), (20, 400), (200, 402), (390, 404), (404, 414)):
-        digests.record_upload(MORNING + since * SECOND, at=MORNING + uploaded * SECOND)
+        digests.record_upload(START_TIME + since * SECOND, at=START_TIME + uploaded * SECOND)
 
     first = compare_with_new_snapshot(env, digests)
     second = compare_with_new_snapshot(env, digests)
 
-    assert first.late == (LatePeriod(since=MORNING + 20 * SECOND, until=MORNING + 402 * SECOND),)
+    assert first.late == (LatePeriod(since=START_TIME + 20 * SECOND, until=START_TIME + 402 * SECOND),)
     assert second.late == ()

@@ -7,14 +7,14 @@ from datetime import timedelta
 
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.workflows.health.check_health import add_to_history
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.observations import healthy
 
 HEALTHY = healthy()
 
 
 def observation_at(seconds: float) -> Observation:
-    return Observation(MORNING + timedelta(seconds=seconds), HEALTHY.endpoints)
+    return Observation(START_TIME + timedelta(seconds=seconds), HEALTHY.endpoints)
 
 
 def test_history_stays_small_and_covers_every_rule_window() -> None:

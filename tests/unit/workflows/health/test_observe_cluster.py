@@ -13,7 +13,7 @@ from etcd_dr.adapters.context import SystemClock
 from etcd_dr.errors import EtcdError
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.lanes import Lane, Lanes
-from fakes.clock import MORNING, FakeClock
+from fakes.clock import START_TIME, FakeClock
 
 M1, M2, M3 = (f"https://m{number}.example:2379" for number in (1, 2, 3))
 
@@ -24,7 +24,7 @@ def test_healthy_members_are_fully_probed_without_hashkv() -> None:
 
     observation = harness.observer.observe()
 
-    assert observation.taken_at == MORNING
+    assert observation.taken_at == START_TIME
     assert [observed.endpoint for observed in observation.endpoints] == [M1, M2, M3]
     for observed in observation.endpoints:
         assert all(
@@ -39,7 +39,7 @@ def test_healthy_members_are_fully_probed_without_hashkv() -> None:
             )
         )
     assert {peer.url for peer in observation.peer_certificates} == {
-        member.row.peer_urls[0] for member in harness.cluster.members
+        member.list_entry.peer_urls[0] for member in harness.cluster.members
     }
     assert observation.local_certificates.is_known
     assert {method for _, method in harness.cluster.calls} == {"status", "member_list", "read", "alarms"}
@@ -50,7 +50,7 @@ def test_stopped_member_is_resolved_and_a_failed_request_does_not_affect_others(
     harness = MonitorHarness()
     harness.cluster["m2"].stop()
     harness.cluster["m3"].errors["member_list"] = EtcdError("internal error")
-    harness.probe.names = {f"{member.name}.example": ("10.0.0.2",) for member in harness.cluster.members}
+    harness.probe.addresses_by_host = {f"{member.name}.example": ("10.0.0.2",) for member in harness.cluster.members}
 
     healthy, stopped, failing = harness.observer.observe().endpoints
 
@@ -149,8 +149,8 @@ def test_hung_probe_times_out_and_is_not_repeated_until_it_returns() -> None:
     """A DNS lookup can block beyond any deadline."""
     harness = MonitorHarness()
     peer_url = "https://m3.example:2380"
-    unblock_http = harness.probe.hold(M2)
-    unblock_peer = harness.probe.hold(peer_url)
+    unblock_http = harness.probe.block(M2)
+    unblock_peer = harness.probe.block(peer_url)
     lanes = SynchronizedLanes(hung={f"http {M2}", f"peer {peer_url}"})
     observer = observer_with_short_timeout(harness, lanes)
 

@@ -9,7 +9,7 @@ import pytest
 
 from etcd_dr.errors import SnapshotDamaged, UnsupportedFormat
 from etcd_dr.workflows.keys.data_directory import find_data_directory
-from fakes.data_directory import FakeDataDirectory, opened
+from fakes.data_directory import FakeDataDirectory, open_key_history
 from fakes.member_log import put, revoke, update
 
 A, B = b"/registry/configmaps/shop/a", b"/registry/configmaps/shop/b"
@@ -28,7 +28,7 @@ def delete_and_compact(data_dir: FakeDataDirectory) -> int:
 
 
 def changes(data_dir: FakeDataDirectory) -> list[tuple[bytes, int, bytes | None]]:
-    with opened(data_dir.path) as versions:
+    with open_key_history(data_dir.path) as versions:
         return [(change.key, change.revision, change.value) for change in versions.changes()]
 
 
@@ -43,7 +43,7 @@ def test_reads_compacted_keys_from_any_subpath_without_modifying_files(
     revision = delete_and_compact(data_dir)
     before = mtimes_and_sizes(data_dir.path)
 
-    with opened(data_dir.path / subpath) as versions:
+    with open_key_history(data_dir.path / subpath) as versions:
         by_key = versions.versions_at({A: revision, B: revision + 1})
         assert {key: version.value for key, version in by_key.items()} == {A: b"1", B: b"1"}
         assert list(versions.keys()) == [B]
@@ -57,7 +57,10 @@ def test_supports_a_separate_wal_directory(data_dir: FakeDataDirectory, tmp_path
     wal = (data_dir.path / "member" / "wal").rename(tmp_path / "log")
     notes: list[str] = []
 
-    with opened(data_dir.path, wal=wal) as with_wal, opened(data_dir.path, notes=notes) as without_wal:
+    with (
+        open_key_history(data_dir.path, wal=wal) as with_wal,
+        open_key_history(data_dir.path, collect_warnings=notes) as without_wal,
+    ):
         assert with_wal.versions_at({A: revision})[A].value == b"1"
         assert list(without_wal.keys()) == [B]
     assert "ETCD_WAL_DIR" in notes[0]
@@ -65,7 +68,7 @@ def test_supports_a_separate_wal_directory(data_dir: FakeDataDirectory, tmp_path
 
 def assert_reads_keys_with_one_note(data_dir: FakeDataDirectory, revision: int) -> None:
     notes: list[str] = []
-    with opened(data_dir.path, notes=notes) as versions:
+    with open_key_history(data_dir.path, collect_warnings=notes) as versions:
         assert list(versions.keys()) == [B]
         assert versions.versions_at({A: revision})[A].value == b"1"
         assert len(notes) == 1
@@ -108,17 +111,17 @@ def test_applies_newer_wal_entries_to_the_state_in_the_database(data_dir: FakeDa
     data_dir.flush()
     data_dir.purge()
     data_dir.log.add(update(B, b"2", revision=revision), update(B, b"3", revision=revision), revoke(7))
-    data_dir.log_file.write_bytes(data_dir.log.sealed())
+    data_dir.log_file.write_bytes(data_dir.log.committed_bytes())
 
     assert changes(data_dir)[:2] == [(A, revision + 2, None), (B, revision + 1, b"2")]
-    with opened(data_dir.path) as versions:
+    with open_key_history(data_dir.path) as versions:
         assert [key for key, _ in versions.live()] == [B]
 
 
 def test_ignores_wal_entries_that_a_new_leader_overwrote(data_dir: FakeDataDirectory) -> None:
     data_dir.log.index = data_dir.log.add(put(A, b"lost"), put(B, b"lost too")) - 2
     data_dir.log.add(put(A, b"1"))
-    data_dir.log_file.write_bytes(data_dir.log.sealed())
+    data_dir.log_file.write_bytes(data_dir.log.committed_bytes())
 
     assert changes(data_dir) == [(A, 2, b"1")]
 
@@ -130,5 +133,5 @@ def test_rejects_directories_without_usable_etcd_data(data_dir: FakeDataDirector
 
     data_dir.database.write_bytes(b"x" * 9000)
     shutil.rmtree(data_dir.path / "member" / "wal")
-    with pytest.raises(SnapshotDamaged), opened(data_dir.path):
+    with pytest.raises(SnapshotDamaged), open_key_history(data_dir.path):
         pass

@@ -10,7 +10,7 @@ from etcd_dr.domain.members.observation import Observation
 from etcd_dr.errors import UsageError
 from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_hosts, select_nodes, select_unreachable_nodes
 from fakes.clock import FakeClock
-from fakes.observations import bent, healthy
+from fakes.observations import healthy, with_responses
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ def test_confirms_divergence_with_a_second_check_if_the_deadline_allows(
     observations: list[Observation] = []
 
     def observe() -> Observation:
-        observations.append(bent(healthy(at=clock.now()), "m3", status={"revision": 990}))
+        observations.append(with_responses(healthy(at=clock.now()), "m3", status={"revision": 990}))
         return observations[-1]
 
     etcd = EtcdCheckOptions(observe, pause=clock.advance)

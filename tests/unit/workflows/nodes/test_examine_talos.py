@@ -9,12 +9,12 @@ from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.nodes.talos import MACHINE_TYPE, TalosVersion
 from etcd_dr.errors import AccessDenied, MemberTimeout, MemberUnreachable
 from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_talos
-from fakes.talos import FakeFleet, FakeNode, FakePorts, observer_of
+from fakes.talos import FakeFleet, FakePorts, FakeTalosNode, make_talos_observer
 
 
 def examine(fleet: FakeFleet, *, deadline: float = 60.0) -> TalosObservation:
     clock = SystemClock()
-    etcd = EtcdCheckOptions(observer_of(fleet, clock=clock).observe)
+    etcd = EtcdCheckOptions(make_talos_observer(fleet, clock=clock).observe)
     return examine_talos(fleet, fleet.nodes(), probe=FakePorts(False), clock=clock, deadline=deadline, etcd=etcd)
 
 
@@ -48,7 +48,7 @@ def test_sends_no_more_queries_after_the_connection_fails() -> None:
 
     examine_talos(fleet, fleet.nodes(), probe=FakePorts(False), clock=SystemClock(), deadline=60.0)
 
-    assert fleet["10.0.0.1:50000"].asked == ["Version"]
+    assert fleet["10.0.0.1:50000"].calls == ["Version"]
 
 
 def test_reports_an_unreachable_node_without_raising() -> None:
@@ -61,7 +61,7 @@ def test_reports_an_unreachable_node_without_raising() -> None:
     assert not node.is_reachable
 
 
-class HangingNode(FakeNode):
+class HangingNode(FakeTalosNode):
     """A node whose version query blocks until `released` is set."""
 
     released = threading.Event()
@@ -72,7 +72,7 @@ class HangingNode(FakeNode):
 
 
 class HangingFleet(FakeFleet):
-    def open(self, address: str) -> FakeNode:
+    def open(self, address: str) -> FakeTalosNode:
         return HangingNode(address)
 
 

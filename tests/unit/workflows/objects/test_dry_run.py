@@ -21,11 +21,11 @@ from etcd_dr.workflows.objects.decode import DecodedObject, show_object
 from etcd_dr.workflows.objects.dry_run import ObjectDiffState, diff_objects, dry_run_plan
 from etcd_dr.workflows.objects.find import MatchedObjects
 from fakes.object_server import FakeObjectServer
-from fakes.objects import document, owned_object, owner, stored_object
+from fakes.objects import document, owned_object, owner_reference, stored_object
 
 DEPLOYMENT = owned_object("Deployment", "Widget", labels={"app": "shop"}, spec={"replicas": 3})
 DEPLOYMENT_DOCUMENT = document(
-    "Deployment", labels={"app": "shop"}, ownerReferences=[owner("Widget")], spec={"replicas": 3}
+    "Deployment", labels={"app": "shop"}, ownerReferences=[owner_reference("Widget")], spec={"replicas": 3}
 )
 
 

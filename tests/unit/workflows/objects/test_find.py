@@ -25,7 +25,7 @@ from etcd_dr.workflows.objects.find import (
     versions_of,
 )
 from fakes.etcd_history import EtcdHistory
-from fakes.objects import GOING, entry, file_of, owner
+from fakes.objects import DELETION_TIMESTAMP, etcd_entry, owner_reference, snapshot_bytes_of
 
 SHOP = ObjectSelector(namespaces=("shop",))
 TEAM = {"team": "shop"}
@@ -35,7 +35,7 @@ class KubernetesHistory(EtcdHistory):
     """An etcd history with the writes of an API server."""
 
     def write(self, reference: str, **fields: Any) -> bytes:
-        key, value = entry(reference, **fields)
+        key, value = etcd_entry(reference, **fields)
         self.put(key, value)
         return key
 
@@ -44,13 +44,13 @@ class KubernetesHistory(EtcdHistory):
 
     def delete_namespace(self, *keys: bytes) -> None:
         """Mark the namespace as terminating, delete its contents and then delete the namespace, as Kubernetes does."""
-        namespace = self.write("Namespace/shop", deletionTimestamp=GOING)
+        namespace = self.write("Namespace/shop", deletionTimestamp=DELETION_TIMESTAMP)
         self.write_config_map("a", "written while terminating")
         for key in (*keys, namespace):
             self.delete(key)
 
     def find(self, finder: Callable[..., Any], selector: ObjectSelector = SHOP, *decrypt: DecryptValue) -> Any:
-        with boltdb.open_versions(file_of(self)) as versions:
+        with boltdb.open_versions(snapshot_bytes_of(self)) as versions:
             return finder(ObjectDatabase(versions, *decrypt), selector)
 
 
@@ -94,13 +94,13 @@ def test_finds_the_state_before_a_namespace_started_terminating(cluster: Kuberne
 
 def test_finds_a_deletion_that_started_before_the_compaction(cluster: KubernetesHistory) -> None:
     """Only terminating versions remain. An object that is still terminating is included only if selected by name."""
-    key = cluster.write_config_map("gone", deletionTimestamp=GOING)
-    cluster.write_config_map("stuck", deletionTimestamp=GOING)
-    cluster.write("Namespace/shop", labels=TEAM, deletionTimestamp=GOING)
+    key = cluster.write_config_map("gone", deletionTimestamp=DELETION_TIMESTAMP)
+    cluster.write_config_map("stuck", deletionTimestamp=DELETION_TIMESTAMP)
+    cluster.write("Namespace/shop", labels=TEAM, deletionTimestamp=DELETION_TIMESTAMP)
     cluster.compact(cluster.revision)
     cluster.delete(key)
-    cluster.write_config_map("stuck", "2", deletionTimestamp=GOING)
-    cluster.write("Namespace/shop", labels=TEAM, annotations={"still": "going"}, deletionTimestamp=GOING)
+    cluster.write_config_map("stuck", "2", deletionTimestamp=DELETION_TIMESTAMP)
+    cluster.write("Namespace/shop", labels=TEAM, annotations={"still": "going"}, deletionTimestamp=DELETION_TIMESTAMP)
 
     deleted = cluster.find(find_deleted)
 
@@ -126,7 +126,7 @@ def test_finds_dependents_that_were_deleted_with_their_owner(cluster: Kubernetes
     for name, parent in (("child", "root"), ("leaf", "child")):
         keys += [
             cluster.write_config_map(
-                name, uid=name, ownerReferences=[owner(f"ConfigMap/{parent}", parent, controller=False)]
+                name, uid=name, ownerReferences=[owner_reference(f"ConfigMap/{parent}", parent, controller=False)]
             )
         ]
     keys += [cluster.write_config_map("other")]
@@ -166,7 +166,7 @@ def test_versions_of_an_object_go_back_to_the_compaction(cluster: KubernetesHist
 
 
 def test_decrypts_a_value_or_reports_the_name_of_its_encryption_key(cluster: KubernetesHistory) -> None:
-    (key, value) = entry("Secret")
+    (key, value) = etcd_entry("Secret")
     selector = ObjectSelector(names=(("secret", "a"),))
     cluster.put(key, b"k8s:enc:aescbc:v1:key1:sealed")
 
@@ -199,7 +199,7 @@ def several_clusters() -> KubernetesHistory:
 
 @pytest.fixture
 def shared_etcd() -> Iterator[FileVersions]:
-    with boltdb.open_versions(file_of(several_clusters())) as versions:
+    with boltdb.open_versions(snapshot_bytes_of(several_clusters())) as versions:
         yield versions
 
 
@@ -247,6 +247,6 @@ def test_member_detects_only_clusters_with_recent_writes_unless_given_a_prefix(s
         assert [(detected.keys.prefix, detected.uid) for detected in source.clusters()] == [
             (prefix, f"{prefix} kube-system") for prefix in PREFIXES
         ]
-    with boltdb.open_versions(file_of(compacted)) as member:
+    with boltdb.open_versions(snapshot_bytes_of(compacted)) as member:
         assert [detected.keys.prefix for detected in ObjectHistory(member).clusters()] == ["/k8s"]
         assert ClusterChoice("/k8s/eu/prod").history(member).uid == "/k8s/eu/prod kube-system"

@@ -8,20 +8,20 @@ from datetime import timedelta
 import pytest
 
 from builders.environment import FakeEnvironment
-from builders.recovery import made_plan
+from builders.recovery import make_empty_plan
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Busy, JournalDamaged, RecoveryNotVouched, StoreUnreachable
 from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
-from fakes.clock import MORNING
-from fakes.signers import Person, signatures_of
+from fakes.clock import START_TIME
+from fakes.signers import SigningUser, make_signatures
 
 ID = "20260820T030000Z-000000000001"
 
 
 def entry(number: int, *, by: str = "alice") -> JournalEntry:
-    at = MORNING + timedelta(seconds=number)
+    at = START_TIME + timedelta(seconds=number)
     return JournalEntry(recovery_id=ID, number=number, at=at, kind=EntryKind.INTENT, by=by)
 
 
@@ -49,20 +49,20 @@ def test_appends_locally_during_an_outage_and_updates_the_mirror_later(
     env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
 ) -> None:
     """The mirror is retried at intervals, so an unreachable store does not cost a timeout for each step."""
-    env.store.faults.is_gone = True
+    env.store.faults.is_unreachable = True
 
     for number in range(1, 11):
         journal.append(entry(number))
     assert len(local.entries(ID)) == 10
     assert journal.lag == 10
-    assert [event.fields["entries"] for event in env.events.of("journal.mirror_lags")] == [1]
+    assert [event.fields["entries"] for event in env.events.named("journal.mirror_lags")] == [1]
 
     env.clock.advance(6)
     journal.append(entry(11))
-    assert len(env.events.of("journal.mirror_lags")) == 2
+    assert len(env.events.named("journal.mirror_lags")) == 2
     assert journal.lag == 11
 
-    env.store.faults.is_gone = False
+    env.store.faults.is_unreachable = False
     env.clock.advance(60)
     journal.append(entry(12))
     assert mirror.entries(ID) == tuple(map(entry, range(1, 13)))
@@ -113,14 +113,14 @@ def test_reads_local_entries_if_the_mirror_is_unreachable(
     env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal
 ) -> None:
     local.append(entry(1))
-    env.store.faults.is_gone = True
+    env.store.faults.is_unreachable = True
 
     assert journal.entries(ID) == (entry(1),)
 
 
 def test_unreachable_mirror_is_an_error_without_local_entries(env: FakeEnvironment, journal: MirroredJournal) -> None:
     """An empty result would wrongly imply that the recovery has not started."""
-    env.store.faults.is_gone = True
+    env.store.faults.is_unreachable = True
 
     with pytest.raises(StoreUnreachable):
         journal.entries(ID)
@@ -135,17 +135,17 @@ def verifying_journal(
 
 def start_recovery(env: FakeEnvironment, local: StoreJournal, *, is_signed: bool) -> None:
     """Write a plan and one entry to a store that requires signatures. Later writes have no signing key."""
-    owner = Person(env.directory, "owner")
-    verify_only = signatures_of(env.directory, trusting=[owner])
+    owner = SigningUser(env.directory, "owner")
+    verify_only = make_signatures(env.directory, trusting=[owner])
     env.store.signatures = owner.signatures(trusting=[owner]) if is_signed else verify_only
     journal = verifying_journal(env, local)
-    journal.create(made_plan())
+    journal.create(make_empty_plan())
     journal.append(entry(1))
     env.store.signatures = verify_only
 
 
 def assert_resumable(journal: MirroredJournal) -> None:
-    assert journal.plan(ID) == made_plan()
+    assert journal.plan(ID) == make_empty_plan()
     assert journal.entries(ID) == (entry(1),)
     journal.append(entry(2))
     assert journal.entries(ID) == (entry(1), entry(2))
@@ -166,7 +166,7 @@ def test_unsigned_recovery_can_be_resumed_on_the_original_machine(env: FakeEnvir
 @pytest.mark.parametrize(
     ("path", "record"),
     [
-        pytest.param("plan.json", made_plan(by="mallory"), id="plan"),
+        pytest.param("plan.json", make_empty_plan(by="mallory"), id="plan"),
         pytest.param("journal/000002.json", entry(2, by="mallory"), id="entry"),
     ],
 )
@@ -174,7 +174,7 @@ def test_rejects_an_unsigned_record_unless_the_recovery_is_explicitly_trusted(
     env: FakeEnvironment, local: StoreJournal, path: str, record: Plan | JournalEntry
 ) -> None:
     start_recovery(env, local, is_signed=True)
-    env.store.plant(f"{env.layout.recoveries}{ID}/{path}", canonical_json(record))
+    env.store.add_object(f"{env.layout.recoveries}{ID}/{path}", canonical_json(record))
     strict = verifying_journal(env, memory_journal())
     trusting = verifying_journal(env, memory_journal(), trust_unsigned=[ID])
 

@@ -5,18 +5,18 @@ from __future__ import annotations
 import pytest
 
 from builders.environment import FakeEnvironment
-from builders.recovery import made_plan
+from builders.recovery import make_empty_plan
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import JournalDamaged, ObjectLocked, RecoveryError, RecoveryLocked
 from etcd_dr.workflows.journal.lock import acquire_lock, lock_key, read_lock, release_lock
 from etcd_dr.workflows.journal.status import select_recovery_id
 from etcd_dr.workflows.journal.store import StoreJournal
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.object_store import FakeObjectStore
 
-ALICE_LOCK = RecoveryLock(recovery_id="r1", by="alice@home", place="/state", since=MORNING)
-BOB_LOCK = RecoveryLock(recovery_id="r2", by="bob@office", place="/state", since=MORNING)
+ALICE_LOCK = RecoveryLock(recovery_id="r1", by="alice@home", place="/state", since=START_TIME)
+BOB_LOCK = RecoveryLock(recovery_id="r2", by="bob@office", place="/state", since=START_TIME)
 
 
 def test_second_recovery_is_rejected_with_details_of_the_lock_holder(env: FakeEnvironment) -> None:
@@ -27,7 +27,7 @@ def test_second_recovery_is_rejected_with_details_of_the_lock_holder(env: FakeEn
         acquire_lock(archive, BOB_LOCK)
 
     assert read_lock(archive) == ALICE_LOCK
-    since = format_rfc3339_exact(MORNING)
+    since = format_rfc3339_exact(START_TIME)
     assert raised.value.context == {"recovery_id": "r1", "by": "alice@home", "place": "/state", "since": since}
 
 
@@ -35,7 +35,7 @@ def test_detects_an_overwritten_lock_without_conditional_writes(env: FakeEnviron
     env.store = FakeObjectStore(put_if_absent=False)
 
     assert not acquire_lock(env.archive, ALICE_LOCK).is_atomic
-    env.store.plant(lock_key(env.layout), BOB_LOCK.model_dump_json().encode())
+    env.store.add_object(lock_key(env.layout), BOB_LOCK.model_dump_json().encode())
 
     with pytest.raises(RecoveryLocked):
         acquire_lock(env.archive, ALICE_LOCK)
@@ -45,11 +45,11 @@ def test_holder_can_reacquire_and_others_can_take_over_only_the_same_recovery(en
     archive = env.archive
     acquire_lock(archive, ALICE_LOCK)
 
-    reacquired = acquire_lock(archive, ALICE_LOCK.model_copy(update={"since": MORNING.replace(hour=5)}))
+    reacquired = acquire_lock(archive, ALICE_LOCK.model_copy(update={"since": START_TIME.replace(hour=5)}))
     takeover = acquire_lock(archive, BOB_LOCK.model_copy(update={"recovery_id": "r1"}), take_over=True)
 
     assert reacquired.taken_from is None
-    assert reacquired.lock.since == MORNING
+    assert reacquired.lock.since == START_TIME
     assert takeover.taken_from == ALICE_LOCK
     with pytest.raises(RecoveryLocked):
         acquire_lock(archive, BOB_LOCK, take_over=True)
@@ -69,7 +69,7 @@ def test_holder_releases_the_lock_even_if_the_store_denies_deletion(env: FakeEnv
 
 
 def test_malformed_lock_is_reported_instead_of_replaced(env: FakeEnvironment) -> None:
-    env.store.plant(lock_key(env.layout), b"{}")
+    env.store.add_object(lock_key(env.layout), b"{}")
 
     with pytest.raises(JournalDamaged) as raised:
         acquire_lock(env.archive, ALICE_LOCK)
@@ -81,9 +81,9 @@ def journal_of(*last_kinds: EntryKind) -> StoreJournal:
     """Return a journal with the recoveries r1, r2 and so on, whose last entries have the given kinds."""
     journal = StoreJournal(FakeEnvironment().archive)
     for index, last_kind in enumerate(last_kinds, start=1):
-        journal.create(made_plan(f"r{index}"))
+        journal.create(make_empty_plan(f"r{index}"))
         for number, kind in enumerate((EntryKind.BEGUN, last_kind), start=1):
-            journal.append(JournalEntry(recovery_id=f"r{index}", number=number, at=MORNING, kind=kind))
+            journal.append(JournalEntry(recovery_id=f"r{index}", number=number, at=START_TIME, kind=kind))
     return journal
 
 

@@ -16,14 +16,14 @@ from etcd_dr.workflows.transfer import BLOCK_BYTES
 from fakes.codec import FakeEncoder
 from fakes.local_files import FakeScratch
 from fakes.object_store import FakeObjectStore
-from fakes.toolset import GivenToolset
+from fakes.toolset import FakeToolset
 
 
 def test_store_check_needs_write_access_only_to_the_cluster_prefix() -> None:
     """Credentials can be read-only, for example on a recovery workstation. The check deletes its test object."""
     store = FakeObjectStore()
     store.faults.has_no_probe = True
-    ports = GivenToolset(store=store, layout=ClusterLayout("", "prod"), encoder=FakeEncoder())
+    ports = FakeToolset(store=store, layout=ClusterLayout("", "prod"), encoder=FakeEncoder())
 
     check_can_store(ports)
 

@@ -13,7 +13,7 @@ from etcd_dr.workflows.snapshots.disaster_copy import open_best_copy
 from fakes.etcd_database import EtcdDatabase
 from fakes.local_files import FakeScratch
 from fakes.talos import FakeFleet
-from fakes.toolset import GivenToolset
+from fakes.toolset import FakeToolset
 
 FIRST, SECOND, THIRD = (f"10.0.0.{number}:50000" for number in (1, 2, 3))
 
@@ -42,7 +42,7 @@ def copy_best(
 
     Asserts that only the selected copy uses scratch space, and that it is deleted afterward.
     """
-    ports = GivenToolset(fleet=fleet, scratch=scratch or FakeScratch(env.directory), context=env.context)
+    ports = FakeToolset(fleet=fleet, scratch=scratch or FakeScratch(env.directory), context=env.context)
     try:
         with open_best_copy(fleet.nodes(), dependencies=ports) as best:
             assert len(list(env.directory.iterdir())) == 1
@@ -70,7 +70,7 @@ def test_retries_a_torn_read_and_skips_an_unreachable_node(env: FakeEnvironment,
 
     assert selected == intact
     assert problems[SECOND] == "connection refused"
-    assert fleet[THIRD].asked.count("Read") == 2
+    assert fleet[THIRD].calls.count("Read") == 2
 
 
 def test_rejects_truncated_databases(env: FakeEnvironment, fleet: FakeFleet) -> None:
@@ -98,7 +98,7 @@ def test_checks_disk_space_before_reading_a_database(env: FakeEnvironment, fleet
     with pytest.raises(LocalStorageFull):
         copy_best(env, fleet, DirectoryScratch(env.directory))
 
-    assert "Read" not in fleet[FIRST].asked
+    assert "Read" not in fleet[FIRST].calls
 
 
 def test_raises_access_denied_if_all_nodes_deny_access(env: FakeEnvironment, fleet: FakeFleet) -> None:

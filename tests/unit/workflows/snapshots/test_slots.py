@@ -19,9 +19,9 @@ from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.workflows.snapshots.commit import discard_folder, put_manifest
 from etcd_dr.workflows.snapshots.slots import BusySlot, ClaimedSlot, CompletedSlot, SlotArbiter
 from fakes.catalog import snapshot
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from fakes.object_store import FakeObjectStore
-from fakes.signers import Person
+from fakes.signers import SigningUser
 
 LIFETIME = timedelta(minutes=15)
 
@@ -35,7 +35,7 @@ class Replica:
         self._term = Term("prod", env.cancellation, env.cancellation, mode=mode, fencing=fencing, holder=name)
         self.arbiter = SlotArbiter(env.archive, now=env.clock.monotonic)
 
-    def acquire(self, slot: datetime = MORNING) -> ClaimedSlot | BusySlot | CompletedSlot:
+    def acquire(self, slot: datetime = START_TIME) -> ClaimedSlot | BusySlot | CompletedSlot:
         return self.arbiter.acquire(slot, self._term, lifetime=LIFETIME)
 
     def decide_without_commit(self) -> Manifest:
@@ -56,13 +56,13 @@ def upload_data(env: FakeEnvironment) -> Manifest:
 
 def unvalidated_claim(life_seconds: float) -> bytes:
     claim = SlotClaim.model_construct(
-        cluster="prod", slot=MORNING, holder="x", claimed_at=MORNING, token="0", life_seconds=life_seconds
+        cluster="prod", slot=START_TIME, holder="x", claimed_at=START_TIME, token="0", life_seconds=life_seconds
     )
     return canonical_json(claim)
 
 
 def require_signatures(env: FakeEnvironment) -> None:
-    owner = Person(env.directory, "owner")
+    owner = SigningUser(env.directory, "owner")
     env.store.signatures = owner.signatures(trusting=[owner])
 
 
@@ -100,17 +100,17 @@ def test_only_a_higher_fencing_token_supersedes_a_claim_immediately(env: FakeEnv
     ],
 )
 def test_invalid_claim_is_logged_and_superseded(env: FakeEnvironment, body: bytes) -> None:
-    env.store.plant(f"{env.layout.slot_claims(MORNING)}000007.json", body)
+    env.store.add_object(f"{env.layout.slot_claims(START_TIME)}000007.json", body)
 
     claim = Replica(env, "a").acquire()
 
     assert claim.key.endswith("/000008.json")
-    assert env.events.of("slot.claim_unreadable")
+    assert env.events.named("slot.claim_unreadable")
 
 
 def test_excessive_claim_lifetime_is_capped(env: FakeEnvironment) -> None:
     """Anyone with write access to the store could otherwise block all future slots."""
-    env.store.plant(f"{env.layout.slot_claims(MORNING)}000001.json", unvalidated_claim(life_seconds=1e12))
+    env.store.add_object(f"{env.layout.slot_claims(START_TIME)}000001.json", unvalidated_claim(life_seconds=1e12))
     replica = Replica(env, "a")
 
     assert isinstance(replica.acquire(), BusySlot)
@@ -136,8 +136,8 @@ def test_unreadable_decision_is_an_error(env: FakeEnvironment, body: bytes | Non
     """Ignoring the decision could produce a second snapshot."""
     replica = Replica(env, "a")
     replica.decide_without_commit()
-    later = MORNING + timedelta(hours=1)
-    env.store.plant(env.layout.decision(later), body or env.store.body(env.layout.decision(MORNING)))
+    later = START_TIME + timedelta(hours=1)
+    env.store.add_object(env.layout.decision(later), body or env.store.body(env.layout.decision(START_TIME)))
 
     with pytest.raises(error):
         replica.acquire(later)
@@ -145,7 +145,7 @@ def test_unreadable_decision_is_an_error(env: FakeEnvironment, body: bytes | Non
 
 def test_oversized_decision_does_not_block_the_slot_if_signatures_are_required(env: FakeEnvironment) -> None:
     require_signatures(env)
-    env.store.plant(env.layout.decision(MORNING), b" " * (MAX_DECISION_BYTES + 1))
+    env.store.add_object(env.layout.decision(START_TIME), b" " * (MAX_DECISION_BYTES + 1))
     replica = Replica(env, "a")
 
     manifest = replica.decide_without_commit()
@@ -163,14 +163,14 @@ def test_untrusted_decision_is_replaced_and_not_committed(env: FakeEnvironment) 
     manifest = replica.decide_without_commit()
 
     assert committed_manifests(env) == []
-    assert env.events.of("slot.decision_replaced")
+    assert env.events.named("slot.decision_replaced")
     assert replica.acquire() == CompletedSlot(f"committed snapshot {manifest.id}, which was left uncommitted by b")
 
 
 def test_signing_replica_does_not_commit_an_unsigned_decision(env: FakeEnvironment, tmp_path: Path) -> None:
     """No signers are configured yet. The replica retakes the snapshot that an older release left unfinished."""
     Replica(env, "a", fencing=1).decide_without_commit()
-    env.store.signatures = Person(tmp_path, "owner").signatures()
+    env.store.signatures = SigningUser(tmp_path, "owner").signatures()
     replica = Replica(env, "b", fencing=2)
     assert isinstance(replica.acquire(), BusySlot)
     env.clock.advance(60)
@@ -205,10 +205,10 @@ def test_race_can_produce_two_snapshots_without_conditional_writes(env: FakeEnvi
     second_manifest = upload_data(env)
 
     def decide_concurrently(key: str) -> None:
-        env.store.faults.between_look_and_put = None
+        env.store.faults.between_check_and_put = None
         second.arbiter.decide(second_claim, second_manifest)
 
-    env.store.faults.between_look_and_put = decide_concurrently
+    env.store.faults.between_check_and_put = decide_concurrently
 
     first.arbiter.decide(first_claim, first_manifest)  # Neither decision is rejected, so both replicas commit.
     put_manifest(env.archive, first_manifest)

@@ -29,10 +29,10 @@ from fakes.etcd_programs import FakePrograms
 from fakes.local_files import FakeScratch
 from fakes.observations import healthy, member_id
 from fakes.talos import FakeFleet
-from fakes.toolset import GivenToolset
+from fakes.toolset import FakeToolset
 
 ELECTION_LINE = '{"msg":"1 is starting a new election at term 5"}'
-DATABASE_BYTES = EtcdDatabase.of_keys(5).to_bytes()
+DATABASE_BYTES = EtcdDatabase.with_keys(5).to_bytes()
 WAITING_FOR_LEADER = StartProgress(100, 100, has_leader=False)
 SERVING = StartProgress(110, 110, has_leader=True, cluster_version="3.7.0")
 DEADLINE_SECONDS = 60
@@ -181,7 +181,7 @@ def test_fails_if_the_cluster_version_is_not_upgraded(host: FakeHost) -> None:
 @pytest.mark.parametrize(
     "database",
     [
-        pytest.param(EtcdDatabase.of_keys(5, value_bytes=9).to_bytes(), id="changed values"),
+        pytest.param(EtcdDatabase.with_keys(5, value_bytes=9).to_bytes(), id="changed values"),
         pytest.param(DATABASE_BYTES[:9000], id="truncated database"),
     ],
 )
@@ -281,10 +281,10 @@ def test_cancellation_stops_the_survey_and_leaves_no_scratch_files(tmp_path: Pat
     """Cancellation must not be recorded as a read error. Files from an earlier, killed check are removed first."""
     scratch = FakeScratch(tmp_path)
     scratch.stale = ("etcd-dr-scratch-0123456789abcdef",)
-    ports: Any = GivenToolset(scratch=scratch, connector=CancelledConnector())  # type: ignore[arg-type]
+    ports: Any = FakeToolset(scratch=scratch, connector=CancelledConnector())  # type: ignore[arg-type]
 
     with pytest.raises(Cancelled):
         survey_members(CLUSTER, {}, dependencies=ports)
 
     assert scratch.stale == ()
-    assert scratch.left_behind == []
+    assert scratch.leftover_files == []

@@ -14,7 +14,7 @@ import pytest
 
 from etcd_dr.adapters.stores.s3.transport import IdleTimeoutConnection
 from etcd_dr.errors import StoreMisconfigured
-from real.peers.particular_s3 import ParticularS3, server_tls, serving
+from real.peers.mock_s3 import MockS3, serve_s3, server_tls
 from real.store_settings import ServedBucket
 
 
@@ -41,10 +41,10 @@ def read_timeouts(monkeypatch: pytest.MonkeyPatch) -> list[float | None]:
 
 
 @pytest.fixture
-def proxy(monkeypatch: pytest.MonkeyPatch) -> Iterator[ParticularS3]:
+def proxy(monkeypatch: pytest.MonkeyPatch) -> Iterator[MockS3]:
     """Configure an HTTP proxy that responds to S3 requests itself."""
-    server = ParticularS3()
-    with serving(server) as port:
+    server = MockS3()
+    with serve_s3(server) as port:
         monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{port}")
         yield server
 
@@ -54,7 +54,7 @@ def tls_endpoint(bucket: ServedBucket, monkeypatch: pytest.MonkeyPatch, tmp_path
     """Serve the bucket with a certificate whose CA is only in the system trust store."""
     context, ca_file = server_tls(tmp_path / "tls")
     monkeypatch.setenv("SSL_CERT_FILE", str(ca_file))
-    with serving(bucket, tls=context) as port:
+    with serve_s3(bucket, tls=context) as port:
         yield f"https://127.0.0.1:{port}"
 
 
@@ -65,7 +65,7 @@ def test_direct_requests_use_the_patched_pool_classes(bucket: ServedBucket, read
 
 
 def test_proxied_requests_use_the_patched_pool_classes(
-    bucket: ServedBucket, proxy: ParticularS3, read_timeouts: list[float | None]
+    bucket: ServedBucket, proxy: MockS3, read_timeouts: list[float | None]
 ) -> None:
     bucket.open().call("list_objects_v2")
 
@@ -74,7 +74,7 @@ def test_proxied_requests_use_the_patched_pool_classes(
 
 
 def test_patched_proxy_config_is_consulted_for_each_request(
-    bucket: ServedBucket, proxy: ParticularS3, monkeypatch: pytest.MonkeyPatch
+    bucket: ServedBucket, proxy: MockS3, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = bucket.open()
 

@@ -16,8 +16,8 @@ from etcd_dr.workflows.snapshots.commit import commit_snapshot
 from etcd_dr.workflows.snapshots.retention import apply_retention
 from fakes.catalog import snapshot
 from fakes.context import fake_context
-from real.peers import particular_s3
-from real.peers.particular_s3 import Habit, keeps_versions, refuses
+from real.peers import mock_s3
+from real.peers.mock_s3 import Quirk, rejects_requests, reports_versioning
 from real.store_settings import PART_BYTES, ServedBucket, save_snapshot, upload
 
 pytestmark = pytest.mark.slow
@@ -26,12 +26,12 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize(
     "quirk",
     [
-        particular_s3.refuses_checksum_headers,
-        particular_s3.refuses_checksums_in_part_lists,
-        particular_s3.refuses_conditions_on_parts,
+        mock_s3.rejects_checksum_headers,
+        mock_s3.rejects_checksums_in_part_lists,
+        mock_s3.rejects_conditional_multipart,
     ],
 )
-def test_omits_optional_features_that_the_store_rejects(bucket: ServedBucket, quirk: Habit) -> None:
+def test_omits_optional_features_that_the_store_rejects(bucket: ServedBucket, quirk: Quirk) -> None:
     save_snapshot(bucket.open(quirk))
 
     assert bucket.objects.keys() == {"v1/data", "v1/manifest.json"}
@@ -41,14 +41,14 @@ def test_omits_optional_features_that_the_store_rejects(bucket: ServedBucket, qu
     "quirks",
     [
         pytest.param([], id="condition ignored"),
-        pytest.param([particular_s3.refuses_conditions_on_parts], id="condition rejected"),
+        pytest.param([mock_s3.rejects_conditional_multipart], id="condition rejected"),
     ],
 )
 def test_multipart_upload_does_not_overwrite_if_conditions_are_unsupported(
-    bucket: ServedBucket, quirks: list[Habit]
+    bucket: ServedBucket, quirks: list[Quirk]
 ) -> None:
     """The probe uses a single PUT, so its result does not apply to multipart uploads."""
-    bucket.heeds_conditions_on_parts = False
+    bucket.supports_conditional_multipart = False
     store = bucket.open(*quirks)
     pending = store.begin_upload("v1/data")
     pending.write(bytes(PART_BYTES + 1))
@@ -78,14 +78,18 @@ def test_every_body_is_signed_without_tls(bucket: ServedBucket, checksums: str) 
 
 def test_multipart_upload_works_with_write_only_credentials(bucket: ServedBucket) -> None:
     """These credentials cannot check whether the key exists, but the store enforces the condition."""
-    upload(bucket.open(refuses(lambda request: request.method in {"GET", "HEAD"})), "v1/data", bytes(PART_BYTES + 1))
+    upload(
+        bucket.open(rejects_requests(lambda request: request.method in {"GET", "HEAD"})),
+        "v1/data",
+        bytes(PART_BYTES + 1),
+    )
 
     assert bucket.objects.keys() == {"v1/data"}
 
 
 def test_bucket_lock_rule_allows_new_objects_and_protects_existing_objects(bucket: ServedBucket) -> None:
     """Cloudflare R2 rejects an overwrite before it evaluates If-None-Match."""
-    store = bucket.open(particular_s3.locks_by_rule(bucket))
+    store = bucket.open(mock_s3.enforces_bucket_lock(bucket))
 
     save_snapshot(store)
 
@@ -104,7 +108,7 @@ def test_retention_continues_after_a_locked_snapshot(bucket: ServedBucket) -> No
     layout = ClusterLayout(prefix="", cluster="prod")
     locked, unlocked, newest = (snapshot(f"2026-08-{day} 03:00", plain=b"x") for day in (17, 18, 19))
     archive = Archive(
-        bucket.open(particular_s3.locks_by_rule(bucket, prefix=layout.folder(locked.id))), layout, fake_context()
+        bucket.open(mock_s3.enforces_bucket_lock(bucket, prefix=layout.folder(locked.id))), layout, fake_context()
     )
     for entry in (locked, unlocked, newest):
         archive.store.put(layout.data(entry.id), b"x" * entry.manifest.stored_size_bytes, if_absent=True)
@@ -125,26 +129,28 @@ RULE = (
 @pytest.mark.parametrize(
     ("quirks", "has_advice"),
     [
-        pytest.param([keeps_versions()], True, id="no rule"),
-        pytest.param([keeps_versions(RULE.format("Enabled", "logs/"))], True, id="rule for another prefix"),
-        pytest.param([keeps_versions(RULE.format("Disabled", ""))], True, id="rule disabled"),
-        pytest.param([keeps_versions(RULE.format("Enabled", ""))], False, id="rule expires noncurrent versions"),
-        pytest.param([keeps_versions(status="Suspended")], False, id="versioning suspended"),
-        pytest.param([refuses(lambda request: "versioning" in request.query)], False, id="versioning query denied"),
+        pytest.param([reports_versioning()], True, id="no rule"),
+        pytest.param([reports_versioning(RULE.format("Enabled", "logs/"))], True, id="rule for another prefix"),
+        pytest.param([reports_versioning(RULE.format("Disabled", ""))], True, id="rule disabled"),
+        pytest.param([reports_versioning(RULE.format("Enabled", ""))], False, id="rule expires noncurrent versions"),
+        pytest.param([reports_versioning(status="Suspended")], False, id="versioning suspended"),
         pytest.param(
-            [refuses(lambda request: "versioning" in request.query, 501, "NotImplemented")],
+            [rejects_requests(lambda request: "versioning" in request.query)], False, id="versioning query denied"
+        ),
+        pytest.param(
+            [rejects_requests(lambda request: "versioning" in request.query, 501, "NotImplemented")],
             False,
             id="versioning query not implemented",
         ),
         pytest.param(
-            [refuses(lambda request: "lifecycle" in request.query), keeps_versions()],
+            [rejects_requests(lambda request: "lifecycle" in request.query), reports_versioning()],
             False,
             id="lifecycle query denied",
         ),
     ],
 )
 def test_warns_only_if_noncurrent_versions_are_known_to_never_expire(
-    bucket: ServedBucket, quirks: list[Habit], has_advice: bool
+    bucket: ServedBucket, quirks: list[Quirk], has_advice: bool
 ) -> None:
     """Backblaze B2 always keeps versions, so retention frees no space.
 
@@ -162,11 +168,11 @@ def test_warns_only_if_noncurrent_versions_are_known_to_never_expire(
     "quirks",
     [
         pytest.param([], id="versions can be deleted"),
-        pytest.param([particular_s3.deletes_no_versions], id="versions cannot be deleted"),
+        pytest.param([mock_s3.denies_version_deletion], id="versions cannot be deleted"),
     ],
 )
-def test_probe_leaves_no_visible_object_in_a_versioned_bucket(bucket: ServedBucket, quirks: list[Habit]) -> None:
-    bucket.names_versions = True
+def test_probe_leaves_no_visible_object_in_a_versioned_bucket(bucket: ServedBucket, quirks: list[Quirk]) -> None:
+    bucket.returns_version_ids = True
 
     bucket.open(*quirks).guarantees()
 
@@ -178,7 +184,7 @@ def test_drops_a_rejected_region_only_if_it_came_from_the_environment(
 ) -> None:
     """EKS sets AWS_REGION in pods, even if they write to a store outside AWS."""
     monkeypatch.setenv("AWS_REGION", "eu-central-1")
-    store = bucket.open(particular_s3.knows_no_region_of_aws)
+    store = bucket.open(mock_s3.rejects_aws_regions)
 
     assert list(store.list("v1/")) == []
     save_snapshot(store)
@@ -191,7 +197,7 @@ def test_drops_a_rejected_region_only_if_it_came_from_the_environment(
 def test_keeps_the_region_after_an_unrelated_rejection(bucket: ServedBucket, monkeypatch: pytest.MonkeyPatch) -> None:
     """A HEAD response has no body, so it does not explain the rejection."""
     monkeypatch.setenv("AWS_REGION", "eu-central-1")
-    store = bucket.open(lambda request: particular_s3.Answer(400) if request.method == "HEAD" else None)
+    store = bucket.open(lambda request: mock_s3.MockResponse(400) if request.method == "HEAD" else None)
 
     with pytest.raises(StoreMisconfigured):
         store.head("v1/a")
@@ -201,7 +207,7 @@ def test_keeps_the_region_after_an_unrelated_rejection(bucket: ServedBucket, mon
 
 
 def test_falls_back_to_md5_unless_crc32c_is_configured(bucket: ServedBucket) -> None:
-    store = bucket.open(particular_s3.refuses_checksum_headers)
+    store = bucket.open(mock_s3.rejects_checksum_headers)
 
     store.put("v1/a", b"x", if_absent=False)
     store.put("v1/b", b"x", if_absent=False)
@@ -210,13 +216,13 @@ def test_falls_back_to_md5_unless_crc32c_is_configured(bucket: ServedBucket) -> 
 
     sent = [(request.key, "content-md5" in request.headers) for request in bucket.requests]
     assert sent == [("v1/a", False), ("v1/a", True), ("v1/b", True), ("v1/c", False)]
-    assert bucket.events.of("store.checksums_refused")[0].fields["sent"] == "md5"
+    assert bucket.events.named("store.checksums_refused")[0].fields["sent"] == "md5"
     assert "checksums: md5" in raised.value.next_step
 
 
 def test_checksum_fallback_does_not_hide_an_unrelated_error(bucket: ServedBucket) -> None:
     """An unsuccessful fallback must not affect later requests either."""
-    store = bucket.open(refuses(lambda request: request.key == "v1/a", 400, "InvalidStorageClass"))
+    store = bucket.open(rejects_requests(lambda request: request.key == "v1/a", 400, "InvalidStorageClass"))
 
     with pytest.raises(StoreMisconfigured, match="InvalidStorageClass"):
         store.put("v1/a", b"x", if_absent=False)
@@ -225,25 +231,25 @@ def test_checksum_fallback_does_not_hide_an_unrelated_error(bucket: ServedBucket
     assert "x-amz-checksum-crc32c" in bucket.requests[-1].headers
 
 
-@pytest.mark.parametrize("quirk", [particular_s3.has_no_list_of_uploads, particular_s3.answers_with_objects])
-def test_returns_no_uploads_if_the_store_cannot_list_them(bucket: ServedBucket, quirk: Habit) -> None:
+@pytest.mark.parametrize("quirk", [mock_s3.lacks_upload_listing, mock_s3.lists_objects_instead_of_uploads])
+def test_returns_no_uploads_if_the_store_cannot_list_them(bucket: ServedBucket, quirk: Quirk) -> None:
     assert list(bucket.open(quirk).unfinished_uploads("v1/")) == []
 
 
 def test_warns_once_about_the_missing_permission_to_list_uploads(bucket: ServedBucket) -> None:
     """Retention lists the uploads on every run."""
-    store = bucket.open(particular_s3.denies_list_of_uploads)
+    store = bucket.open(mock_s3.denies_upload_listing)
 
     assert list(store.unfinished_uploads("v1/")) == []
     assert list(store.unfinished_uploads("v1/")) == []
 
-    (event,) = bucket.events.of("store.uploads_unseen")
+    (event,) = bucket.events.named("store.uploads_unseen")
     assert "s3:ListBucketMultipartUploads" in str(event.fields["next_step"])
 
 
 def test_listing_uploads_fails_with_invalid_credentials(bucket: ServedBucket) -> None:
     """An empty result would suggest that no cleanup is needed."""
-    bucket.habits = [refuses(lambda _: True, 403, "InvalidAccessKeyId")]
+    bucket.quirks = [rejects_requests(lambda _: True, 403, "InvalidAccessKeyId")]
 
     with pytest.raises(StoreDenied):
         list(bucket.open().unfinished_uploads("v1/"))
@@ -252,7 +258,7 @@ def test_listing_uploads_fails_with_invalid_credentials(bucket: ServedBucket) ->
 def test_suggests_and_supports_virtual_hosted_addressing(bucket: ServedBucket, monkeypatch: pytest.MonkeyPatch) -> None:
     """Custom endpoints default to path style. The test server is also the proxy, which avoids a DNS lookup."""
     with pytest.raises(StoreMisconfigured) as raised:
-        list(bucket.open(particular_s3.wants_bucket_in_host).list("v1/"))
+        list(bucket.open(mock_s3.requires_virtual_host_style).list("v1/"))
     bucket.requests.clear()
     monkeypatch.setenv("http_proxy", bucket.endpoint)
     monkeypatch.setenv("no_proxy", "")
@@ -276,11 +282,9 @@ def test_suggests_the_encryption_setting_that_the_bucket_requires(bucket: Served
     (tmp_path / "key").write_bytes(bytes(32))
 
     with pytest.raises(StoreError) as with_customer_key:
-        save_snapshot(
-            bucket.open(particular_s3.blocks_customer_keys, sse="customer", sse_customer_key_file=tmp_path / "key")
-        )
+        save_snapshot(bucket.open(mock_s3.blocks_customer_keys, sse="customer", sse_customer_key_file=tmp_path / "key"))
     with pytest.raises(StoreError) as without_encryption:
-        save_snapshot(bucket.open(particular_s3.wants_encryption_header))
+        save_snapshot(bucket.open(mock_s3.requires_encryption_header))
     save_snapshot(bucket.open(sse="AES256"))
 
     assert "`sse: AES256` instead" in with_customer_key.value.next_step

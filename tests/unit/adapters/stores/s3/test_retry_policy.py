@@ -17,23 +17,23 @@ from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.events import RecordingEvents
 from fakes.loopback import closed_port
-from real.peers.particular_s3 import Asked, Habit, refuses
+from real.peers.mock_s3 import MockRequest, Quirk, rejects_requests
 from real.store_settings import PART_BYTES, ServedBucket, save_snapshot
 
 DEFAULTS = S3Section(bucket="backups")
 UNAVAILABLE = (503, "ServiceUnavailable")
-ALWAYS_UNAVAILABLE = refuses(lambda _: True, *UNAVAILABLE)
+ALWAYS_UNAVAILABLE = rejects_requests(lambda _: True, *UNAVAILABLE)
 
 
-def outage(clock: FakeClock, *, at_request: int) -> Habit:
+def outage(clock: FakeClock, *, at_request: int) -> Quirk:
     """Make the store unavailable for 30 seconds, starting at request number `at_request`."""
     request_times: list[float] = []
 
-    def is_down(_: Asked) -> bool:
+    def is_down(_: MockRequest) -> bool:
         request_times.append(clock.monotonic())
         return len(request_times) >= at_request and clock.monotonic() < request_times[at_request - 1] + 30
 
-    return refuses(is_down, *UNAVAILABLE)
+    return rejects_requests(is_down, *UNAVAILABLE)
 
 
 def seconds_until_failure(bucket: ServedBucket, operation: Any, *, match: str | None = None) -> float:
@@ -49,7 +49,7 @@ def test_snapshot_upload_survives_a_30_second_outage(bucket: ServedBucket) -> No
     store = bucket.open()
     save_snapshot(store)
     for number in range(1, len(bucket.requests) + 1):
-        bucket.habits = [outage(bucket.clock, at_request=number)]
+        bucket.quirks = [outage(bucket.clock, at_request=number)]
         bucket.objects.clear()
         store._probe_result = None
 
@@ -65,11 +65,11 @@ def test_every_write_gets_all_attempts(bucket: ServedBucket, attempt_seconds: fl
     With botocore's retry quota, a write would get only one attempt after nine such writes.
     """
 
-    def fails_until_last_attempt(_: Asked) -> bool:
+    def fails_until_last_attempt(_: MockRequest) -> bool:
         bucket.clock.advance(attempt_seconds)
         return len(bucket.requests) % DEFAULTS.attempts > 0
 
-    store = bucket.open(refuses(fails_until_last_attempt, *UNAVAILABLE))
+    store = bucket.open(rejects_requests(fails_until_last_attempt, *UNAVAILABLE))
     for number in range(object_count):
         store.put(f"v1/{number}", b"x", if_absent=False)
 
@@ -82,9 +82,9 @@ def test_only_the_first_request_of_an_outage_waits(bucket: ServedBucket) -> None
     store = bucket.open(ALWAYS_UNAVAILABLE)
 
     durations = [seconds_until_failure(bucket, lambda: store.put("v1/a", b"x", if_absent=False)) for _ in range(3)]
-    bucket.habits.clear()
+    bucket.quirks.clear()
     store.put("v1/back", b"x", if_absent=False)
-    bucket.habits = [outage(bucket.clock, at_request=1)]
+    bucket.quirks = [outage(bucket.clock, at_request=1)]
     store.put("v1/manifest.json", b"{}", if_absent=False)
 
     assert durations[0] > 30
@@ -98,7 +98,7 @@ def test_listing_retries_for_almost_30_seconds(bucket: ServedBucket) -> None:
 
     assert seconds_until_failure(bucket, lambda: list(store.list("v1/"))) <= 30
     assert request_times[-1] > 25
-    assert bucket.events.of("store.waits")[0].fields["store"] == "s3://backups/"
+    assert bucket.events.named("store.waits")[0].fields["store"] == "s3://backups/"
 
 
 @pytest.mark.parametrize(("fail_fast", "min_seconds", "max_seconds"), [(True, 2, 4), (False, 25, 30)])
@@ -130,7 +130,7 @@ def test_fail_fast_still_waits_for_a_store_that_has_responded_before(bucket: Ser
 def test_cancellation_stops_retries_and_allows_one_cleanup_attempt(bucket: ServedBucket) -> None:
     """The operator must shut down promptly during an outage."""
     switch = CancellationSwitch()
-    bucket.habits = [ALWAYS_UNAVAILABLE]
+    bucket.quirks = [ALWAYS_UNAVAILABLE]
 
     class CancelOnFirstEvent(RecordingEvents):
         def emit(self, event: str, **fields: Any) -> None:
@@ -149,7 +149,7 @@ def test_cancellation_stops_retries_and_allows_one_cleanup_attempt(bucket: Serve
 
 def test_does_not_retry_a_permanent_error(bucket: ServedBucket) -> None:
     with pytest.raises(StoreDenied, match="AccessDenied"):
-        bucket.open(refuses(lambda _: True)).put("v1/a", b"x", if_absent=False)
+        bucket.open(rejects_requests(lambda _: True)).put("v1/a", b"x", if_absent=False)
 
     assert len(bucket.requests) == 1
 
@@ -163,7 +163,7 @@ def test_does_not_retry_a_part_of_an_aborted_upload(bucket: ServedBucket) -> Non
         is_waiting.set()
         is_aborted.wait()
 
-    store = bucket.open(refuses(lambda request: "partNumber" in request.query, *UNAVAILABLE), pause=pause)
+    store = bucket.open(rejects_requests(lambda request: "partNumber" in request.query, *UNAVAILABLE), pause=pause)
     pending = store.begin_upload("v1/data")
     pending.write(bytes(PART_BYTES))
     is_waiting.wait()

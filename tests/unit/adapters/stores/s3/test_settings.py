@@ -17,7 +17,7 @@ from etcd_dr.adapters.stores.s3.credentials import FileCredentials, uses_credent
 from etcd_dr.config.stores import S3Section
 from etcd_dr.errors import ConfigError, StoreMisconfigured
 from etcd_dr.hints import hint_commands
-from fakes.clock import MORNING, CountingTokens, FakeClock
+from fakes.clock import START_TIME, CountingTokens, FakeClock
 from real.store_settings import ServedBucket
 
 SEPARATE_FILES = {"access_key_file": "a", "secret_key_file": "s"}
@@ -104,7 +104,7 @@ KMS = {"ServerSideEncryption": "aws:kms"}
 CUSTOMER_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": b"k" * 32}
 RETENTION_SETTINGS = {"object_lock_mode": "COMPLIANCE", "object_lock_for": "30d"}
 LEGAL_HOLD_SETTINGS = {"object_lock_legal_hold": True}
-RETENTION_PARAMETERS = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": MORNING + timedelta(days=30)}
+RETENTION_PARAMETERS = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": START_TIME + timedelta(days=30)}
 LEGAL_HOLD_PARAMETERS = {"ObjectLockLegalHoldStatus": "ON"}
 
 

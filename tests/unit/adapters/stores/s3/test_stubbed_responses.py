@@ -16,12 +16,12 @@ from urllib3.exceptions import ReadTimeoutError
 from etcd_dr.adapters.stores.s3 import S3ObjectStore
 from etcd_dr.adapters.stores.s3.client import parse_time
 from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreMisconfigured
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 from real.store_settings import ServedBucket
 
 OBJECT_REQUEST = {"Bucket": "backups", "Key": "v1/a"}
 LIST_REQUEST = {"Bucket": "backups", "Prefix": "v1/"}
-HEAD_RESPONSE = {"ContentLength": 1, "LastModified": MORNING, "ETag": '"e"'}
+HEAD_RESPONSE = {"ContentLength": 1, "LastModified": START_TIME, "ETag": '"e"'}
 
 
 @pytest.fixture
@@ -113,7 +113,7 @@ def test_distinguishes_a_hidden_lock_from_a_missing_permission(store: S3ObjectSt
 def test_relies_on_the_settings_if_the_lock_configuration_is_unreadable(bucket: ServedBucket) -> None:
     """After retention expires, the object is deleted by version ID so that the store can still enforce a lock."""
     store = bucket.open(checksums="crc32c", object_lock_mode="GOVERNANCE", object_lock_for="1d")
-    yesterday = MORNING - timedelta(days=1)
+    yesterday = START_TIME - timedelta(days=1)
     stub = Stubber(store._client)
     stub.add_response("head_object", HEAD_RESPONSE | {"VersionId": "v1", "ObjectLockRetainUntilDate": yesterday})
     stub.add_client_error("get_object_lock_configuration", "AccessDenied", http_status_code=403)
@@ -138,8 +138,8 @@ def test_reports_a_missing_object_if_head_bucket_is_denied(store: S3ObjectStore,
 
 
 def test_lists_all_pages_of_objects(store: S3ObjectStore, stub: Stubber) -> None:
-    first = {"Key": "v1/a", "Size": 1, "LastModified": MORNING}
-    second = {"Key": "v1/b", "Size": 1, "LastModified": MORNING}
+    first = {"Key": "v1/a", "Size": 1, "LastModified": START_TIME}
+    second = {"Key": "v1/b", "Size": 1, "LastModified": START_TIME}
     stub.add_response(
         "list_objects_v2", {"Contents": [first], "IsTruncated": True, "NextContinuationToken": "t"}, LIST_REQUEST
     )
@@ -160,8 +160,8 @@ def test_listing_fails_if_the_continuation_token_repeats(store: S3ObjectStore, s
 
 
 def test_lists_all_pages_of_unfinished_uploads(store: S3ObjectStore, stub: Stubber) -> None:
-    first = {"Key": "v1/a", "UploadId": "a", "Initiated": MORNING}
-    second = {"Key": "v1/b", "UploadId": "b", "Initiated": MORNING}
+    first = {"Key": "v1/a", "UploadId": "a", "Initiated": START_TIME}
+    second = {"Key": "v1/b", "UploadId": "b", "Initiated": START_TIME}
     stub.add_response(
         "list_multipart_uploads",
         {"Uploads": [first], "IsTruncated": True, "NextKeyMarker": "v1/a", "NextUploadIdMarker": "a"},
@@ -229,7 +229,7 @@ class TestInterruptedDownload:
 )
 def test_parses_timestamps_like_botocore(timestamp: str | int) -> None:
     """Listings use ISO 8601 and headers use HTTP dates. Other formats are delegated to botocore."""
-    assert parse_time(timestamp) == parse_timestamp(timestamp) == MORNING
+    assert parse_time(timestamp) == parse_timestamp(timestamp) == START_TIME
 
 
 @pytest.mark.parametrize("timestamp", ["Z", "no time GMT", "2026-13-20T03:00:00Z"])

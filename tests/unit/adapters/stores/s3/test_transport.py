@@ -12,8 +12,8 @@ import pytest
 
 from etcd_dr.errors import StoreMisconfigured, StoreUnreachable
 from fakes.loopback import Serve, listening
-from real.peers.particular_s3 import Answer, ParticularS3, server_tls, serving
-from real.peers.silent_server import silent_port
+from real.peers.mock_s3 import MockResponse, MockS3, serve_s3, server_tls
+from real.peers.unresponsive_server import unresponsive_port
 from real.store_settings import MIB, PART_BYTES, ServedBucket
 
 
@@ -28,7 +28,7 @@ def environment(monkeypatch: pytest.MonkeyPatch) -> pytest.MonkeyPatch:
 
 @pytest.mark.slow
 def test_bypasses_the_proxy_for_a_network_in_no_proxy(bucket: ServedBucket, environment: pytest.MonkeyPatch) -> None:
-    with serving(proxy := ParticularS3()) as port:
+    with serve_s3(proxy := MockS3()) as port:
         environment.setenv("http_proxy", f"http://127.0.0.1:{port}")
         environment.setenv("no_proxy", "127.0.0.0/8,.svc")
 
@@ -40,7 +40,7 @@ def test_bypasses_the_proxy_for_a_network_in_no_proxy(bucket: ServedBucket, envi
 
 def test_suggests_a_sufficient_body_size_limit_for_the_proxy(bucket: ServedBucket) -> None:
     """Even the smallest part size exceeds the common limit of 1 MB."""
-    page = Answer(413, b"<html><head><title>413 Request Entity Too Large</title></head></html>")
+    page = MockResponse(413, b"<html><head><title>413 Request Entity Too Large</title></head></html>")
 
     with pytest.raises(StoreMisconfigured) as raised:
         bucket.open(lambda _: page).put("v1/a", b"x", if_absent=False)
@@ -76,7 +76,7 @@ def test_trusts_a_private_ca_once_it_is_in_the_system_trust_store(
     bucket: ServedBucket, tmp_path: Path, environment: pytest.MonkeyPatch
 ) -> None:
     context, ca = server_tls(tmp_path / "tls")
-    with serving(bucket, tls=context) as port:
+    with serve_s3(bucket, tls=context) as port:
         with pytest.raises(StoreMisconfigured) as raised:
             bucket.open(endpoint=f"https://127.0.0.1:{port}").head("v1/a")
         environment.setenv("SSL_CERT_FILE", str(ca))
@@ -166,7 +166,7 @@ def test_stalled_upload_times_out(bucket: ServedBucket, peer_reads_bytes: int) -
 @pytest.mark.slow
 def test_store_that_reads_nothing_is_unreachable(bucket: ServedBucket) -> None:
     """Data that stays in the socket buffers does not count as progress."""
-    with silent_port() as port:
+    with unresponsive_port() as port:
         store = bucket.open(endpoint=f"http://127.0.0.1:{port}", read_timeout="200ms", connect_timeout="1h", attempts=1)
         with pytest.raises(StoreUnreachable):
             store.put("v1/data", bytes(3 * PART_BYTES), if_absent=False)

@@ -10,7 +10,7 @@ from builders.health_check import HealthCheckBuilder
 from builders.snapshot_facts import CLUSTER_ID_HEX
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.stored_membership import ActualRole
-from fakes.observations import endpoint_of, member_id, row
+from fakes.observations import endpoint_of, member_id, member_list_entry
 
 
 class TestClusterSeveralIds:
@@ -157,7 +157,7 @@ class TestMembersListsDiffer:
 class TestMemberNeverStarted:
     def test_warning_for_an_unstarted_voter(self) -> None:
         health = HealthCheckBuilder()
-        unstarted = row("m4", has_started=False)
+        unstarted = member_list_entry("m4", has_started=False)
         health.set_member_list("m1", "m2", "m3", voters=["m1", "m2", "m3"], extra=unstarted)
 
         report = health.report()

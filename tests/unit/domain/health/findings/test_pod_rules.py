@@ -19,30 +19,30 @@ from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.errors import ApiDenied
 from etcd_dr.workflows.health.observe_pods import PodsObserver
 from fakes.catalog import catalog_of, snapshot
-from fakes.clock import MORNING, FakeClock
+from fakes.clock import START_TIME, FakeClock
 from fakes.host_observations import HOST_EXAMPLES
 from fakes.observations import healthy
-from fakes.statefulset import SetDocuments
+from fakes.statefulset import StatefulSetDocuments
 
 
-def replace_volumes(documents: SetDocuments, *pods: str) -> None:
+def replace_volumes(documents: StatefulSetDocuments, *pods: str) -> None:
     """Give each pod a new PVC and volume, and delete its old volume."""
     for pod in pods:
         del documents.volumes[documents.claims.pop(f"data-{pod}")["spec"]["volumeName"]]
         documents.make_claim(pod, f"new-{pod}", days=0.1)
 
 
-def evaluate_with_health_and_doctor(documents: SetDocuments) -> tuple[Finding, ...]:
+def evaluate_with_health_and_doctor(documents: StatefulSetDocuments) -> tuple[Finding, ...]:
     """Return the findings of `health`, and assert that `doctor` reports the same."""
     report = documents.report()
     health_findings = evaluate(ClusterCheck(healthy(), pods=ProbeResult(report)))
-    doctor_findings = evaluate(HostsObservation(MORNING, "pods", (NodeReport("etcd-0", pods=report),)))
+    doctor_findings = evaluate(HostsObservation(START_TIME, "pods", (NodeReport("etcd-0", pods=report),)))
     assert outlines(doctor_findings) == outlines(health_findings)
     return health_findings
 
 
 def test_healthy_statefulset_has_no_findings() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
 
     findings = evaluate_with_health_and_doctor(documents)
 
@@ -50,7 +50,7 @@ def test_healthy_statefulset_has_no_findings() -> None:
 
 
 def test_reports_a_volume_that_is_deleted_with_its_pvc() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.volumes["pv-1"]["spec"]["persistentVolumeReclaimPolicy"] = "Delete"
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -61,7 +61,7 @@ def test_reports_a_volume_that_is_deleted_with_its_pvc() -> None:
 
 
 def test_reports_pvcs_that_are_deleted_on_scale_down() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.spec["persistentVolumeClaimRetentionPolicy"] = {"whenScaled": "Delete"}
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -72,7 +72,7 @@ def test_reports_pvcs_that_are_deleted_on_scale_down() -> None:
 
 
 def test_reports_ordered_startup_with_a_probe_that_needs_quorum() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.spec["podManagementPolicy"] = "OrderedReady"
     documents.container["readinessProbe"] = {"httpGet": {"path": "/readyz"}}
 
@@ -84,7 +84,7 @@ def test_reports_ordered_startup_with_a_probe_that_needs_quorum() -> None:
 
 
 def test_accepts_ordered_startup_with_a_serializable_probe() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.spec["podManagementPolicy"] = "OrderedReady"
     documents.container["readinessProbe"] = {"httpGet": {"path": "/health?serializable=true"}}
 
@@ -94,7 +94,7 @@ def test_accepts_ordered_startup_with_a_serializable_probe() -> None:
 
 
 def test_accepts_parallel_startup_with_a_probe_that_needs_quorum() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.container["readinessProbe"] = {"httpGet": {"path": "/readyz"}}
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -103,7 +103,7 @@ def test_accepts_parallel_startup_with_a_probe_that_needs_quorum() -> None:
 
 
 def test_reports_bitnami_disaster_recovery() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.container["env"] = [{"name": "ETCD_DISASTER_RECOVERY", "value": "yes"}]
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -114,7 +114,7 @@ def test_reports_bitnami_disaster_recovery() -> None:
 
 
 def test_reports_a_data_directory_without_a_pvc() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.spec["volumeClaimTemplates"] = []
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -125,7 +125,7 @@ def test_reports_a_data_directory_without_a_pvc() -> None:
 
 
 def test_reports_a_wal_directory_outside_the_pvc() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.container["command"].append("--wal-dir=/wal")
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -136,8 +136,8 @@ def test_reports_a_wal_directory_outside_the_pvc() -> None:
 
 
 def test_reports_blocked_pod_scheduling() -> None:
-    documents = SetDocuments()
-    documents.hold()
+    documents = StatefulSetDocuments()
+    documents.block_scheduling()
     documents.make_pod("etcd-1")
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -149,7 +149,7 @@ def test_reports_blocked_pod_scheduling() -> None:
 
 
 def test_reports_a_released_volume() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.make_claim("etcd-2", "new", days=0.1)
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -160,7 +160,7 @@ def test_reports_a_released_volume() -> None:
 
 
 def test_reports_that_most_pvcs_are_new() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     replace_volumes(documents, "etcd-1", "etcd-2")
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -171,7 +171,7 @@ def test_reports_that_most_pvcs_are_new() -> None:
 
 
 def test_accepts_one_replaced_pvc() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     replace_volumes(documents, "etcd-1")
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -180,7 +180,7 @@ def test_accepts_one_replaced_pvc() -> None:
 
 
 def test_reports_a_pvc_that_is_being_deleted() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.claims["data-etcd-0"]["metadata"]["deletionTimestamp"] = "now"
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -191,7 +191,7 @@ def test_reports_a_pvc_that_is_being_deleted() -> None:
 
 
 def test_reports_a_statefulset_that_is_scaled_to_zero() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.spec["replicas"] = 0
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -202,7 +202,7 @@ def test_reports_a_statefulset_that_is_scaled_to_zero() -> None:
 
 
 def test_reports_a_missing_pod() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.spec["podManagementPolicy"] = "OrderedReady"
     documents.pods.pop("etcd-2")
 
@@ -214,7 +214,7 @@ def test_reports_a_missing_pod() -> None:
 
 
 def test_reports_an_image_pull_error() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.make_pod("etcd-0", waiting={"reason": "ErrImagePull", "message": "denied"})
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -225,7 +225,7 @@ def test_reports_an_image_pull_error() -> None:
 
 
 def test_reports_a_crash_loop() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.make_pod("etcd-0", waiting={"reason": "CrashLoopBackOff"})
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -236,7 +236,7 @@ def test_reports_a_crash_loop() -> None:
 
 
 def test_reports_a_pod_that_is_stuck_terminating() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.pods["etcd-1"]["metadata"]["deletionTimestamp"] = "2026-08-20T02:50:00Z"
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -247,7 +247,7 @@ def test_reports_a_pod_that_is_stuck_terminating() -> None:
 
 
 def test_accepts_a_terminating_pod_within_its_grace_period() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     documents.pods["etcd-1"]["metadata"]["deletionTimestamp"] = "2026-08-20T03:00:10Z"
 
     findings = evaluate_with_health_and_doctor(documents)
@@ -264,7 +264,7 @@ def test_accepts_a_terminating_pod_within_its_grace_period() -> None:
 )
 def test_new_pvcs_are_a_warning_only_if_data_is_missing(snapshot_revision: int, severity: Severity) -> None:
     facts = SnapshotFacts("store", catalog_of(snapshot("2026-08-19T03:00:00Z", revision=snapshot_revision)))
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     replace_volumes(documents, "etcd-0", "etcd-1")
 
     findings = evaluate(ClusterCheck(healthy(), snapshots=facts, pods=ProbeResult(documents.report())))
@@ -278,7 +278,7 @@ def as_pod(node: NodeReport, name: str) -> NodeReport:
     return replace(
         node,
         name=name,
-        pods=SetDocuments().report(),
+        pods=StatefulSetDocuments().report(),
         fences=(),
         manifests=blank.manifests,
         manifests_dir=blank.manifests_dir,
@@ -301,7 +301,7 @@ def test_hints_for_pods_contain_no_host_commands_or_placeholders() -> None:
 
 
 def test_volumes_are_reread_when_pvcs_change_and_an_api_denial_is_informational() -> None:
-    documents = SetDocuments()
+    documents = StatefulSetDocuments()
     requested_volumes: list[bool] = []
     is_denied = False
 

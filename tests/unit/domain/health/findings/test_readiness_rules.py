@@ -15,7 +15,7 @@ from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.readiness.objectives import Objectives
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import Failure
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 
 class TestDrillStale:
@@ -336,7 +336,7 @@ class TestChangesGap:
     def test_warning_for_an_open_gap(self) -> None:
         health = HealthCheckBuilder()
         store = health.add_store()
-        store.record_changes(gap=RecordingGap(MORNING - MINUTE, None, "etcd had compacted"))
+        store.record_changes(gap=RecordingGap(START_TIME - MINUTE, None, "etcd had compacted"))
 
         report = health.report()
 
@@ -347,7 +347,7 @@ class TestChangesGap:
     def test_not_reported_for_a_closed_gap(self) -> None:
         health = HealthCheckBuilder()
         store = health.add_store()
-        store.record_changes(gap=RecordingGap(MORNING - 2 * MINUTE, MORNING - MINUTE, "etcd had compacted"))
+        store.record_changes(gap=RecordingGap(START_TIME - 2 * MINUTE, START_TIME - MINUTE, "etcd had compacted"))
 
         report = health.report()
 
@@ -363,7 +363,7 @@ class TestChangesDisagrees:
         report = health.report()
 
         finding = assert_finding(report.findings, "changes.disagrees", Severity.WARNING)
-        assert finding.evidence["after_revision"] == int((MORNING - HOUR).timestamp())
+        assert finding.evidence["after_revision"] == int((START_TIME - HOUR).timestamp())
 
     def test_not_reported_if_the_log_matches_the_snapshot(self) -> None:
         health = HealthCheckBuilder()

@@ -17,8 +17,8 @@ from etcd_dr.domain.members.observation import CertificateRole, PeerCertificate,
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.readiness.objectives import Objectives
 from etcd_dr.hints import hint_commands
-from fakes.clock import MORNING
-from fakes.observations import certificate, endpoint_of, healthy, member_id, row
+from fakes.clock import START_TIME
+from fakes.observations import certificate, endpoint_of, healthy, member_id, member_list_entry
 
 
 def test_healthy_cluster_with_history_and_a_store_has_no_findings() -> None:
@@ -628,7 +628,7 @@ def test_quorum_is_lost_even_if_a_learner_reports_a_leader() -> None:
 
 def test_unstarted_learner_does_not_count_toward_quorum() -> None:
     health = HealthCheckBuilder()
-    unstarted = row("m4", has_started=False, is_learner=True)
+    unstarted = member_list_entry("m4", has_started=False, is_learner=True)
     health.set_member_list("m1", "m2", "m3", voters=["m1", "m2", "m3"], extra=unstarted)
 
     [finding] = health.report().by_code("member.never_started")
@@ -679,7 +679,9 @@ def test_member_that_waits_for_quorum_is_not_reported_as_hung() -> None:
 
 def test_expired_peer_certificate_is_reported_before_a_peer_reconnects() -> None:
     url = "https://m2.example:2380"
-    peer = PeerCertificate(member_id("m2"), url, ProbeResult(certificate(CertificateRole.PEER, url, days=-2)), MORNING)
+    peer = PeerCertificate(
+        member_id("m2"), url, ProbeResult(certificate(CertificateRole.PEER, url, days=-2)), START_TIME
+    )
     health = HealthCheckBuilder()
     health.observation = replace(health.observation, peer_certificates=(peer,))
 

@@ -11,7 +11,7 @@ from builders.snapshot_facts import HOUR_OLD_SNAPSHOT
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.signatures import SignatureStatus
-from fakes.clock import MORNING
+from fakes.clock import START_TIME
 
 
 class TestSnapshotVanished:
@@ -39,7 +39,7 @@ class TestSnapshotVanished:
         health = HealthCheckBuilder()
         store = health.add_store()
         store.set_vanished(HOUR_OLD_SNAPSHOT)
-        health.observation = Observation(MORNING, endpoints=())
+        health.observation = Observation(START_TIME, endpoints=())
 
         report = health.report()
 
@@ -76,7 +76,7 @@ class TestSignatureBroken:
         store.add_snapshot(days_ago=0.1)
         store.sign_snapshot()
         store.set_signature_problem(HOUR_OLD_SNAPSHOT, SignatureStatus.BROKEN)
-        health.observation = Observation(MORNING, endpoints=())
+        health.observation = Observation(START_TIME, endpoints=())
 
         report = health.report()
 
@@ -113,7 +113,7 @@ class TestSignatureUntrusted:
         store.add_snapshot(days_ago=0.1)
         store.sign_snapshot()
         store.set_signature_problem(HOUR_OLD_SNAPSHOT, SignatureStatus.UNTRUSTED)
-        health.observation = Observation(MORNING, endpoints=())
+        health.observation = Observation(START_TIME, endpoints=())
 
         report = health.report()
 
@@ -151,7 +151,7 @@ class TestSignatureMissing:
         store.add_snapshot(days_ago=0.1)
         store.sign_snapshot()
         store.set_signature_problem(HOUR_OLD_SNAPSHOT, SignatureStatus.UNSIGNED)
-        health.observation = Observation(MORNING, endpoints=())
+        health.observation = Observation(START_TIME, endpoints=())
 
         report = health.report()
 
@@ -189,7 +189,7 @@ class TestSignatureOlder:
         store.add_snapshot(days_ago=0)
         store.sign_snapshot()
         store.set_signature_problem(HOUR_OLD_SNAPSHOT, SignatureStatus.UNSIGNED)
-        health.observation = Observation(MORNING, endpoints=())
+        health.observation = Observation(START_TIME, endpoints=())
 
         report = health.report()
 

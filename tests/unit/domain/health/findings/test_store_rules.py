@@ -236,9 +236,9 @@ class TestSnapshotNever:
     def test_critical_if_no_snapshot_is_verified(self) -> None:
         health = HealthCheckBuilder()
         store = health.add_store()
-        store.add_snapshot(days_ago=0.1, state="unproven")
-        store.add_snapshot(days_ago=0.05, state="unproven")
-        store.add_snapshot(state="unproven")
+        store.add_snapshot(days_ago=0.1, state="unverified")
+        store.add_snapshot(days_ago=0.05, state="unverified")
+        store.add_snapshot(state="unverified")
 
         report = health.report()
 
@@ -248,8 +248,8 @@ class TestSnapshotNever:
     def test_not_reported_if_one_snapshot_is_verified(self) -> None:
         health = HealthCheckBuilder()
         store = health.add_store()
-        store.add_snapshot(days_ago=0.1, state="unproven")
-        store.add_snapshot(days_ago=0.05, state="unproven")
+        store.add_snapshot(days_ago=0.1, state="unverified")
+        store.add_snapshot(days_ago=0.05, state="unverified")
         store.add_snapshot()
 
         report = health.report()

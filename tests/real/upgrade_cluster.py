@@ -25,10 +25,10 @@ from etcd_dr.domain.etcd_version import without_etcd_variables
 from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.removed_settings import EtcdSettingSource
 from fakes.loopback import client_tls
-from real.member_log import FAST_ELECTION, REQUEST_SECONDS, wait_until_ended
+from real.local_nodes import LocalNodes
+from real.member_log import FAST_ELECTION, REQUEST_SECONDS, wait_until_exited
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, EtcdProcess, LocalCluster, find_etcd_binaries
-from real.recovering_nodes import Nodes
 from real.slow_machine import LONG_ETCD_TIMEOUTS
 
 _IGNORED_CODES = frozenset({"upgrade.cluster_unwell", "upgrade.no_way_back", "upgrade.patch"})
@@ -40,7 +40,7 @@ def _installed_releases() -> tuple[EtcdBinaries, ...]:
     return find_etcd_binaries(os.environ)
 
 
-def etcd(minor: str, *, since: int = 0, before: int = 1000) -> EtcdBinaries:
+def require_etcd(minor: str, *, since: int = 0, before: int = 1000) -> EtcdBinaries:
     """Return the newest installed patch release of `minor` in the range [since, before), or skip the test."""
     version = tuple(map(int, minor.split(".")))
     matches = [
@@ -56,7 +56,7 @@ def etcd(minor: str, *, since: int = 0, before: int = 1000) -> EtcdBinaries:
     return matches[-1]
 
 
-def use_long_timeouts(nodes: Nodes) -> None:
+def use_long_timeouts(nodes: LocalNodes) -> None:
     """Keep requests to healthy members from timing out if the test machine stalls."""
     nodes.document["clusters"][0]["etcd"].update(LONG_ETCD_TIMEOUTS, dial_timeout="60s")
     nodes.write()
@@ -85,7 +85,7 @@ class UpgradeCluster:
 
     def __init__(self, cluster: LocalCluster, directory: Path) -> None:
         self.cluster = cluster
-        self.nodes = Nodes(cluster, directory)
+        self.nodes = LocalNodes(cluster, directory)
         use_long_timeouts(self.nodes)
         self._revision = 0
         self._expected_fingerprints = frozenset[tuple[int, int]]()
@@ -150,7 +150,7 @@ class UpgradeCluster:
             log_offsets.append(member.log.stat().st_size)
             self.restart_member(member, binaries)
         for member, offset in zip(members, log_offsets, strict=True):
-            wait_until_ended(member)
+            wait_until_exited(member)
             assert message in member.log.read_bytes()[offset:].decode()
             assert status in (None, member.exit_status)
 
@@ -167,13 +167,13 @@ class UpgradeCluster:
             self.rolling_restart(binaries, member.name, flags=["--snapshot-count=1"])
             with member.gateway(timeout_seconds=REQUEST_SECONDS) as gateway:
                 while _raft_snapshots(member) <= existing:
-                    gateway.put_through(b"/after", b"v")
+                    gateway.put_with_retries(b"/after", b"v")
             self.rolling_restart(binaries, member.name)
 
     def fill(self) -> None:
         with self.cluster.gateway() as gateway:
             for number in range(20):
-                self._revision = gateway.put_through(b"/registry/%d" % number, b"v")
+                self._revision = gateway.put_with_retries(b"/registry/%d" % number, b"v")
         # HashKV is not available here on etcd 3.4.
         self._expected_fingerprints = self._fingerprints() if self.first.binaries.release >= (3, 5) else frozenset()
 
@@ -187,7 +187,7 @@ class UpgradeCluster:
         for member in self.cluster.members:
             with member.gateway(timeout_seconds=REQUEST_SECONDS) as gateway:
                 request = {"key": "AA==", "range_end": "AA==", "revision": str(self._revision), "count_only": True}
-                count = int(gateway.call_through("/v3/kv/range", request)["count"])
+                count = int(gateway.call_with_retries("/v3/kv/range", request)["count"])
                 fingerprints.add(
                     (count, gateway.call("/v3/maintenance/hashkv", {"revision": str(self._revision)})["hash"])
                 )

@@ -9,18 +9,18 @@ from fakes.bolt_file import Shape
 from fakes.etcd_history import EtcdHistory
 
 SHAPES = {
-    "as-etcd": Shape(),
+    "default": Shape(),
     "many-levels": Shape(leaf_records=2, branch_children=2),
     "small-pages": Shape(page_size=1024),
     "large-pages": Shape(page_size=65536),
     "no-inline": Shape(inline=False),
     "synced-freelist": Shape(leaf_records=5, synced_freelist=True, free_pages=30),
-    "shallow-first-leaf": Shape(leaf_records=3, branch_children=4, uneven=True),
-    "shallow-last-leaf": Shape(leaf_records=3, branch_children=4, late_leaf=True),
+    "shallow-first-leaf": Shape(leaf_records=3, branch_children=4, shallow_first_leaf=True),
+    "shallow-last-leaf": Shape(leaf_records=3, branch_children=4, shallow_last_leaf=True),
 }
 
 
-def busy_history(seed: int = 1, *, writes: int = 300) -> EtcdHistory:
+def random_history(seed: int = 1, *, writes: int = 300) -> EtcdHistory:
     history = EtcdHistory()
     rng = random.Random(seed)
     for _ in range(writes):
@@ -49,5 +49,5 @@ def long_history() -> EtcdHistory:
         else:
             history.delete(b"/key/%d" % (number % 800))
     history.put(b"/large", bytes(5000))
-    history.compact(2000, removes=500)
+    history.compact(2000, max_removals=500)
     return history

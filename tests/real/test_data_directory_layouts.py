@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from builders.recovery import wal_head
+from builders.recovery import wal_header
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.etcd_settings import READ_CONFIG
 from etcd_dr.adapters.platforms.data_directory import DataDirectory
@@ -24,11 +24,11 @@ from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
 from etcd_dr.domain.nodes.etcd import LaunchConfig, MissingDisk
 from etcd_dr.errors import NodeDenied, NodeFault
 from fakes.bolt_file import BoltFile, Content
-from real.peers.control_planes import Plane
-from real.peers.node_of_files import mounting
+from real.peers.control_planes import RunningControlPlane
+from real.peers.stub_node import shell_with_mounts
 
 DB = "member/snap/db"
-WAL = wal_head(0xA1, 0xC1)
+WAL = wal_header(0xA1, 0xC1)
 UNUSED: Content = {b"meta": {}}
 BOOTSTRAPPED: Content = {
     b"key": {},
@@ -207,7 +207,7 @@ def test_member_directory_is_renamed_inside_a_mount_point(data_dir: Path, restor
     aside = f"{data_dir}/member.etcd-dr-r1"
     (disk / "lost+found").mkdir()
     data_dir.mkdir()
-    directory = RemoteShell(*mounting(f'mount --bind "{disk}" "{data_dir}"')).directory(data_dir)
+    directory = RemoteShell(*shell_with_mounts(f'mount --bind "{disk}" "{data_dir}"')).directory(data_dir)
 
     assert directory.set_aside() == aside
     directory.install(restored_dir)
@@ -223,7 +223,7 @@ def test_member_directory_is_renamed_inside_a_mount_point(data_dir: Path, restor
 def test_wal_mount_point_is_rejected_before_any_change(data_dir: Path) -> None:
     """Otherwise, etcd would be stopped for a recovery that can be neither completed nor reverted."""
     wal = data_dir.with_name("wal")
-    node = RemoteShell(*mounting(f'mount --bind "{wal}" "{wal}"')).stopped_node(
+    node = RemoteShell(*shell_with_mounts(f'mount --bind "{wal}" "{wal}"')).stopped_node(
         _write_data_dir(data_dir, wal=wal), wal_dir=str(wal)
     )
 
@@ -255,7 +255,9 @@ def test_config_file_is_changed_for_joining_and_then_restored(shell: RemoteShell
 def test_full_disk_is_reported_with_needed_and_free_bytes(data_dir: Path, restored_dir: Path) -> None:
     data_dir.mkdir()
     os.truncate(restored_dir / DB, 64 << 20)
-    directory = RemoteShell(*mounting(f'mount -t tmpfs -o size=8m tmpfs "{data_dir}"')).directory(data_dir / "data")
+    directory = RemoteShell(*shell_with_mounts(f'mount -t tmpfs -o size=8m tmpfs "{data_dir}"')).directory(
+        data_dir / "data"
+    )
 
     with pytest.raises(NodeFault, match="not enough disk space") as raised:
         directory.install(restored_dir)
@@ -280,7 +282,7 @@ def test_files_under_an_unmounted_mount_point_are_ignored(data_dir: Path, was_bo
     """After a reboot, etcd may have started before its disk was mounted."""
     fstab = data_dir.with_name("fstab")
     fstab.write_text(f"# comment\nUUID=1 / ext4 defaults 0 1\n/dev/sdb1 {data_dir} ext4 defaults 0 2\n")
-    shell = RemoteShell(*mounting(f'touch /etc/fstab; mount --bind "{fstab}" /etc/fstab'))
+    shell = RemoteShell(*shell_with_mounts(f'touch /etc/fstab; mount --bind "{fstab}" /etc/fstab'))
     data_dir.mkdir()
     if was_bootstrapped_again:
         _write_interrupted_start(data_dir, BOOTSTRAPPED, WAL)
@@ -295,14 +297,14 @@ def test_files_under_an_unmounted_mount_point_are_ignored(data_dir: Path, was_bo
 
 @pytest.mark.every_etcd
 def test_inspection_matches_etcds_status_and_detects_zeroed_headers(
-    local_control_plane: Callable[..., Plane],
+    local_control_plane: Callable[..., RunningControlPlane],
 ) -> None:
     plane = local_control_plane(size=1)
     node = plane.control.nodes[0]
     member = plane.cluster.members[0]
     with member.gateway() as gateway:
         for number in range(300):
-            gateway.put_through(b"/places/%d" % number, bytes(500))
+            gateway.put_with_retries(b"/places/%d" % number, bytes(500))
         status = gateway.call("/v3/maintenance/status", {})
     node.stop_etcd(recovery_id="r1", deadline=60)
 
@@ -374,7 +376,7 @@ def test_deleted_database_is_read_from_the_right_container(shell: RemoteShell, t
 @contextlib.contextmanager
 def _container(data_dir: Path) -> Iterator[None]:
     """Run a program called etcd that sees its data at `inside`, and has its database open."""
-    wrapper = mounting(f'mount --bind "{data_dir}" inside; exec 3< inside/{DB}', then="./etcd")
+    wrapper = shell_with_mounts(f'mount --bind "{data_dir}" inside; exec 3< inside/{DB}', then="./etcd")
     command = [*wrapper, "-c", "echo serves; read -r _"]
     with subprocess.Popen(command, cwd=data_dir.parent, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None

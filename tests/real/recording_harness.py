@@ -35,7 +35,7 @@ from fakes.etcd_section import etcd_section
 from real.operator_process import OperatorUnderTest
 from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import LocalCluster
-from real.snapshot_rig import SnapshotRig
+from real.snapshot_harness import LiveSnapshotHarness
 from real.store_settings import open_bucket
 
 DEADLINE_SECONDS = 60.0
@@ -60,14 +60,14 @@ def restart_from_snapshot(snapshot: Path, cluster: LocalCluster) -> None:
     member.wait_until_healthy()
 
 
-def make_snapshot_harness(directory: Path, cluster: LocalCluster) -> SnapshotRig:
+def make_snapshot_harness(directory: Path, cluster: LocalCluster) -> LiveSnapshotHarness:
     """Return a snapshot harness with a directory store in `directory / "store"`."""
     (directory / "store").mkdir()
     store = DirectoryObjectStore(DirectorySection(path=directory / "store"), clock=SystemClock(), tokens=SystemTokens())
-    return SnapshotRig(cluster, store, directory)
+    return LiveSnapshotHarness(cluster, store, directory)
 
 
-def build_revision(harness: SnapshotRig, selector: AtRevision, **options: Any) -> RestorePointFile | None:
+def build_revision(harness: LiveSnapshotHarness, selector: AtRevision, **options: Any) -> RestorePointFile | None:
     """Rebuild the database at a revision. Return None if the change log does not cover the revision."""
     selection = select_restore_point(harness.catalog, read_change_log(harness.archive), selector)
     file = harness.identity_file.parent / "x.db"
@@ -75,7 +75,7 @@ def build_revision(harness: SnapshotRig, selector: AtRevision, **options: Any) -
     return fetch_restore_point(selection.restore_point, file, **ports, **options) if selection.is_exact else None
 
 
-class RecordingRig:
+class LiveRecordingHarness:
     """Stores segments in `bucket`, or in a directory by default. The operators encrypt but have no private key."""
 
     def __init__(self, cluster: LocalCluster, directory: Path, *, bucket: S3Section | None = None) -> None:
@@ -96,7 +96,7 @@ class RecordingRig:
         names = {"bucket", "endpoint", "access_key_file", "secret_key_file"}
         self._store_section = {"s3": bucket.model_dump(mode="json", include=names)}
 
-    def operator(
+    def start_operator(
         self, *, changes: dict[str, Any] | None = None, through: Sequence[str] = (), **settings: Any
     ) -> OperatorUnderTest:
         """Start an operator that records changes. `through` is an optional wrapper command."""
@@ -117,7 +117,7 @@ class RecordingRig:
         self.operators.append(OperatorUnderTest(directory, config, through=through))
         return self.operators[-1]
 
-    def witness(self) -> int:
+    def sample_hash(self) -> int:
         """Save the current hash of the first member that responds, and return its revision."""
         for endpoint in [*self.cluster.endpoints] * 5:
             try:
@@ -150,10 +150,10 @@ class RecordingRig:
     def record_more_writes(self, load: LoadWriter) -> int:
         """Wait for more writes, sample a hash, and return its revision after it is stored."""
         load.wait_for(50)
-        self.wait_until_stored(revision := self.witness())
+        self.wait_until_stored(revision := self.sample_hash())
         return revision
 
-    def check(self) -> dict[int, bool]:
+    def verify_samples(self) -> dict[int, bool]:
         """Assert that the rebuilt revisions match the samples. Return whether the log covers each sampled revision."""
         covered = {}
         for revision, expected in self.sampled_hashes.items():

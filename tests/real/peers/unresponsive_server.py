@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def silent_port() -> Iterator[int]:
+def unresponsive_port() -> Iterator[int]:
     """Yield a loopback port on which the kernel completes TCP handshakes, but nothing responds."""
     with socket.create_server(("127.0.0.1", 0), backlog=64) as listener:
         yield listener.getsockname()[1]

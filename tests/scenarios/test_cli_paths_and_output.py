@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from builders.command_line import CommandLine, Stream
+from builders.command_line import CommandLine, FakeStream
 from etcd_dr.cli.process import Process
 from etcd_dr.cli.program import run
 from etcd_dr.commands import ROOT
@@ -46,8 +46,8 @@ def list_snapshots(cli: CommandLine, *arguments: object) -> dict[str, Any]:
 
 def fetch(cli: CommandLine, *arguments: str) -> tuple[int, bytes, str]:
     out = io.TextIOWrapper(io.BytesIO(), encoding="utf-8")
-    err = Stream()
-    status = run(["snapshot", "fetch", "--store", cli.store, *arguments], Process({}, Stream(), out, err, ()))
+    err = FakeStream()
+    status = run(["snapshot", "fetch", "--store", cli.store, *arguments], Process({}, FakeStream(), out, err, ()))
     return status, out.detach().getvalue(), err.getvalue()
 
 
@@ -75,7 +75,7 @@ def test_fetch_to_stdout_withholds_the_end_of_a_damaged_snapshot(cli: CommandLin
 
 def test_does_not_write_a_snapshot_to_a_terminal_or_device(cli: CommandLine) -> None:
     """A snapshot is binary and contains every Secret. A device would be replaced by a regular file."""
-    process = Process(cli.environment, Stream(), Stream(is_terminal=True), Stream(), ())
+    process = Process(cli.environment, FakeStream(), FakeStream(is_terminal=True), FakeStream(), ())
 
     assert run(["snapshot", "fetch", "--to", "-"], process) == 64
     assert process.stdout.getvalue() == ""

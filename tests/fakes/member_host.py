@@ -35,8 +35,8 @@ class FakeMemberHost:
         self.hash_flaw = 0
         self.missing_keys: set[bytes] = set()
         self.changed_keys: set[bytes] = set()
-        self.dies = False
-        self.refuses_hash_at_revision = False
+        self.crashes_on_start = False
+        self.rejects_hash_at_revision = False
         self.running: list[Path] = []
         self.connector: FakeEtcdConnector | None = None
 
@@ -50,7 +50,7 @@ class FakeMemberHost:
     def run(
         self, data_dir: Path, *, name: str, server: EtcdVersion | None, cancellation: Cancellation, deadline: float
     ) -> Iterator[RunningMember]:
-        if self.dies:
+        if self.crashes_on_start:
             raise MemberUnreachable(
                 f"member {name} exited with status 2 before it was ready", context={"log": "panic: freepages"}
             )
@@ -74,20 +74,20 @@ class FakeMemberHost:
         admins = FakeAdminConnector(cluster)
         cluster.history.records = [
             record._replace(stored=b"\n\x01x") if record.key in self.changed_keys else record
-            for record in records_of(database)
+            for record in read_key_records(database)
             if record.key not in self.missing_keys
         ]
         self.connector = FakeEtcdConnector(cluster)
         return RunningMember(self.connector.connect(member.endpoint), admins.connect_admin(member.endpoint), version)
 
     def _hash(self, database: Path, revision: int, compact_revision: int) -> int:
-        if self.refuses_hash_at_revision:
-            self.refuses_hash_at_revision = False
+        if self.rejects_hash_at_revision:
+            self.rejects_hash_at_revision = False
             raise RevisionUnavailable("mvcc: required revision has been compacted", context={"reason": "compacted"})
         return boltdb.hash_kv(database, revision=revision, compact_revision=compact_revision).hash
 
 
-def records_of(database: Path) -> list[Record]:
+def read_key_records(database: Path) -> list[Record]:
     return [
         Record(
             int.from_bytes(name[:8]), int.from_bytes(name[9:17]), parse_record_key(value), len(name) == 18, bytes(value)

@@ -14,7 +14,7 @@ _TIMEOUT_SECONDS = 60.0
 _RETRY_INTERVAL_SECONDS = 0.05
 
 
-def once_led(send: Callable[[], Response]) -> Response:
+def retry_during_election(send: Callable[[], Response]) -> Response:
     """Send a request, and retry it for as long as an election can take on a busy machine.
 
     The request must be idempotent, because an interrupted write may have been applied.

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from real.local_nodes import LocalNodes
 from real.peers.local_cluster import LocalCluster
-from real.recovering_nodes import Nodes
 
 FreshCluster = Callable[..., LocalCluster]
 
@@ -21,11 +21,13 @@ def test_learner_with_an_updated_peer_url_does_not_count_toward_quorum(
     cluster = fresh_cluster(size=2)
     learner = cluster.add_learner("m3")
     with cluster.gateway() as gateway:
-        listed = gateway.call_through("/v3/cluster/member/list", {})["members"]
+        listed = gateway.call_with_retries("/v3/cluster/member/list", {})["members"]
         [member_id] = [member["ID"] for member in listed if member.get("isLearner")]
-        gateway.call_through("/v3/cluster/member/update", {"ID": member_id, "peerURLs": [learner.settings.peer_url]})
-        gateway.put_through(b"/registry/after", b"v")
-    nodes = Nodes(cluster, tmp_path)
+        gateway.call_with_retries(
+            "/v3/cluster/member/update", {"ID": member_id, "peerURLs": [learner.settings.peer_url]}
+        )
+        gateway.put_with_retries(b"/registry/after", b"v")
+    nodes = LocalNodes(cluster, tmp_path)
 
     health = nodes.cli("health", "-o", "json").document
     nodes.cli("snapshot", "save")

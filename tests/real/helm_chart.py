@@ -23,7 +23,7 @@ TALOS = EXAMPLES["talos"]
 PODS = EXAMPLES["pods"]
 MONITORING_API_FLAGS = ("--api-versions", "monitoring.coreos.com/v1")
 
-RIGHTS = [
+OPERATOR_PERMISSIONS = [
     *[("etcd-dr.io", "etcdsnapshots", verb) for verb in ("get", "list", "watch", "create", "patch", "delete")],
     *[("etcd-dr.io", "etcddrills", verb) for verb in ("get", "list", "watch", "delete")],
     ("etcd-dr.io", "etcdsnapshots/status", "patch"),
@@ -40,7 +40,7 @@ Overrides = Mapping[str, Any]
 """Chart values by path, in the syntax of Helm's `--set-json` flag."""
 
 
-class Rendered(dict[str, list[Manifest]]):
+class RenderedChart(dict[str, list[Manifest]]):
     """Manifests by kind, with shortcuts to parts of the operator's pod."""
 
     @property
@@ -82,13 +82,13 @@ class Chart:
         flags = [flag for key, value in overrides.items() for flag in ("--set-json", f"{key}={json.dumps(value)}")]
         return self.run("template", "release", CHART, "--namespace", "etcd-dr", "--values", values, *flags, *arguments)
 
-    def render(self, values: Path, overrides: Overrides | None = None, *arguments: str | Path) -> Rendered:
+    def render(self, values: Path, overrides: Overrides | None = None, *arguments: str | Path) -> RenderedChart:
         """Return the manifests for a cluster that has the Prometheus Operator. Do not modify the cached result."""
         cache_key = (values.read_text(), json.dumps(overrides), arguments)
         if cache_key not in _RENDER_CACHE:
             result = self.template(values, overrides or {}, *MONITORING_API_FLAGS, *arguments)
             assert result.returncode == 0, result.stderr
-            _RENDER_CACHE[cache_key] = Rendered()
+            _RENDER_CACHE[cache_key] = RenderedChart()
             for manifest in manifests(result.stdout):
                 _RENDER_CACHE[cache_key].setdefault(manifest["kind"], []).append(manifest)
         return _RENDER_CACHE[cache_key]
@@ -100,7 +100,7 @@ class Chart:
         return result.stderr
 
 
-_RENDER_CACHE: dict[object, Rendered] = {}
+_RENDER_CACHE: dict[object, RenderedChart] = {}
 """Many tests render the same values."""
 
 

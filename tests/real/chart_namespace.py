@@ -13,10 +13,10 @@ import yaml
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.errors import KubernetesError
-from fakes.until import until
-from real.chart_rig import CHART, KUBEADM
+from fakes.polling import eventually
+from real.helm_chart import CHART, KUBEADM
 from real.peers.kube_apiserver import KubeApiserver
-from real.programs import printed
+from real.programs import run_checked
 
 RELEASE = "dr"
 ACCOUNT = "dr-etcd-dr"
@@ -25,7 +25,7 @@ _TIMEOUT_SECONDS = 60
 
 
 @dataclass(frozen=True, slots=True)
-class KubeSite:
+class ChartNamespace:
     """A namespace with the chart's resources. The caller closes the `admin` and `account` clients."""
 
     server: KubeApiserver
@@ -40,7 +40,7 @@ class KubeSite:
         collection = f"/apis/etcd-dr.io/v1alpha1/namespaces/{self.namespace}/{plural}"
         return f"{collection}/{name}" if name else collection
 
-    def request(self, kind: str, name: str, **spec: object) -> dict[str, Any]:
+    def create_request(self, kind: str, name: str, **spec: object) -> dict[str, Any]:
         """Create an EtcdSnapshot or EtcdDrill as the administrator."""
         body = {
             "apiVersion": "etcd-dr.io/v1alpha1",
@@ -56,7 +56,7 @@ class KubeSite:
     def wait_for(self, plural: str, name: str, condition: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
         """Poll an object until its status meets the condition, and return the object."""
         read = partial(self.admin.get, self.path(plural, name))
-        return until(read, lambda resource: condition(resource.get("status", {})), every=0.1)
+        return eventually(read, lambda resource: condition(resource.get("status", {})), interval_seconds=0.1)
 
     def kubectl(self, *arguments: str) -> str:
         """Run kubectl as the administrator in the namespace, and return its output."""
@@ -66,22 +66,22 @@ class KubeSite:
             f"-n={self.namespace}",
             *arguments,
         ]
-        return printed(*command, timeout=_TIMEOUT_SECONDS)
+        return run_checked(*command, timeout=_TIMEOUT_SECONDS)
 
 
-def make_site(
+def apply_chart_resources(
     server: KubeApiserver, namespace: str, *helm_arguments: str, stock_program: Callable[[str], Path]
-) -> KubeSite:
+) -> ChartNamespace:
     """Apply the chart's CRDs, RBAC rules and service account, and wait until they take effect."""
     kubectl = stock_program("kubectl")
     manifests = render(stock_program("helm"), namespace, *helm_arguments)
     # Kubernetes 1.20 does not support the server-side validation that a current kubectl requests.
     apply = (f"--kubeconfig={server.admin_kubeconfig}", "apply", "--validate=false", "-f", "-")
-    printed(kubectl, *apply, input=yaml.safe_dump_all(manifests), timeout=_TIMEOUT_SECONDS)
+    run_checked(kubectl, *apply, input=yaml.safe_dump_all(manifests), timeout=_TIMEOUT_SECONDS)
     kubeconfig = server.service_account_kubeconfig(namespace, ACCOUNT)
     admin = open_api(kubeconfig=server.admin_kubeconfig, namespace=namespace)
-    chart = KubeSite(server, namespace, kubectl, kubeconfig, admin, open_api(kubeconfig=kubeconfig))
-    until(lambda: _reason_not_ready(chart), lambda reason: reason is None, every=0.1)
+    chart = ChartNamespace(server, namespace, kubectl, kubeconfig, admin, open_api(kubeconfig=kubeconfig))
+    eventually(lambda: _reason_not_ready(chart), lambda reason: reason is None, interval_seconds=0.1)
     return chart
 
 
@@ -91,7 +91,7 @@ def render(helm: Path, namespace: str, *helm_arguments: str) -> list[dict[str, A
     arguments += ["--values", str(KUBEADM), "--set-json", "config.kubernetes={}"]
     rendered: list[dict[str, Any]] = []
     for template in (*_TEMPLATES, *(["statefulsets.yaml"] if "pods" in " ".join(helm_arguments) else [])):
-        output = printed(
+        output = run_checked(
             helm, *arguments, *helm_arguments, "--show-only", f"templates/{template}", timeout=_TIMEOUT_SECONDS
         )
         rendered += [manifest for manifest in yaml.safe_load_all(output) if manifest]
@@ -101,7 +101,7 @@ def render(helm: Path, namespace: str, *helm_arguments: str) -> list[dict[str, A
     return rendered
 
 
-def _reason_not_ready(chart: KubeSite) -> KubernetesError | str | None:
+def _reason_not_ready(chart: ChartNamespace) -> KubernetesError | str | None:
     """CRDs and permissions take effect shortly after they are created."""
     plurals = ("etcdsnapshots", "etcddrills")
     try:

@@ -18,7 +18,7 @@ from etcd_dr.errors import EtcdDrError, LocalStorageFull, StoreDenied, StoreErro
 from etcd_dr.workflows.readiness.report import read_month
 from etcd_dr.workflows.readiness.settings import report_settings
 from etcd_dr.workflows.snapshots.removal import delete_snapshot
-from fakes.backup_files import snapshot_bytes, tarred, zipped
+from fakes.backup_files import snapshot_bytes, tar_archive, zip_archive
 from scenarios.external_backups import NOON, ExternalBackupMonitor
 
 HOUR = timedelta(hours=1)
@@ -40,7 +40,7 @@ def test_follows_an_hourly_backup_job_through_failure_and_recovery(monitor: Exte
         name = f"etcd-snapshot-node-1-{monitor.clock.now().timestamp():.0f}.zip"
         is_broken = hour in (6, 7, 8)
         written.append(name)
-        monitor.add_file(name, b"" if is_broken else zipped({"db": snapshot_bytes(50 + hour)}))
+        monitor.add_file(name, b"" if is_broken else zip_archive({"db": snapshot_bytes(50 + hour)}))
         monitor.scan()  # A file that was just modified may be incomplete, so it is skipped.
         assert name not in monitor.cataloged_files
         if len(written) > 5:  # The other tool keeps five files.
@@ -70,7 +70,7 @@ def test_files_are_not_read_again_after_a_restart(monitor: ExternalBackupMonitor
     monitor.scan(minutes_later=5)
     assert monitor.cataloged_files == [f"backup-{hour}.db" for hour in range(7, 0, -1)]
     for key in [key for key in monitor.result_store.keys if key.endswith("manifest.json")]:
-        monitor.result_store.plant(key, monitor.result_store.body(key).replace(b'"version":1', b'"version":2'))
+        monitor.result_store.add_object(key, monitor.result_store.body(key).replace(b'"version":1', b'"version":2'))
     monitor.restart()
     monitor.scan()
 
@@ -81,15 +81,15 @@ def test_files_are_not_read_again_after_a_restart(monitor: ExternalBackupMonitor
     ("name", "body"),
     [
         pytest.param("etcd-snapshot-node-1-1787180400", PLAIN, id="k3s"),
-        pytest.param("on-demand-node-2-1787180400.zip", zipped({"etcd-snapshot": PLAIN}), id="k3s, compressed"),
-        pytest.param("2026-08-20T03:00:00Z_etcd.zip", zipped({"etcd-snapshot": PLAIN}), id="rke"),
+        pytest.param("on-demand-node-2-1787180400.zip", zip_archive({"etcd-snapshot": PLAIN}), id="k3s, compressed"),
+        pytest.param("2026-08-20T03:00:00Z_etcd.zip", zip_archive({"etcd-snapshot": PLAIN}), id="rke"),
         pytest.param("snapshot_2026-08-20_030000.db", PLAIN, id="OpenShift"),
         pytest.param("edge-2026-08-20T03:00:00Z.snap.zst", zstandard.compress(PLAIN), id="talos-backup"),
         pytest.param("etcd/main/2026-08-20T03:00:00Z-000001/etcd.backup.gz", gzip.compress(PLAIN), id="kops"),
         pytest.param("v2/Full-00000000-00000050-1787194800.gz", gzip.compress(PLAIN), id="Gardener"),
         pytest.param(
             "nightly.tar.gz",
-            gzip.compress(tarred({"backup/README": b"from cron\n", "backup/etcd.db": PLAIN})),
+            gzip.compress(tar_archive({"backup/README": b"from cron\n", "backup/etcd.db": PLAIN})),
             id="tar czf",
         ),
         pytest.param("db", PLAIN[:-32], id="copied from a data directory"),
@@ -179,7 +179,7 @@ def test_weekday_schedule_is_not_overdue_after_a_two_day_gap(monitor: ExternalBa
 
 
 def test_encrypted_file_is_reported_as_missing_a_key_and_not_as_damaged(monitor: ExternalBackupMonitor) -> None:
-    packed = bytearray(zipped({"db": PLAIN}))
+    packed = bytearray(zip_archive({"db": PLAIN}))
     for header, flags in ((b"PK\x03\x04", 6), (b"PK\x01\x02", 8)):
         packed[packed.index(header) + flags] |= 1
     monitor.add_file("2026-08-20T03:00:00Z_etcd.zip", bytes(packed), hours_ago=2)

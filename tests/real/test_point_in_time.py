@@ -30,9 +30,9 @@ from etcd_dr.workflows.changes.compare import ChangeDigests
 from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
 from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
 from real.peers.load_writer import LoadWriter
-from real.peers.local_cluster import EtcdGateway, LocalCluster, encoded
-from real.recording_rig import build_revision, make_snapshot_harness, restart_from_snapshot
-from real.snapshot_rig import SnapshotRig
+from real.peers.local_cluster import EtcdGateway, LocalCluster, to_base64
+from real.recording_harness import build_revision, make_snapshot_harness, restart_from_snapshot
+from real.snapshot_harness import LiveSnapshotHarness
 
 FreshCluster = Callable[..., LocalCluster]
 Keys = dict[str, tuple[str, ...]]
@@ -42,7 +42,7 @@ MANUAL = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "restore-with
 
 
 def keys_of(gateway: EtcdGateway, revision: int = 0) -> Keys:
-    everything = {"key": encoded(b"\0"), "range_end": encoded(b"\0"), "revision": str(revision)}
+    everything = {"key": to_base64(b"\0"), "range_end": to_base64(b"\0"), "revision": str(revision)}
     entries = gateway.call("/v3/kv/range", everything).get("kvs", [])
     names = ("create_revision", "mod_revision", "version", "lease", "value")
     return {entry["key"]: tuple(str(entry.get(name, "")) for name in names) for entry in entries}
@@ -50,8 +50,8 @@ def keys_of(gateway: EtcdGateway, revision: int = 0) -> Keys:
 
 def write_nested(gateway: EtcdGateway, number: int) -> None:
     """Write a transaction within a transaction."""
-    inner = {"success": [{"requestPut": {"key": encoded(b"/nested/a"), "value": encoded(b"%d" % number)}}]}
-    outer = {"requestPut": {"key": encoded(b"/nested/b"), "value": encoded(b"%d" % number)}}
+    inner = {"success": [{"requestPut": {"key": to_base64(b"/nested/a"), "value": to_base64(b"%d" % number)}}]}
+    outer = {"requestPut": {"key": to_base64(b"/nested/b"), "value": to_base64(b"%d" % number)}}
     gateway.call("/v3/kv/txn", {"success": [outer, {"requestTxn": inner}]})
 
 
@@ -59,7 +59,7 @@ def grant_leases(gateway: EtcdGateway, count: int) -> dict[int, int]:
     """Grant leases with one key each, and return their TTLs by ID."""
     granted = {int(gateway.call("/v3/lease/grant", {"TTL": 3600 + n})["ID"]): 3600 + n for n in range(count)}
     for lease in granted:
-        gateway.call("/v3/kv/put", {"key": encoded(b"/leased/%d" % lease), "value": "", "lease": lease})
+        gateway.call("/v3/kv/put", {"key": to_base64(b"/leased/%d" % lease), "value": "", "lease": lease})
     return granted
 
 
@@ -73,7 +73,9 @@ def payload_of(events: dict[int, list[bytes]], leases: dict[int, int], *, at: da
 
 
 @contextmanager
-def watch_changes(harness: SnapshotRig, leases: dict[int, int]) -> Iterator[Callable[[int], dict[int, list[bytes]]]]:
+def watch_changes(
+    harness: LiveSnapshotHarness, leases: dict[int, int]
+) -> Iterator[Callable[[int], dict[int, list[bytes]]]]:
     """Start a watch that adds lease TTLs to `leases`. Yield a function that returns the events up to a revision."""
     events: dict[int, list[bytes]] = {}
 
@@ -117,7 +119,7 @@ class RecordedCluster:
             snapshot_leases = grant_leases(gateway, 60)  # Too many for an inline bbolt bucket.
         self.leases = dict(snapshot_leases)
         with ExitStack() as compactions, LoadWriter(cluster, seed=seed + 1) as load:
-            compactions.enter_context(LoadWriter(cluster, seed=seed, keeps=150)).wait_until_compacted()
+            compactions.enter_context(LoadWriter(cluster, seed=seed, retained_revisions=150)).wait_until_compacted()
             with watch_changes(self.snapshots, self.leases) as events_up_to, member.gateway() as gateway:
                 self.base = self.snapshots.take().snapshot
                 for number in range(points):
@@ -226,7 +228,7 @@ def test_each_snapshot_verifies_the_preceding_change_log(fresh_cluster: FreshClu
 
     with watch_changes(harness, {}) as events_up_to:
         for agrees in (True, True, False):
-            with LoadWriter(cluster, seed=after, keeps=100) as load:
+            with LoadWriter(cluster, seed=after, retained_revisions=100) as load:
                 load.wait_until_compacted()
                 load.wait_for(100)
             with closing(harness.connector.connect(cluster.endpoints[0])) as member:

@@ -6,7 +6,7 @@ import hashlib
 from pathlib import Path
 
 
-def file_traces(*directories: Path) -> dict[Path, tuple[object, ...]]:
+def read_file_state(*directories: Path) -> dict[Path, tuple[object, ...]]:
     """Return the inode, size, mtime, ctime and digest of each path and its descendants."""
     states = {}
     for path in (path for directory in directories for path in (directory, *directory.rglob("*"))):

@@ -8,7 +8,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from builders.command_line import CommandLine, Done
+from builders.command_line import CommandLine, CommandResult
 from etcd_dr.config.model import TrustSection
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
@@ -21,7 +21,7 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.context import fake_context
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
-from fakes.signers import Person
+from fakes.signers import SigningUser
 
 LAYOUT = ClusterLayout("", "prod")
 OLDEST_KEYS = 30
@@ -30,9 +30,9 @@ NEWEST_KEYS = 32
 FORGED_KEYS = 90
 
 
-def saved_file(path: Path, keys: int) -> Path:
+def write_snapshot_file(path: Path, keys: int) -> Path:
     """Write a snapshot with the given number of keys, in the format of `etcdctl snapshot save`."""
-    path.write_bytes(snapshot_file(EtcdDatabase.of_keys(keys).to_bytes()))
+    path.write_bytes(snapshot_file(EtcdDatabase.with_keys(keys).to_bytes()))
     return path
 
 
@@ -44,8 +44,8 @@ class SignedStore:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.owner = Person(directory, "owner")
-        self.mallory = Person(directory, "mallory")
+        self.owner = SigningUser(directory, "owner")
+        self.mallory = SigningUser(directory, "mallory")
         self.recipient = self._cli("keygen", "--to", directory / "age.key").out.strip()
         self.oldest_id = self.save(OLDEST_KEYS, signer=self.owner, at="2026-08-20T03:00:00Z")
         self.middle_id = self.save(MIDDLE_KEYS, signer=self.owner, at="2026-08-20T04:00:00Z")
@@ -58,20 +58,22 @@ class SignedStore:
         copied.directory = directory
         return copied
 
-    def save(self, keys: int, *, signer: Person | None, at: str = "2026-08-20T06:00:00Z", cluster: str = "prod") -> str:
+    def save(
+        self, keys: int, *, signer: SigningUser | None, at: str = "2026-08-20T06:00:00Z", cluster: str = "prod"
+    ) -> str:
         """Import a snapshot with the given number of keys, and return its ID."""
         environment = {"ETCD_DR_TRUST__SIGNING_KEY": str(signer.key_file)} if signer else {}
         flags = ("--cluster", cluster, "--recipient", self.recipient, "--taken-at", at)
-        file = saved_file(self.directory / f"{keys}.db", keys)
+        file = write_snapshot_file(self.directory / f"{keys}.db", keys)
         result = self._run("snapshot", "import", file, *flags, environment=environment)
         assert result.status == 0, result.err
         return str(result.document["imported"][0]["snapshot"]["id"])
 
-    def forge(self, *, signer: Person | None = None) -> str:
+    def forge(self, *, signer: SigningUser | None = None) -> str:
         """Import a newer snapshot as the attacker, who can read the encryption recipient from any manifest."""
         return self.save(FORGED_KEYS, signer=signer)
 
-    def fetch_key_count(self, *, trusting: Sequence[Person] | None = None) -> int | None:
+    def fetch_key_count(self, *, trusting: Sequence[SigningUser] | None = None) -> int | None:
         """Fetch `latest-verified` and return its number of keys, or None if the command fails."""
         file = self.directory / "fetched.db"
         signers = ",".join(self._signers(trusting))
@@ -82,15 +84,15 @@ class SignedStore:
         originals = self.directory.glob("[0-9]*.db")
         return next(int(path.stem) for path in originals if path.read_bytes() == file.read_bytes())
 
-    def open(self, *, signing: Person | None = None, trusting: Sequence[Person] | None = None) -> ObjectStore:
+    def open(self, *, signing: SigningUser | None = None, trusting: Sequence[SigningUser] | None = None) -> ObjectStore:
         section = StoreSection.model_validate({"name": "any", "directory": {"path": self.directory / "store"}})
         trust = TrustSection(signers=self._signers(trusting), signing_key=signing.key_file if signing else None)
         return open_store(section, fake_context(), trust)
 
-    def archive(self, *, signing: Person | None = None, trusting: Sequence[Person] | None = None) -> Archive:
+    def archive(self, *, signing: SigningUser | None = None, trusting: Sequence[SigningUser] | None = None) -> Archive:
         return Archive(self.open(signing=signing, trusting=trusting), LAYOUT, fake_context())
 
-    def catalog(self, *, trusting: Sequence[Person] | None = None) -> Catalog:
+    def catalog(self, *, trusting: Sequence[SigningUser] | None = None) -> Catalog:
         return read_catalog(self.archive(trusting=trusting))
 
     def path(self, key: str) -> Path:
@@ -122,12 +124,14 @@ class SignedStore:
     def _write_manifest(self, snapshot_id: str, record: SignedRecord) -> None:
         (self.folder(snapshot_id) / "manifest.json").write_bytes(record.to_bytes())
 
-    def _signers(self, trusting: Sequence[Person] | None) -> tuple[str, ...]:
-        return (self.owner.line,) if trusting is None else tuple(person.line for person in trusting)
+    def _signers(self, trusting: Sequence[SigningUser] | None) -> tuple[str, ...]:
+        return (
+            (self.owner.public_key_line,) if trusting is None else tuple(person.public_key_line for person in trusting)
+        )
 
     @property
     def _cli(self) -> CommandLine:
         return CommandLine(self.directory, {"HOME": str(self.directory)})
 
-    def _run(self, *arguments: object, environment: dict[str, str]) -> Done:
+    def _run(self, *arguments: object, environment: dict[str, str]) -> CommandResult:
         return self._cli("-o", "json", *arguments, "--store", self._cli.store, environment=environment)

@@ -18,7 +18,7 @@ from builders.command_line import CommandLine
 from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
 from real.etcd_command_line import command_line
 from real.peers.local_cluster import LocalCluster
-from real.slow_machine import PATIENT
+from real.slow_machine import LONG_HEALTH_TIMEOUTS
 
 PROGRAM = (sys.executable, "-m", "etcd_dr.cli")
 
@@ -35,7 +35,7 @@ exec {etcd} "$@"
 """
 
 
-class Conversation(pexpect.spawn):  # type: ignore[type-arg]  # the class is not generic at run time
+class TerminalSession(pexpect.spawn):  # type: ignore[type-arg]  # the class is not generic at run time
     """A program in a pseudo-terminal. If it exits unexpectedly, the failure shows its exit status and last output."""
 
     def expect(self, pattern: Any, *args: Any, **options: Any) -> int:
@@ -65,7 +65,7 @@ class Conversation(pexpect.spawn):  # type: ignore[type-arg]  # the class is not
         return self.exitstatus  # type: ignore[no-any-return]
 
 
-class Nodes:
+class LocalNodes:
     """A cluster on local nodes, and a CLI that is configured to manage it."""
 
     def __init__(self, cluster: LocalCluster, directory: Path, *, encryption: dict[str, Any] | None = None) -> None:
@@ -77,7 +77,9 @@ class Nodes:
         etcd = {"endpoints": list(cluster.endpoints), **tls_files}
         nodes = {"platform": "local", "local": {"root": str(cluster.write_node_files(directory / "nodes"))}}
         self.document: dict[str, Any] = {
-            "clusters": [{"name": "prod", "store": "here", "etcd": etcd, "control_plane": nodes, "health": PATIENT}],
+            "clusters": [
+                {"name": "prod", "store": "here", "etcd": etcd, "control_plane": nodes, "health": LONG_HEALTH_TIMEOUTS}
+            ],
             "stores": [{"name": "here", "directory": {"path": str(directory / "store")}}],
             "encryption": encryption or {"enabled": False},
             "tools": {"directories": [str(cluster.binaries.etcd.parent)]},
@@ -110,7 +112,7 @@ class Nodes:
     def fill_and_save(self) -> None:
         with self.cluster.gateway() as gateway:
             for number in range(50):
-                gateway.put_through(b"/registry/%d" % number, b"v" * 100)
+                gateway.put_with_retries(b"/registry/%d" % number, b"v" * 100)
         assert self.cli("snapshot", "save").status == 0
 
     def wipe(self, *names: str) -> None:
@@ -128,7 +130,7 @@ class Nodes:
         node_file.write_text(json.dumps({**node, "etcd": change(node["etcd"])}))
 
     @contextlib.contextmanager
-    def held_at_start(self, name: str) -> Iterator[None]:
+    def block_start(self, name: str) -> Iterator[None]:
         """Block a recovery when it starts this member. On exit, wait until the blocked wrapper has executed etcd."""
         gate = self.directory / f"{name}-waits"
         program = self.directory / f"{name}-etcd"
@@ -145,10 +147,10 @@ class Nodes:
                 wrapper.close()
                 time.sleep(0.02)
 
-    def spawn(self, *args: str, term: str = "dumb") -> Conversation:
+    def spawn(self, *args: str, term: str = "dumb") -> TerminalSession:
         environment = {**os.environ, "TERM": term}
         terminal = {"encoding": "utf-8", "timeout": 120, "dimensions": (40, 80)}
-        return Conversation(PROGRAM[0], [*PROGRAM[1:], *args], cwd=str(self.directory), env=environment, **terminal)
+        return TerminalSession(PROGRAM[0], [*PROGRAM[1:], *args], cwd=str(self.directory), env=environment, **terminal)
 
     def is_running(self, name: str) -> bool:
         process = find_process(etcd_data_dir_matcher(self.cluster.member(name).data_dir))

@@ -52,16 +52,16 @@ from etcd_dr.workflows.recovery.plan import (
 )
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
 from fakes.etcd_section import etcd_section
-from real.once_led import once_led
-from real.peers.local_cluster import LocalCluster, encoded
-from real.recovering_nodes import Nodes
+from real.elections import retry_during_election
+from real.local_nodes import LocalNodes
+from real.peers.local_cluster import LocalCluster, to_base64
 from real.recovery_parts import CALL_SECONDS, LAYOUT, recovery_ports
-from real.snapshot_rig import SnapshotRig, wait_until_applied
+from real.snapshot_harness import LiveSnapshotHarness, wait_until_applied
 
 AUTHOR = "test@here"
 
 
-class RecoveryRig(Nodes):
+class RecoveryDriver(LocalNodes):
     """Calls the recovery workflows directly.
 
     The CLI uses the same cluster and store. On exit, all members on local nodes are stopped.
@@ -78,7 +78,7 @@ class RecoveryRig(Nodes):
         (directory / "store" / LAYOUT.prefix).mkdir(parents=True, exist_ok=True)
         section = DirectorySection(path=directory / "store")
         store = store or DirectoryObjectStore(section, clock=SystemClock(), tokens=SystemTokens())
-        self.snapshots = SnapshotRig(cluster, store, directory)
+        self.snapshots = LiveSnapshotHarness(cluster, store, directory)
         keys = {"recipients": [self.snapshots.recipient], "identity_files": [str(self.snapshots.identity_file)]}
         super().__init__(cluster, directory, encryption=keys)
         self.document["stores"][0]["directory"]["path"] += f"/{LAYOUT.prefix}"
@@ -95,7 +95,7 @@ class RecoveryRig(Nodes):
     def __exit__(self, *_: object) -> None:
         self._opened.close()
         if self.control is None:
-            self.end_all()
+            self.stop_all()
         self.delete_local_state()
 
     def fill(self, keys: int) -> int:
@@ -108,8 +108,8 @@ class RecoveryRig(Nodes):
         running[0].wait_until_healthy()
         with running[0].gateway() as gateway:
             for number in range(len(self.written), len(self.written) + keys):
-                revision = gateway.put_through(key := b"/registry/pods/%05d" % number, b"value-%d" % number)
-                self.written.add(encoded(key))
+                revision = gateway.put_with_retries(key := b"/registry/pods/%05d" % number, b"value-%d" % number)
+                self.written.add(to_base64(key))
         for member in running:
             wait_until_applied(member, revision)
         return revision
@@ -145,7 +145,7 @@ class RecoveryRig(Nodes):
         node.start_etcd(recovery_id="manual", deadline=20.0)
         member.wait_until_healthy()
 
-    def end_all(self) -> None:
+    def stop_all(self) -> None:
         """Stop every etcd process on these nodes, including the processes that a recovery started."""
         self.cluster.kill()
         for member in self.cluster.members:
@@ -212,12 +212,12 @@ class RecoveryRig(Nodes):
 
     def count_lost_keys(self) -> int:
         """Return the number of written keys that are missing. All running members must have the same keys."""
-        request = {"key": encoded(b"/registry/"), "range_end": encoded(b"/registry0"), "keys_only": True}
+        request = {"key": to_base64(b"/registry/"), "range_end": to_base64(b"/registry0"), "keys_only": True}
         key_sets = set()
         for member in (member for member in self.cluster.members if member.is_running):
             with member.gateway() as gateway:
                 key_sets.add(
-                    frozenset(kv["key"] for kv in gateway.call_through("/v3/kv/range", request).get("kvs", ()))
+                    frozenset(kv["key"] for kv in gateway.call_with_retries("/v3/kv/range", request).get("kvs", ()))
                 )
         [stored] = key_sets
         return len(self.written - stored)
@@ -298,7 +298,7 @@ class RecoveryRig(Nodes):
 
     def query(self, endpoint: str, request: Callable[[EtcdMember], Any]) -> Any:
         with closing(self._connector().connect(endpoint)) as member:
-            return once_led(lambda: request(member))
+            return retry_during_election(lambda: request(member))
 
 
 def expecting_another_cluster(plan: Plan) -> Plan:

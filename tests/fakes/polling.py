@@ -12,16 +12,16 @@ T = TypeVar("T")
 _TIMEOUT_SECONDS = 90
 
 
-def settled(read: Callable[[], T], predicate: Callable[[T], object], *, every: float = 0.1) -> T:
+def poll_until(read: Callable[[], T], predicate: Callable[[T], object], *, interval_seconds: float = 0.1) -> T:
     """Call `read` until its result satisfies `predicate` or the timeout expires, and return the last result."""
     deadline = time.monotonic() + _TIMEOUT_SECONDS
     while not predicate(value := read()) and time.monotonic() < deadline:
-        time.sleep(every)
+        time.sleep(interval_seconds)
     return value
 
 
-def until(look: Callable[[], T], predicate: Callable[[T], object] = bool, *, every: float = 0.01) -> T:
+def eventually(read: Callable[[], T], predicate: Callable[[T], object] = bool, *, interval_seconds: float = 0.01) -> T:
     """Return the first result of `read` that satisfies `predicate`. Fail the test if the timeout expires."""
-    value = settled(look, predicate, every=every)
+    value = poll_until(read, predicate, interval_seconds=interval_seconds)
     assert predicate(value), f"timed out waiting for the condition; last value: {value!r}"
     return value

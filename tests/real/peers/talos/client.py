@@ -16,7 +16,7 @@ _TIMEOUT_SECONDS = 60.0
 _CHUNK_BYTES = 64 * 1024
 
 
-class Caller:
+class MachineClient:
     """A client for one node. Failed calls raise grpclib's GRPCError."""
 
     def __init__(self, address: str, *, context: ssl.SSLContext) -> None:
@@ -35,7 +35,7 @@ class Caller:
 
         return asyncio.run(run())
 
-    def content(self, method: str) -> bytes:
+    def download(self, method: str) -> bytes:
         """Return the concatenated payload of a `common.Data` stream."""
         return b"".join(part.bytes for part in self.call(method))
 
@@ -44,7 +44,7 @@ class Caller:
         self.call("EtcdRecover", [common_pb2.Data(bytes=snapshot[offset : offset + _CHUNK_BYTES]) for offset in starts])
 
 
-def reset_of(*labels: str) -> machine_pb2.ResetRequest:
+def reset_request(*labels: str) -> machine_pb2.ResetRequest:
     """Return a request to wipe these partitions and reboot."""
     specs = [machine_pb2.ResetPartitionSpec(label=label, wipe=True) for label in labels]
     return machine_pb2.ResetRequest(reboot=True, system_partitions_to_wipe=specs)

@@ -17,13 +17,13 @@ from etcd_dr.adapters.platforms.systemd import SystemdService
 from etcd_dr.config.connections import StaticPodSection, SystemdSection
 from etcd_dr.domain.nodes.report import NodeReport
 
-LISTED = (
+CRICTL_PS_OUTPUT = (
     '{"containers": [{"metadata": {"name": "etcd", "attempt": 7}, "state": "CONTAINER_EXITED"},'
     ' {"metadata": {"name": "kube-apiserver", "attempt": 0}, "state": "CONTAINER_RUNNING"}]}'
 )
 
 
-def mounting(commands: str, *, then: str = "sh") -> tuple[str, ...]:
+def shell_with_mounts(commands: str, *, then: str = "sh") -> tuple[str, ...]:
     """Return a shell command line that runs `commands` in a new mount namespace before each script.
 
     Skips the test if mount namespaces are not available.
@@ -39,7 +39,7 @@ class ShellWithLogin(LocalShell):
     login = "ssh cp1"
 
 
-class NodeOfFiles:
+class StubNode:
     """A node whose files are in `directory`.
 
     `program` is the command line of the node's shell. In its arguments, `BIN` is replaced with the directory of stubs.
@@ -52,39 +52,40 @@ class NodeOfFiles:
         self.data = directory / "etcd"
         self._program = program
         self.shell = ShellWithLogin
-        self.data_inside = "/var/lib/etcd-of-files"
+        self.container_data_dir = "/var/lib/etcd-of-files"
         """The data directory in the container. /var/lib/etcd would match the real etcd processes of other tests."""
         self.bin.mkdir()
         self.manifests.mkdir(parents=True)
-        self.answers("systemctl", "echo LoadState=loaded; echo ActiveState=active; echo NRestarts=0")
-        self.answers("ss", """echo 'LISTEN 0 4096 127.0.0.1:2379 0.0.0.0:* users:(("older-etcd",pid=7,fd=8))'""")
-        self.answers("journalctl", "echo 'the journal'")
-        self.answers(
-            "crictl", f"case $* in 'ps -a -o json') echo '{LISTED}';; *logs*) echo panic: freepages;; *) echo x;; esac"
+        self.stub_program("systemctl", "echo LoadState=loaded; echo ActiveState=active; echo NRestarts=0")
+        self.stub_program("ss", """echo 'LISTEN 0 4096 127.0.0.1:2379 0.0.0.0:* users:(("older-etcd",pid=7,fd=8))'""")
+        self.stub_program("journalctl", "echo 'the journal'")
+        self.stub_program(
+            "crictl",
+            f"case $* in 'ps -a -o json') echo '{CRICTL_PS_OUTPUT}';; *logs*) echo panic: freepages;; *) echo x;; esac",
         )
 
-    def answers(self, name: str, script: str) -> None:
+    def stub_program(self, name: str, script: str) -> None:
         """Replace a program on this node with a shell script."""
         path = self.bin / name
         path.write_text(f"#!/bin/sh\n{script}\n")
         path.chmod(0o755)
 
-    def put_manifest(self, file: str, command: list[str], *, pod: str = "etcd") -> None:
+    def write_manifest(self, file: str, command: list[str], *, pod: str = "etcd") -> None:
         container = {
             "name": pod,
             "image": f"registry.example/{pod}:3.5.30-0",
             "command": command,
-            "volumeMounts": [{"name": "data", "mountPath": self.data_inside}],
+            "volumeMounts": [{"name": "data", "mountPath": self.container_data_dir}],
         }
         volumes = [{"name": "data", "hostPath": {"path": str(self.data)}}]
         spec = {"containers": [container], "volumes": volumes}
         text = yaml.safe_dump({"kind": "Pod", "metadata": {"name": pod}, "spec": spec})
         (self.manifests / file).write_text(text)
 
-    def put_etcd(self, *flags: str) -> None:
-        self.put_manifest("etcd.yaml", ["etcd", "--name=cp1", f"--data-dir={self.data_inside}", *flags])
+    def write_etcd_manifest(self, *flags: str) -> None:
+        self.write_manifest("etcd.yaml", ["etcd", "--name=cp1", f"--data-dir={self.container_data_dir}", *flags])
 
-    def put_data(self) -> None:
+    def create_data_directory(self) -> None:
         (self.data / "member" / "snap").mkdir(parents=True)
         (self.data / "member" / "wal").mkdir()
         (self.data / "member" / "snap" / "db").write_bytes(b"d" * 8192)
@@ -96,16 +97,16 @@ class NodeOfFiles:
         settings = StaticPodSection(manifests_dir=str(self.manifests))
         return ShellNode(self._shell(), lambda session: StaticPodService(session, settings))
 
-    def examine(self, *, reads_log: bool = False, deadline: float = 20.0) -> NodeReport:
+    def examine(self, *, deadline: float = 20.0) -> NodeReport:
         return self.node().examine(deadline=deadline)
 
-    def unit_node(self) -> ShellNode:
+    def systemd_node(self) -> ShellNode:
         """Return the adapter for a node that runs etcd as a systemd unit."""
         settings = SystemdSection(drop_ins=str(self.directory / "units"))
         return ShellNode(self._shell(), lambda session: SystemdService(session, settings))
 
-    def examine_unit(self) -> NodeReport:
-        return self.unit_node().examine(deadline=20)
+    def examine_systemd(self) -> NodeReport:
+        return self.systemd_node().examine(deadline=20)
 
     def _shell(self) -> ShellWithLogin:
         program = tuple(arg.replace("BIN", str(self.bin)) for arg in self._program)

@@ -16,12 +16,12 @@ from builders.command_line import CommandLine
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.yaml_text import dump_yaml
-from fakes.backup_files import zipped
+from fakes.backup_files import zip_archive
 from real.etcd_command_line import command_line
+from real.local_nodes import LocalNodes
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import EtcdBinaries, LocalCluster
 from real.peers.weed import READER, WeedS3
-from real.recovering_nodes import Nodes
 from real.store_settings import open_bucket, s3_section
 
 
@@ -38,7 +38,7 @@ def test_backups_are_verified_drilled_and_fetched_with_read_only_access(
     plain = stock_tools.save_snapshot(shared_cluster, tmp_path / "saved.db")
     an_hour_ago = datetime.now(UTC) - timedelta(hours=1)
     names = {
-        f"edge/etcd-snapshot-node-1-{int(datetime.now(UTC).timestamp())}.zip": zipped({"db": plain.read_bytes()}),
+        f"edge/etcd-snapshot-node-1-{int(datetime.now(UTC).timestamp())}.zip": zip_archive({"db": plain.read_bytes()}),
         f"edge/snapshot_{an_hour_ago:%Y-%m-%d_%H%M%S}.db": plain.read_bytes(),
         f"edge/etcd-snapshot-node-1-{int((an_hour_ago - timedelta(hours=1)).timestamp())}.zip": b"",
     }
@@ -79,7 +79,7 @@ def test_lost_cluster_is_restored_from_a_backup_that_was_never_verified(
     fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path
 ) -> None:
     """With only the configuration, the plan skips an empty file and selects the newest intact backup."""
-    nodes = Nodes(fresh_cluster(size=1), tmp_path)
+    nodes = LocalNodes(fresh_cluster(size=1), tmp_path)
     backup_dir = tmp_path / "snapshots"
     results_dir = tmp_path / "proofs"
     backup_dir.mkdir()
@@ -91,10 +91,10 @@ def test_lost_cluster_is_restored_from_a_backup_that_was_never_verified(
     nodes.document["stores"] = [{"name": name, "directory": {"path": str(path)}} for name, path in stores.items()]
     nodes.write()
     with nodes.cluster.gateway() as gateway:
-        gateway.put_through(b"/registry/pods/shop/web", b"as it was")
+        gateway.put_with_retries(b"/registry/pods/shop/web", b"as it was")
     saved = stock_tools.save_snapshot(nodes.cluster, tmp_path / "saved.db")
     an_hour_ago = int(datetime.now(UTC).timestamp()) - 3600
-    (backup_dir / f"etcd-snapshot-m1-{an_hour_ago}.zip").write_bytes(zipped({"etcd-snapshot": saved.read_bytes()}))
+    (backup_dir / f"etcd-snapshot-m1-{an_hour_ago}.zip").write_bytes(zip_archive({"etcd-snapshot": saved.read_bytes()}))
     (backup_dir / f"etcd-snapshot-m1-{an_hour_ago + 1800}.zip").touch()
     for file in backup_dir.iterdir():
         os.utime(file, (an_hour_ago + 1800, an_hour_ago + 1800))
@@ -123,7 +123,7 @@ def test_fetched_file_with_a_revision_bump_invalidates_old_watches(
     backup_dir = tmp_path / "snapshots"
     [member] = cluster.members
     backup_dir.mkdir()
-    stock_tools.change(cluster, "put", "kept", "as it was")
+    stock_tools.etcdctl_with_retries(cluster, "put", "kept", "as it was")
     saved = stock_tools.save_snapshot(cluster, backup_dir / f"etcd-snapshot-m1-{int(datetime.now(UTC).timestamp())}")
     os.utime(saved, (saved.stat().st_mtime - 120,) * 2)
     with cluster.gateway() as gateway:

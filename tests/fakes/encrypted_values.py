@@ -16,7 +16,7 @@ KEY = b"/registry/secrets/shop/a"
 VALUE = b"k8s\0the secret"
 
 
-def seal(
+def encrypt_value(
     provider: str, secret: bytes, *, name: str = "key1", value: bytes = VALUE, key: bytes = KEY, nonce: int = 7
 ) -> bytes:
     """Return the encrypted value as etcd stores it.

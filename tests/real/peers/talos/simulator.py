@@ -29,7 +29,7 @@ from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.programs import log_tail
 from fakes.loopback import client_tls, server_tls
 from real.peers.talos.api import MachineApi
-from real.peers.talos.caller import Caller
+from real.peers.talos.client import MachineClient
 from real.peers.talos.etcd_rpc import EtcdClient
 from real.peers.talos.etcd_service import StartMode
 from real.peers.talos.faults import Faults
@@ -47,19 +47,19 @@ T = TypeVar("T")
 _CALL_SECONDS = 120.0
 _POLL_INTERVAL_SECONDS = 0.25
 _ELECTION_SECONDS = 30.0
-ELECTION = ("no leader", "leader changed", "request timed out", "raft proposal dropped")
+ELECTION_ERRORS = ("no leader", "leader changed", "request timed out", "raft proposal dropped")
 """The transient errors that etcd returns during a leader election."""
 
 
-class TalosDouble:
+class TalosSimulator:
     """A simulated control plane. The caller owns and removes `directory`."""
 
     def __init__(self, directory: Path, *, settings: TalosSettings) -> None:
         self.directory = directory
         self.settings = settings
-        self.authority = Authority.of_ten_years("talos")
-        self.etcd_authority = Authority.of_ten_years("etcd")
-        self.kubernetes_authority = Authority.of_ten_years("kubernetes")
+        self.authority = Authority.generate("talos")
+        self.etcd_authority = Authority.generate("etcd")
+        self.kubernetes_authority = Authority.generate("kubernetes")
         self.machines: list[Machine] = []
         self._apis: dict[str, MachineApi] = {}
         self._kubernetes = KubernetesApi(lambda: [machine.node for machine in self.machines])
@@ -132,15 +132,15 @@ class TalosDouble:
             nodes=nodes,
         )
 
-    def caller(self, machine: Machine) -> Caller:
+    def client(self, machine: Machine) -> MachineClient:
         """Return a machine API client with the os:admin role."""
         files = self.authority.issue("", organizations=(ADMIN,)).write(
             self.directory, "caller", ca=self.authority.certificate
         )
-        return Caller(machine.address, context=client_tls(files, "h2"))
+        return MachineClient(machine.address, context=client_tls(files, "h2"))
 
-    def switch_off(self, machine: Machine) -> None:
-        self.run(machine.switch_off())
+    def power_off(self, machine: Machine) -> None:
+        self.run(machine.power_off())
 
     def reboot(self, machine: Machine) -> None:
         """Reboot a machine and wait until its API is available."""
@@ -150,7 +150,7 @@ class TalosDouble:
         """Reboot a machine with empty data partitions, as if its disk had been replaced."""
 
         async def wipe() -> None:
-            await machine.switch_off()
+            await machine.power_off()
             machine.wipe(("EPHEMERAL", "ETCD"))
             await machine.boot()
 
@@ -191,7 +191,7 @@ class TalosDouble:
     def wait_until_healthy(self, *, deadline_seconds: float = 120.0) -> None:
         """Wait until etcd is healthy and kube-apiserver is listening on every running control-plane node."""
         self.wait_until(
-            lambda: all(machine.serves for machine in self.control_planes if machine.is_on),
+            lambda: all(machine.is_serving for machine in self.control_planes if machine.is_on),
             deadline_seconds=deadline_seconds,
         )
 
@@ -244,7 +244,7 @@ class TalosDouble:
                         return await request(client)
                     except GRPCError as error:
                         is_transient = error.status is Status.UNAVAILABLE or any(
-                            text in str(error) for text in ELECTION
+                            text in str(error) for text in ELECTION_ERRORS
                         )
                         if not is_transient or self._loop.time() > deadline:
                             raise
@@ -265,7 +265,7 @@ class TalosDouble:
         await asyncio.gather(*(machine.boot(mode) for machine in self.machines))
 
     async def _switch_all_off(self) -> None:
-        await asyncio.gather(*(machine.switch_off() for machine in self.machines))
+        await asyncio.gather(*(machine.power_off() for machine in self.machines))
         remaining = asyncio.all_tasks() - {asyncio.current_task()}
         for task in remaining:
             task.cancel()

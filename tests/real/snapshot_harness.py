@@ -34,8 +34,8 @@ from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
 from etcd_dr.workflows.transfer import FetchedSnapshot, fetch_snapshot
 from fakes.etcd_section import etcd_section
 from fakes.events import RecordingEvents, RecordingProgress
-from fakes.toolset import GivenToolset
-from real.peers.local_cluster import EtcdGateway, EtcdProcess, LocalCluster, may_pass
+from fakes.toolset import FakeToolset
+from real.peers.local_cluster import EtcdGateway, EtcdProcess, LocalCluster, is_transient_error
 
 
 class TriggeredProgress(RecordingProgress):
@@ -54,7 +54,7 @@ class TriggeredProgress(RecordingProgress):
             trigger()
 
 
-class SnapshotRig:
+class LiveSnapshotHarness:
     def __init__(
         self, cluster: LocalCluster, store: ObjectStore, directory: Path, *, endpoints: Sequence[str] | None = None
     ) -> None:
@@ -93,7 +93,7 @@ class SnapshotRig:
         hooks: SnapshotHooks = NO_HOOKS,
     ) -> SnapshotOutcome:
         request = TakeSnapshotRequest(reason="on-demand", taken_by="test", endpoint=endpoint)
-        ports = GivenToolset(
+        ports = FakeToolset(
             connector=self.connector,
             store=self.store,
             encoder=self.encoder,
@@ -114,7 +114,7 @@ class SnapshotRig:
         return Archive(self.store, self.layout, self.context)
 
     def verify(self, snapshot: Snapshot, *, up_to: VerificationLevel = VerificationLevel.INTACT) -> VerifyOutcome:
-        ports = GivenToolset(
+        ports = FakeToolset(
             store=self.store, decoder=self.decoder, scratch=self.scratch, context=self.context, etcd=self.connector
         )
         return verify_snapshot(snapshot, up_to=up_to, dependencies=ports)
@@ -129,12 +129,12 @@ class SnapshotRig:
         return read_catalog(self.archive)
 
     @property
-    def visible(self) -> list[str]:
+    def stored_keys(self) -> list[str]:
         """The keys of all objects under the cluster's snapshot prefix."""
         return [stored.key for stored in self.store.list(self.layout.snapshots)]
 
     @property
-    def unfinished(self) -> list[str]:
+    def unfinished_uploads(self) -> list[str]:
         return [upload.key for upload in self.store.unfinished_uploads(self.layout.snapshots)]
 
     @property
@@ -142,8 +142,8 @@ class SnapshotRig:
         return sorted(path.name for path in self.scratch_directory.iterdir())
 
     def assert_no_leftovers(self) -> None:
-        assert self.visible == [], self.visible
-        assert self.unfinished == [], self.unfinished
+        assert self.stored_keys == [], self.stored_keys
+        assert self.unfinished_uploads == [], self.unfinished_uploads
         assert self.scratch_files == [], self.scratch_files
 
 
@@ -158,7 +158,7 @@ def wait_until_applied(member: EtcdProcess, revision: int) -> None:
         member.wait_until(has_applied, deadline_seconds=60)
 
 
-def compact_through(gateway: EtcdGateway, revision: int, *, deadline_seconds: float = 60.0) -> None:
+def compact_with_retries(gateway: EtcdGateway, revision: int, *, deadline_seconds: float = 60.0) -> None:
     """Run a physical compaction. Retry if an election interrupts the request, which may still have been applied."""
     deadline = time.monotonic() + deadline_seconds
     while True:
@@ -167,7 +167,7 @@ def compact_through(gateway: EtcdGateway, revision: int, *, deadline_seconds: fl
         except EtcdError as failure:
             if "has been compacted" in failure.message:
                 return
-            if not may_pass(failure) or time.monotonic() >= deadline:
+            if not is_transient_error(failure) or time.monotonic() >= deadline:
                 raise
             time.sleep(0.05)
         else:
@@ -179,7 +179,7 @@ def fill(cluster: LocalCluster, *, megabytes: int) -> None:
     randomness = random.Random(megabytes)
     with cluster.gateway() as gateway:
         for number in range(megabytes * 2):
-            gateway.put_through(b"/fill/%06d" % number, randomness.randbytes(500_000))
+            gateway.put_with_retries(b"/fill/%06d" % number, randomness.randbytes(500_000))
 
 
 def open_directory(path: Path) -> ObjectStore:

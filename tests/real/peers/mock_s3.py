@@ -19,14 +19,14 @@ from pathlib import Path
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 from xml.sax.saxutils import escape
 
-from fakes.etcd_section import authority_in
+from fakes.etcd_section import create_authority
 
 BUCKET = "backups"
 _TIME_FORMAT = "%Y-%m-%dT%H:%M:%S.000Z"
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class MockRequest:
     """An S3 request. `key` is empty for bucket operations, and header names are lowercase."""
 
     method: str
@@ -47,100 +47,114 @@ class Asked:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class MockResponse:
     status: int
     body: bytes = b""
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
-def refusal(status: int, code: str, message: str) -> Answer:
+def s3_error_response(status: int, code: str, message: str) -> MockResponse:
     """Return an S3 error response."""
-    return Answer(status, f"<Error><Code>{code}</Code><Message>{escape(message)}</Message></Error>".encode())
+    return MockResponse(status, f"<Error><Code>{code}</Code><Message>{escape(message)}</Message></Error>".encode())
 
 
-Habit = Callable[[Asked], Answer | None]
+Quirk = Callable[[MockRequest], MockResponse | None]
 
 
-def refuses(predicate: Callable[[Asked], bool], status: int = 403, code: str = "AccessDenied", text: str = "") -> Habit:
+def rejects_requests(
+    predicate: Callable[[MockRequest], bool], status: int = 403, code: str = "AccessDenied", text: str = ""
+) -> Quirk:
     """Return a quirk that rejects the requests that match a predicate."""
-    return lambda request: refusal(status, code, text or "Access Denied") if predicate(request) else None
+    return lambda request: s3_error_response(status, code, text or "Access Denied") if predicate(request) else None
 
 
-def refuses_checksum_headers(request: Asked) -> Answer | None:
+def rejects_checksum_headers(request: MockRequest) -> MockResponse | None:
     """Simulate Backblaze B2."""
     header = next((name for name in request.headers if name.startswith(("x-amz-checksum", "x-amz-sdk-checksum"))), None)
     text = f"Unsupported header '{header}' received for this API call."
-    return refusal(400, "InvalidArgument", text) if header else None
+    return s3_error_response(400, "InvalidArgument", text) if header else None
 
 
-def refuses_checksums_in_part_lists(request: Asked) -> Answer | None:
+def rejects_checksums_in_part_lists(request: MockRequest) -> MockResponse | None:
     """Simulate Google Cloud Storage."""
     text = "The XML in your CompleteMultipartUpload request is malformed."
     is_rejected = request.method == "POST" and b"<Checksum" in request.body
-    return refusal(400, "MalformedCompleteMultipartUploadRequest", text) if is_rejected else None
+    return s3_error_response(400, "MalformedCompleteMultipartUploadRequest", text) if is_rejected else None
 
 
-def has_no_list_of_uploads(request: Asked) -> Answer | None:
+def lacks_upload_listing(request: MockRequest) -> MockResponse | None:
     """Simulate a minimal S3 server, or a gateway to another kind of storage."""
     matches = request.method == "GET" and "uploads" in request.query
-    return refusal(501, "NotImplemented", "ListMultipartUploads is not implemented") if matches else None
+    return s3_error_response(501, "NotImplemented", "ListMultipartUploads is not implemented") if matches else None
 
 
-def denies_list_of_uploads(request: Asked) -> Answer | None:
+def denies_upload_listing(request: MockRequest) -> MockResponse | None:
     """Simulate AWS without s3:ListBucketMultipartUploads, which many published policies omit."""
     matches = request.method == "GET" and "uploads" in request.query
-    return refusal(403, "AccessDenied", "Access Denied") if matches else None
+    return s3_error_response(403, "AccessDenied", "Access Denied") if matches else None
 
 
-def answers_with_objects(request: Asked) -> Answer | None:
+def lists_objects_instead_of_uploads(request: MockRequest) -> MockResponse | None:
     """Simulate a server that ignores `?uploads` and lists the first 1,000 objects instead."""
     matches = request.method == "GET" and "uploads" in request.query
-    return Answer(200, b"<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>") if matches else None
+    return (
+        MockResponse(200, b"<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>") if matches else None
+    )
 
 
-def refuses_conditions_on_parts(request: Asked) -> Answer | None:
+def rejects_conditional_multipart(request: MockRequest) -> MockResponse | None:
     """Simulate a server that supports `If-None-Match` for PutObject, but not for CompleteMultipartUpload."""
     text = "A header you provided implies functionality that is not implemented"
     is_rejected = request.method == "POST" and "if-none-match" in request.headers
-    return refusal(501, "NotImplemented", text) if is_rejected else None
+    return s3_error_response(501, "NotImplemented", text) if is_rejected else None
 
 
-def wants_bucket_in_host(request: Asked) -> Answer | None:
+def requires_virtual_host_style(request: MockRequest) -> MockResponse | None:
     """Simulate Alibaba Cloud OSS. Tencent and Huawei have the same requirement, with different messages."""
     text = "Please use virtual hosted style to access."
-    return None if request.is_host_style else refusal(403, "SecondLevelDomainForbidden", text)
+    return None if request.is_host_style else s3_error_response(403, "SecondLevelDomainForbidden", text)
 
 
-def wants_encryption_header(request: Asked) -> Answer | None:
+def requires_encryption_header(request: MockRequest) -> MockResponse | None:
     """Simulate an AWS bucket policy that denies uploads without `x-amz-server-side-encryption`."""
     is_new = (request.method == "PUT" and "partNumber" not in request.query) or "uploads" in request.query
     is_denied = is_new and "x-amz-server-side-encryption" not in request.headers
-    return refusal(403, "AccessDenied", "with an explicit deny in a resource-based policy") if is_denied else None
+    return (
+        s3_error_response(403, "AccessDenied", "with an explicit deny in a resource-based policy")
+        if is_denied
+        else None
+    )
 
 
-def blocks_customer_keys(request: Asked) -> Answer | None:
+def blocks_customer_keys(request: MockRequest) -> MockResponse | None:
     """Simulate AWS, which has blocked SSE-C by default since April 2026."""
     is_new = request.method in {"PUT", "POST"} and "x-amz-server-side-encryption-customer-algorithm" in request.headers
-    return refusal(403, "AccessDenied", "Access Denied") if is_new else None
+    return s3_error_response(403, "AccessDenied", "Access Denied") if is_new else None
 
 
-def knows_no_region_of_aws(request: Asked) -> Answer | None:
+def rejects_aws_regions(request: MockRequest) -> MockResponse | None:
     """Simulate Cloudflare R2, which accepts only `auto`, `us-east-1` and its own region names."""
     is_known = "/us-east-1/s3/" in request.headers.get("authorization", "")
-    return None if is_known else refusal(400, "InvalidRegionName", "The region name 'eu-central-1' is not valid.")
+    return (
+        None
+        if is_known
+        else s3_error_response(400, "InvalidRegionName", "The region name 'eu-central-1' is not valid.")
+    )
 
 
-def keeps_versions(*rules: str, status: str = "Enabled") -> Habit:
+def reports_versioning(*rules: str, status: str = "Enabled") -> Quirk:
     """Return a quirk that reports a versioned bucket, as Backblaze B2 always does. `rules` are lifecycle rules in XML.
 
     This only reports the settings. To store object versions, use real/peers/s3_versions.py.
     """
 
-    def quirk(request: Asked) -> Answer | None:
+    def quirk(request: MockRequest) -> MockResponse | None:
         if request.method == "GET" and "versioning" in request.query:
             return _xml_response("VersioningConfiguration", f"<Status>{status}</Status>")
         if request.method == "GET" and "lifecycle" in request.query:
-            missing = refusal(404, "NoSuchLifecycleConfiguration", "The lifecycle configuration does not exist")
+            missing = s3_error_response(
+                404, "NoSuchLifecycleConfiguration", "The lifecycle configuration does not exist"
+            )
             configuration = _xml_response("LifecycleConfiguration", *(f"<Rule>{rule}</Rule>" for rule in rules))
             return configuration if rules else missing
         return None
@@ -148,40 +162,40 @@ def keeps_versions(*rules: str, status: str = "Enabled") -> Habit:
     return quirk
 
 
-def deletes_no_versions(request: Asked) -> Answer | None:
+def denies_version_deletion(request: MockRequest) -> MockResponse | None:
     """Simulate a versioned AWS bucket with a policy that omits s3:DeleteObjectVersion."""
     matches = request.method == "DELETE" and "versionId" in request.query
-    return refusal(403, "AccessDenied", "Access Denied") if matches else None
+    return s3_error_response(403, "AccessDenied", "Access Denied") if matches else None
 
 
-def locks_by_rule(server: ParticularS3, *, prefix: str = "") -> Habit:
+def enforces_bucket_lock(server: MockS3, *, prefix: str = "") -> Quirk:
     """Return a quirk that simulates a Cloudflare R2 bucket lock, which takes precedence over request conditions."""
 
-    def is_locked(request: Asked) -> bool:
+    def is_locked(request: MockRequest) -> bool:
         is_write = request.method in {"PUT", "DELETE"} and "uploadId" not in request.query
         return is_write and request.key in server.objects and request.key.startswith(prefix)
 
-    return refuses(is_locked, 403, "ObjectLockedByBucketPolicy", "The object is locked by the bucket policy.")
+    return rejects_requests(is_locked, 403, "ObjectLockedByBucketPolicy", "The object is locked by the bucket policy.")
 
 
-class ParticularS3:
+class MockS3:
     """A server with one bucket, `backups`. `objects` maps each key to its body and its upload headers."""
 
-    def __init__(self, *quirks: Habit) -> None:
-        self.habits = list(quirks)
-        self.requests: list[Asked] = []
+    def __init__(self, *quirks: Quirk) -> None:
+        self.quirks = list(quirks)
+        self.requests: list[MockRequest] = []
         self.objects: dict[str, tuple[bytes, Mapping[str, str]]] = {}
-        self.uploads: dict[str, tuple[Asked, dict[int, bytes]]] = {}
-        self.heeds_conditions_on_parts = True
+        self.uploads: dict[str, tuple[MockRequest, dict[int, bytes]]] = {}
+        self.supports_conditional_multipart = True
         """Whether CompleteMultipartUpload honors `If-None-Match`. PutObject always does."""
-        self.names_versions = False
+        self.returns_version_ids = False
         """Whether PutObject responses include a version ID."""
         self._mutex = threading.Lock()
 
-    def answer(self, request: Asked) -> Answer:
+    def handle(self, request: MockRequest) -> MockResponse:
         with self._mutex:
             self.requests.append(request)
-        for quirk in self.habits:
+        for quirk in self.quirks:
             response = quirk(request)
             if response is not None:
                 return response
@@ -194,7 +208,7 @@ class ParticularS3:
                 else self._handle_object(request)
             )
 
-    def _handle_bucket(self, request: Asked) -> Answer:
+    def _handle_bucket(self, request: MockRequest) -> MockResponse:
         if "uploads" in request.query:
             initiated = f"<Initiated>{time.strftime(_TIME_FORMAT, time.gmtime())}</Initiated>"
             entries = [
@@ -203,7 +217,9 @@ class ParticularS3:
             ]
             return _xml_response("ListMultipartUploadsResult", *entries)
         if "object-lock" in request.query:
-            return refusal(404, "ObjectLockConfigurationNotFoundError", "Object Lock configuration does not exist")
+            return s3_error_response(
+                404, "ObjectLockConfigurationNotFoundError", "Object Lock configuration does not exist"
+            )
         prefix = request.query.get("prefix", "")
         delimiter = request.query.get("delimiter", "\0")
         keys = [key for key in sorted(self.objects) if key.startswith(prefix)]
@@ -218,47 +234,47 @@ class ParticularS3:
         prefixes = [f"<CommonPrefixes><Prefix>{quote(name)}</Prefix></CommonPrefixes>" for name in folders]
         return _xml_response("ListBucketResult", "<EncodingType>url</EncodingType>", *contents, *prefixes)
 
-    def _handle_multipart(self, request: Asked) -> Answer:
+    def _handle_multipart(self, request: MockRequest) -> MockResponse:
         if "uploads" in request.query:
             name = f"upload-{len(self.requests)}"
             self.uploads[name] = request, {}
             return _xml_response("InitiateMultipartUploadResult", f"<UploadId>{name}</UploadId>")
         name = request.query["uploadId"]
         if name not in self.uploads:
-            return refusal(404, "NoSuchUpload", "The specified upload does not exist.")
+            return s3_error_response(404, "NoSuchUpload", "The specified upload does not exist.")
         create_request, parts = self.uploads[name]
         if request.method == "PUT":
             parts[int(request.query["partNumber"])] = request.body
-            return Answer(200, headers={"ETag": _etag(request.body)})
-        if request.method == "POST" and self.heeds_conditions_on_parts and self._fails_precondition(request):
+            return MockResponse(200, headers={"ETag": _etag(request.body)})
+        if request.method == "POST" and self.supports_conditional_multipart and self._fails_precondition(request):
             return _PRECONDITION_FAILED
         del self.uploads[name]
         if request.method == "DELETE":
-            return Answer(204)
+            return MockResponse(204)
         self.objects[request.key] = b"".join(parts[number] for number in sorted(parts)), create_request.headers
         return _xml_response("CompleteMultipartUploadResult")
 
-    def _handle_object(self, request: Asked) -> Answer:
+    def _handle_object(self, request: MockRequest) -> MockResponse:
         if request.method == "DELETE":
             self.objects.pop(request.key, None)
-            return Answer(204)
+            return MockResponse(204)
         if request.method == "PUT":
             if self._fails_precondition(request):
                 return _PRECONDITION_FAILED
             self.objects[request.key] = request.body, request.headers
-            version = {"x-amz-version-id": f"v{len(self.requests)}"} if self.names_versions else {}
-            return Answer(200, headers={"ETag": _etag(request.body), **version})
+            version = {"x-amz-version-id": f"v{len(self.requests)}"} if self.returns_version_ids else {}
+            return MockResponse(200, headers={"ETag": _etag(request.body), **version})
         if request.key not in self.objects:
-            return refusal(404, "NoSuchKey", "The specified key does not exist.")
+            return s3_error_response(404, "NoSuchKey", "The specified key does not exist.")
         body, upload_headers = self.objects[request.key]
         metadata = {name: value for name, value in upload_headers.items() if name.startswith("x-amz-meta-")}
-        return Answer(200, body, {"ETag": _etag(body), "Last-Modified": formatdate(usegmt=True), **metadata})
+        return MockResponse(200, body, {"ETag": _etag(body), "Last-Modified": formatdate(usegmt=True), **metadata})
 
-    def _fails_precondition(self, request: Asked) -> bool:
+    def _fails_precondition(self, request: MockRequest) -> bool:
         return "if-none-match" in request.headers and request.key in self.objects
 
 
-_PRECONDITION_FAILED = refusal(
+_PRECONDITION_FAILED = s3_error_response(
     412, "PreconditionFailed", "At least one of the pre-conditions you specified did not hold"
 )
 
@@ -267,20 +283,20 @@ def _etag(body: bytes) -> str:
     return f'"{hashlib.md5(body, usedforsecurity=False).hexdigest()}"'
 
 
-def _xml_response(name: str, *elements: str) -> Answer:
-    return Answer(200, f"<{name}><IsTruncated>false</IsTruncated>{''.join(elements)}</{name}>".encode())
+def _xml_response(name: str, *elements: str) -> MockResponse:
+    return MockResponse(200, f"<{name}><IsTruncated>false</IsTruncated>{''.join(elements)}</{name}>".encode())
 
 
 def server_tls(directory: Path) -> tuple[ssl.SSLContext, Path]:
     """Return a TLS context for the server, and the path of its CA certificate."""
-    tls = authority_in(directory).issue("store")
+    tls = create_authority(directory).issue("store")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tls.certificate, tls.key)
     return context, tls.ca
 
 
 @contextmanager
-def serving(store: ParticularS3, *, tls: ssl.SSLContext | None = None) -> Iterator[int]:
+def serve_s3(store: MockS3, *, tls: ssl.SSLContext | None = None) -> Iterator[int]:
     """Serve the store on loopback, and yield its port."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -296,7 +312,7 @@ def serving(store: ParticularS3, *, tls: ssl.SSLContext | None = None) -> Iterat
             host = url.netloc or headers["host"]
             query = dict(parse_qsl(url.query, keep_blank_values=True))
             body = self.rfile.read(int(headers.get("content-length", 0)))
-            response = store.answer(Asked(self.command, host, url.path, query, headers, body))
+            response = store.handle(MockRequest(self.command, host, url.path, query, headers, body))
             self.send_response_only(response.status)
             for name, value in {"Date": formatdate(usegmt=True), **response.headers}.items():
                 self.send_header(name, value)

@@ -31,7 +31,7 @@ def restore_with_etcdutl(cluster: LocalCluster, snapshot: Path, *options: str) -
 def put(cluster: LocalCluster, *keys: str) -> None:
     with cluster.gateway() as gateway:
         for key in keys:
-            gateway.put_through(key.encode(), f"value of {key}".encode())
+            gateway.put_with_retries(key.encode(), f"value of {key}".encode())
 
 
 @pytest.mark.quick
