@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from cloud_environment import isolate_environment
 
@@ -43,6 +44,10 @@ _HYPOTHESIS_DEFAULTS = settings(
 settings.register_profile("thorough", _HYPOTHESIS_DEFAULTS, max_examples=100)
 settings.register_profile("etcd-dr", _HYPOTHESIS_DEFAULTS, max_examples=25)
 settings.load_profile("etcd-dr")
+if _HYPOTHESIS_DEFAULTS.derandomize:
+    # Hypothesis also draws values from the literals in all imported modules, and has no setting to disable this. The
+    # examples would depend on which tests the worker ran before. This call fails if an upgrade removes the function.
+    pytest.MonkeyPatch().setattr(providers, "_get_local_constants", lambda: providers._local_constants)
 
 # Terminal tests fork this process after it has loaded gRPC. They call exec immediately, so gRPC's fork handlers are not
 # needed. etcd-dr itself never forks after loading gRPC (see boltdb/worker_pool.py).
