@@ -48,8 +48,6 @@ class Traits:
     uses_system_clock: bool = True
     lists_unfinished_uploads: bool = True
     """GCS has no API to list resumable uploads. They expire after a week."""
-    filters_uploads_by_prefix: bool = True
-    """MinIO lists unfinished uploads for the entire bucket, but returns none for a folder prefix."""
 
 
 @dataclass(frozen=True)
@@ -83,8 +81,7 @@ def s3_backend(request: pytest.FixtureRequest, server: S3Server, traits: Traits)
 
 
 def minio_backend(request: pytest.FixtureRequest) -> Backend:
-    traits = Traits(filters_uploads_by_prefix=False)
-    return s3_backend(request, request.getfixturevalue("minio_server"), traits)
+    return s3_backend(request, request.getfixturevalue("minio_server"), Traits())
 
 
 def seaweedfs_backend(request: pytest.FixtureRequest) -> Backend:
@@ -316,12 +313,7 @@ def test_finished_upload_rejects_further_writes(store: ObjectStore) -> None:
     assert store.get("v1/a", limit_bytes=10) == b"whole"
 
 
-def test_lists_unfinished_uploads_by_prefix_and_aborts_them_idempotently(
-    backend: Backend, store: ObjectStore, request: pytest.FixtureRequest
-) -> None:
-    if not backend.traits.filters_uploads_by_prefix:
-        reason = "the S3 adapter relies on the server to filter uploads by prefix"
-        request.applymarker(pytest.mark.xfail(reason=reason, raises=ValueError, strict=True))
+def test_lists_unfinished_uploads_by_prefix_and_aborts_them_idempotently(backend: Backend, store: ObjectStore) -> None:
     for cluster in ("prod", "test"):
         store.begin_upload(f"v1/{cluster}/data").write(bytes(PART_BYTES))
 

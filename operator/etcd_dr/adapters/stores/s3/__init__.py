@@ -289,11 +289,7 @@ class S3ObjectStore(S3BucketWriter):
         If the store denies or does not support listing uploads, a single warning is logged instead of raising an error,
         so that the caller can still delete snapshots.
         """
-        pages = self._paginate(
-            "list_multipart_uploads",
-            validate_prefix(prefix, store=self.url()),
-            {"KeyMarker": "NextKeyMarker", "UploadIdMarker": "NextUploadIdMarker"},
-        )
+        pages = self._upload_pages(validate_prefix(prefix, store=self.url()))
         try:
             for page in pages:
                 uploads = page.get("Uploads", ())
@@ -314,6 +310,17 @@ class S3ObjectStore(S3BucketWriter):
         except StoreError as error:
             if error.context.get("code") != "NoSuchUpload":
                 raise
+
+    def _upload_pages(self, prefix: str) -> Iterator[S3Response]:
+        """Yield pages that include the uploads under `prefix`, and possibly other uploads."""
+        token_fields = {"KeyMarker": "NextKeyMarker", "UploadIdMarker": "NextUploadIdMarker"}
+        for page in self._paginate("list_multipart_uploads", prefix, token_fields):
+            server = page.get("ResponseMetadata", {}).get("HTTPHeaders", {}).get("server", "")
+            if prefix and server.startswith("MinIO"):
+                # MinIO treats the prefix as a complete key, but it can list the uploads of the entire bucket.
+                yield from self._upload_pages("")
+                return
+            yield page
 
     def _paginate(
         self, operation: str, prefix: str, token_fields: Mapping[str, str], **parameters: Any
