@@ -189,7 +189,19 @@ def last_possible_write_time(assessment: Assessment) -> datetime | None:
     to allow for the timestamp resolution.
     """
     voters = assessment.voters
-    write_times = [m.written_at for m in voters if m.has_cluster_data and m.written_at is not None]
+    write_times = [m.written_at + _clock_lag(m) for m in voters if m.has_cluster_data and m.written_at is not None]
     if not voters or len(write_times) < len(voters) - quorum_size(len(voters)) + 1:
         return None
     return min(max(write_times) + _MTIME_RESOLUTION, assessment.assessed_at)
+
+
+def _clock_lag(member: MemberAssessment) -> timedelta:
+    """Return how far the node's clock is behind the local clock, or zero if no lag was measured.
+
+    File times use the node's clock, so a slow clock would hide writes made after the restore point. A fast clock is not
+    corrected, because it can only overstate the loss.
+    """
+    node = member.node_state.value
+    if node is None or node.clock is None or node.clock.offset_seconds >= -node.clock.resolution_seconds:
+        return timedelta(0)
+    return timedelta(seconds=-node.clock.offset_seconds)
