@@ -1,0 +1,306 @@
+"""The members of a new cluster, and the steps that create it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from builders.planner_input import (
+    NOW,
+    cluster,
+    cluster_with_quorum,
+    member,
+    steps_of,
+    with_launch,
+)
+from builders.planning import PlanningHarness
+from etcd_dr.domain.members.observation import NOT_PROBED
+from etcd_dr.domain.nodes.disk_space import WAL_BYTES, restored_size_bytes
+from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
+from etcd_dr.domain.recovery.candidate import (
+    LogRestorePoint,
+    MissingCompanions,
+)
+from etcd_dr.domain.recovery.new_cluster import (
+    NewClusterSpec,
+    QuotaUsage,
+    choose_new_members,
+    expected_cluster,
+    plan_new_cluster,
+    quota_increase_steps,
+    quota_usage_by_member,
+)
+from etcd_dr.domain.recovery.plan import SourceChoice
+from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
+
+GIB = 1 << 30
+SNAPSHOT = SourceChoice(kind="snapshot", name="nightly", revision=900)
+SURVIVOR_DATA = SourceChoice(kind="survivor", name="cp1", revision=900)
+WIPED_MEMBERS = [member(name, MemberVerdict.WIPED) for name in ("cp1", "cp2", "cp3")]
+WIPED_CLUSTER = cluster(*WIPED_MEMBERS)
+
+
+def new_cluster_plan(assessment: Assessment, source: SourceChoice = SNAPSHOT, **spec_fields: Any) -> StepList:
+    membership = choose_new_members(assessment)
+    expected = expected_cluster(membership.members, "token")
+    spec = NewClusterSpec(
+        source, membership, expected, bump_revision=5000, lowest_revision=5900, etcdutl_minor="3.5", **spec_fields
+    )
+    plan = StepList(assessment)
+    plan_new_cluster(plan, spec)
+    return plan
+
+
+# Members
+
+
+def test_takes_client_urls_from_the_node_but_keeps_the_known_endpoint() -> None:
+    moved = with_launch(member("cp1", endpoint="https://tunnel:2379"), client_urls=("https://new:2379",))
+
+    [chosen] = choose_new_members(cluster(moved)).members
+
+    assert chosen.client_urls == ("https://new:2379",)
+    assert chosen.endpoint == "https://tunnel:2379"
+
+
+def test_appends_the_node_to_duplicate_member_names() -> None:
+    membership = choose_new_members(cluster_with_quorum(with_launch(member("cp3"), member_name="cp2")))
+
+    assert [m.name for m in membership.members] == ["cp1", "cp2-node2", "cp2-node3"]
+
+
+def test_suggests_node_addresses_from_the_peer_urls() -> None:
+    assessment = cluster(
+        member("cp1", node="", node_state=NOT_PROBED, peer_urls=("https://10.0.0.1:2380",)),
+        member("cp2", node="", node_state=NOT_PROBED, peer_urls=()),
+    )
+
+    [instruction] = choose_new_members(assessment).preconditions.manual_steps
+
+    assert "{name: cp1, address: 10.0.0.1}, {name: cp2, address: ADDRESS}" in instruction
+
+
+@pytest.mark.parametrize(
+    ("unusable", "reason"),
+    [
+        (member("cp3", node="", node_state=NOT_PROBED), "does not match any configured node"),
+        (member("cp3", node_state=NOT_PROBED), "cannot inspect node node3"),
+        (with_launch(member("cp3"), member_name=""), "do not specify a member name"),
+        (with_launch(member("cp3"), peer_urls=()), "or a peer URL"),
+    ],
+)
+def test_excludes_a_member_whose_settings_are_unknown(unusable: MemberAssessment, reason: str) -> None:
+    membership = choose_new_members(cluster_with_quorum(unusable))
+
+    assert membership.nodes == ("node1", "node2")
+    assert reason in membership.excluded["cp3"]
+
+
+def test_reports_why_an_excluded_node_cannot_be_inspected(planning: PlanningHarness) -> None:
+    planning.power_off("cp3")
+    assessment = planning.observe().assessment
+
+    membership = choose_new_members(assessment)
+
+    assert assessment.member("cp3").node_state.failure.message in membership.excluded["cp3"]
+
+
+@pytest.mark.parametrize(
+    ("misconfigured", "obstacle"),
+    [
+        (with_launch(member("cp3"), peer_urls=("https://cp1:2380",)), "same peer URL: https://cp1:2380"),
+        (with_launch(member("cp3", endpoint="", client_urls=()), client_urls=()), "client URL of cp3"),
+    ],
+)
+def test_unusable_urls_block_the_new_cluster(misconfigured: MemberAssessment, obstacle: str) -> None:
+    assert obstacle in choose_new_members(cluster_with_quorum(misconfigured)).preconditions.obstacle
+
+
+def test_force_new_cluster_on_an_excluded_node_does_not_block_the_new_cluster() -> None:
+    excluded = with_launch(member("cp3"), peer_urls=(), forces_new_cluster="etcd.yaml")
+
+    assert not choose_new_members(cluster_with_quorum(excluded)).preconditions.obstacle
+
+
+# Disk space
+
+
+@pytest.mark.parametrize(
+    ("platform", "directory_bytes"),
+    [
+        ("static-pod", restored_size_bytes(GIB) + 2 * restored_size_bytes(0)),
+        ("local", 3 * restored_size_bytes(GIB)),
+    ],
+)
+def test_new_directories_share_a_database_unless_etcd_runs_on_them(platform: str, directory_bytes: int) -> None:
+    source = SNAPSHOT.model_copy(update={"plain_size_bytes": GIB})
+
+    plan = new_cluster_plan(cluster(*WIPED_MEMBERS, platform=platform), source)
+
+    [preflight] = steps_of(plan, steps.Preflight)
+    assert preflight.local_bytes_needed == GIB + directory_bytes
+
+
+def test_a_source_of_unknown_size_requires_space_for_an_empty_directory() -> None:
+    plan = new_cluster_plan(cluster(member("cp1", MemberVerdict.WIPED)))
+
+    [preflight] = steps_of(plan, steps.Preflight)
+    assert preflight.local_bytes_needed == restored_size_bytes(0)
+    assert preflight.node_bytes_needed == {"node1": restored_size_bytes(0)}
+
+
+def test_backs_up_stopped_members_and_requires_space_for_their_databases_and_wals() -> None:
+    assessment = cluster(
+        member("cp1", MemberVerdict.DOWN, database_bytes=GIB),
+        member("cp2", MemberVerdict.DOWN, database_bytes=None),
+        member("cp3", MemberVerdict.DAMAGED),
+    )
+
+    plan = new_cluster_plan(assessment)
+
+    assert [step.node for step in steps_of(plan, steps.CopyData)] == ["node1", "node2"]
+    [preflight] = steps_of(plan, steps.Preflight)
+    assert preflight.local_bytes_needed == 3 * restored_size_bytes(0) + GIB + 4 * WAL_BYTES
+
+
+# Fetching the source
+
+
+def test_fetches_a_running_survivor_through_its_endpoint() -> None:
+    survivor = member("cp1", MemberVerdict.ANSWERS)
+
+    plan = new_cluster_plan(cluster(survivor), SURVIVOR_DATA, survivor=survivor, is_auth_enabled=True)
+
+    [fetch] = steps_of(plan, steps.FetchSurvivor)
+    assert fetch.endpoint == "https://cp1:2379"
+    assert "the data of cp1" in fetch.title
+
+
+@pytest.mark.parametrize("is_auth_enabled", [True, False])
+def test_point_in_time_restore_updates_the_password_only_with_authentication(is_auth_enabled: bool) -> None:
+    point = LogRestorePoint(
+        revision=901, at=NOW, stretch="nightly", changes=1, size_bytes=10, digest="sha256:" + "0" * 64
+    )
+
+    plan = new_cluster_plan(WIPED_CLUSTER, restore_point=point, is_auth_enabled=is_auth_enabled)
+
+    [fetch] = steps_of(plan, steps.FetchSnapshot)
+    assert fetch.moment == point
+    assert fetch.fits_login is is_auth_enabled
+    assert ("password" in fetch.title) is is_auth_enabled
+
+
+# Stopping and starting
+
+
+def test_stops_the_leader_after_a_running_follower() -> None:
+    plan = new_cluster_plan(cluster(member("cp1", is_leader=True), member("cp2")))
+
+    phases = {step.node: step.phase for step in steps_of(plan, steps.StopEtcd)}
+    assert phases["node2"] < phases["node1"]
+
+
+def test_stops_all_members_together_if_only_the_leader_responds() -> None:
+    assessment = cluster(member("cp1", is_leader=True), member("cp2", MemberVerdict.DOWN, is_voter=False))
+
+    first, second = steps_of(new_cluster_plan(assessment), steps.StopEtcd)
+
+    assert first.phase == second.phase
+
+
+def test_restores_missing_files_after_placing_the_data_and_before_starting_etcd() -> None:
+    missing = MissingCompanions({"node2": ("/pki/ca.crt",)}, can_be_opened=True)
+
+    plan = new_cluster_plan(WIPED_CLUSTER, missing_companions=missing)
+
+    [restore] = steps_of(plan, steps.RestoreCompanions)
+    assert (restore.node, restore.paths) == ("node2", ("/pki/ca.crt",))
+    assert steps_of(plan, steps.PlaceData)[-1].phase < restore.phase < steps_of(plan, steps.StartEtcd)[0].phase
+
+
+@pytest.mark.parametrize(("platform", "phase_count"), [("static-pod", 3), ("systemd", 1)])
+def test_only_static_pods_start_one_at_a_time(platform: str, phase_count: int) -> None:
+    plan = new_cluster_plan(cluster(*WIPED_MEMBERS, platform=platform))
+
+    assert len({step.phase for step in steps_of(plan, steps.StartEtcd)}) == phase_count
+
+
+@pytest.mark.parametrize(("keys", "seconds"), [(None, 180), (1000, 180), (9_000_000, 360)])
+def test_waits_longer_for_a_cluster_with_many_keys(keys: int | None, seconds: int) -> None:
+    plan = new_cluster_plan(WIPED_CLUSTER, SNAPSHOT.model_copy(update={"live_keys": keys}))
+
+    [wait] = steps_of(plan, steps.AwaitCluster)
+    assert wait.deadline_seconds == seconds
+
+
+def test_verifies_the_bumped_revision_before_it_starts_and_tests_kubernetes() -> None:
+    plan = new_cluster_plan(cluster(member("cp1", MemberVerdict.WIPED)))
+
+    [verify] = steps_of(plan, steps.VerifyCluster)
+    assert verify.lowest_revision == 5900
+    later_phases = range(verify.phase + 1, plan[-1].phase + 1)
+    assert [[type(step) for step in plan if step.phase == phase] for phase in later_phases] == [
+        [steps.LiftFence, steps.AcceptClusterId],
+        [steps.AwaitApiServer, steps.TakeSnapshot],
+        [steps.RestartKubelet],
+        [steps.VerifyKubernetes],
+        [steps.AwaitNodes],
+    ]
+
+
+def test_removes_stale_addresses_before_starting_the_clients() -> None:
+    keys = ("/registry/masterleases/10.0.0.9",)
+
+    plan = new_cluster_plan(cluster(member("cp1", MemberVerdict.WIPED)), stale_address_keys=keys)
+
+    [remove] = steps_of(plan, steps.RemoveAddresses)
+    assert (remove.keys, remove.endpoint) == (keys, "https://cp1:2379")
+    assert remove.phase < steps_of(plan, steps.LiftFence)[0].phase
+
+
+# The quota
+
+
+def test_frees_space_if_the_snapshot_has_a_nospace_alarm() -> None:
+    plan = new_cluster_plan(WIPED_CLUSTER, SNAPSHOT.model_copy(update={"alarms": ("NOSPACE:a1",)}))
+
+    assert [step.member for step in steps_of(plan, steps.DefragmentMember)] == ["cp1", "cp2", "cp3"]
+
+
+def test_quota_usage_omits_members_that_do_not_report_their_usage(planning: PlanningHarness) -> None:
+    planning.set_members("cp1", "cp2")
+    planning.member("cp1").db_quota_bytes = 2 * GIB
+    planning.member("cp1").db_in_use_bytes = GIB
+    planning.member("cp2").db_quota_bytes = 2 * GIB
+    planning.member("cp2").db_in_use_bytes = 0
+    options = ObserveOptions(deadline_seconds=60.0)
+    observer = ClusterObserver(planning.connector, planning.probe, clock=planning.clock, options=options)
+
+    usage = quota_usage_by_member(observer.observe())
+
+    assert usage == {planning.member("cp1").id: QuotaUsage(GIB, 2 * GIB)}
+
+
+@pytest.mark.parametrize(("in_use_bytes", "new_quota_bytes"), [(2 * GIB, 4 * GIB), (2 * GIB + 1, 5 * GIB)])
+def test_suggests_twice_the_usage_in_whole_gibibytes_for_a_full_database(
+    in_use_bytes: int, new_quota_bytes: int
+) -> None:
+    source = member("cp1")
+    usage = {source.id: QuotaUsage(in_use_bytes, quota_bytes=2 * GIB)}
+
+    [instruction] = quota_increase_steps(cluster(source), source, ["node1"], usage)
+
+    assert f"--quota-backend-bytes={new_quota_bytes} " in instruction
+
+
+@pytest.mark.parametrize(("platform", "needs_reload"), [("systemd", True), ("static-pod", False)])
+def test_a_new_quota_needs_a_reload_only_with_systemd(platform: str, needs_reload: bool) -> None:
+    source = member("cp1")
+    usage = {source.id: QuotaUsage(3 * GIB, quota_bytes=2 * GIB)}
+
+    [instruction] = quota_increase_steps(cluster(source, platform=platform), source, ["node1"], usage)
+
+    assert ("reload" in instruction) is needs_reload
