@@ -60,11 +60,9 @@ def resolve_history(catalog: Catalog, log: ChangeLog, selector: AtRevision) -> R
     """Return the revision history that contains the requested revision.
 
     A cluster can have several histories, because revision numbers can repeat after a restore. Returns None if no
-    history contains the revision or if the selector also specifies a time. Raises RevisionAmbiguous if more than one
-    history contains the revision.
+    history contains the revision. Raises RevisionAmbiguous if more than one history contains the revision and the
+    selector specifies no time.
     """
-    if selector.by is not None:
-        return None
     logged = {}
     for span in log.without_mismatches(catalog.snapshots).spans:
         if bases := span.bases(catalog.snapshots):
@@ -74,7 +72,14 @@ def resolve_history(catalog: Catalog, log: ChangeLog, selector: AtRevision) -> R
         restore_point = log.at_revision(selector.revision, snapshots)
         return restore_point.at if restore_point is not None else None
 
-    return find_unique_history(catalog, selector.revision, logged=logged, revision_time=revision_time)
+    return find_unique_history(catalog, selector.revision, at=selector.by, logged=logged, revision_time=revision_time)
+
+
+def _is_abandoned(base: Snapshot, selector: AtRevision, history: RevisionHistory | None) -> bool:
+    """Return whether `history` had replaced the history of `base` by the selector's time."""
+    if selector.by is None or history is None:
+        return False
+    return history.excludes(base, selector.revision) and base.order < history.snapshots[0].order
 
 
 def _snapshot_only(selection: SnapshotSelection) -> RestorePointSelection:
@@ -100,6 +105,8 @@ class _RestorePointResolver:
         else:
             history = resolve_history(self.catalog, self.log, selector)
             restore_point = self.log.at_revision(selector.revision, snapshots, by=selector.by)
+            if restore_point is not None and _is_abandoned(restore_point.snapshot, selector, history):
+                restore_point = None
         if restore_point is not None:
             note = hint(*self._notes(restore_point, selector))
             return RestorePointSelection(restore_point, is_exact=restore_point.uncertain_period is None, note=note)
@@ -174,13 +181,16 @@ class _RestorePointResolver:
             ends = [window.until for window in windows if window.until <= selector.timestamp]
             return self.log.at_time(max(ends), snapshots) if ends else None
         revisions = [window.last_revision for window in windows if window.last_revision <= selector.revision]
-        restore_point = self.log.at_revision(max(revisions), snapshots) if revisions else None
+        candidates = (
+            self.log.at_revision(revision, snapshots, by=selector.by) for revision in sorted(revisions, reverse=True)
+        )
+        restore_point = next((candidate for candidate in candidates if candidate is not None), None)
         if (
             history is not None
             and restore_point is not None
             and history.excludes(restore_point.snapshot, restore_point.revision or 0)
         ):
-            earlier = AtRevision(history.written.after)
+            earlier = AtRevision(history.written.after, by=selector.by)
             return self._last_before(selector, history.snapshots) or self._last_before(earlier, snapshots)
         return restore_point
 

@@ -448,7 +448,7 @@ def _at_time(catalog: Catalog, timestamp: datetime, assumption: str) -> Snapshot
 
 
 def _at_revision(catalog: Catalog, revision: int, by: datetime | None) -> SnapshotSelection:
-    history = find_unique_history(catalog, revision) if by is None else None
+    history = find_unique_history(catalog, revision, at=by)
     candidates = [
         snapshot
         for snapshot in catalog.snapshots
@@ -479,6 +479,7 @@ def find_unique_history(
     catalog: Catalog,
     revision: int,
     *,
+    at: datetime | None = None,
     logged: Mapping[str, int] = MappingProxyType({}),
     revision_time: Callable[[Sequence[Snapshot]], datetime | None] = lambda _: None,
 ) -> RevisionHistory | None:
@@ -486,8 +487,12 @@ def find_unique_history(
 
     Raises RevisionAmbiguous if several histories match, so that an abandoned history is never restored by accident. The
     `revision_time` callback takes a history's snapshots and looks up the revision's timestamp in the change log.
+
+    If `at` is specified, returns the newest matching history that had a snapshot by that time, and never raises.
     """
     histories = histories_with(revision, catalog.snapshots, logged=logged)
+    if at is not None:
+        return next((history for history in reversed(histories) if history.snapshots[0].taken_at <= at), None)
     if len(histories) < 2:
         return histories[0] if histories else None
     choices: list[tuple[str, str]] = []
