@@ -35,11 +35,12 @@ Unreadable entries are never removed.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta, tzinfo
 from enum import StrEnum
-from itertools import groupby
+from itertools import groupby, islice
 
 from etcd_dr.domain.changes.change_log import is_usable_base
 from etcd_dr.domain.changes.retention import RetainedLog, bases_to_keep
@@ -430,12 +431,19 @@ def _counted_rules(policy: RetentionPolicy) -> tuple[_CountedRule, ...]:
 
     return (
         _CountedRule(RetentionReasonCode.LAST, policy.keep_last, lambda snapshot: snapshot.summary.id),
+        *(_CountedRule(code, count, local(pattern)) for code, count, pattern in _period_limits(policy)),
+    )
+
+
+def _period_limits(policy: RetentionPolicy) -> tuple[tuple[RetentionReasonCode, int, str], ...]:
+    """Return each calendar rule's code, its limit, and the `strftime` pattern that identifies a period."""
+    return (
         # The UTC offset distinguishes the two occurrences of the hour that repeats when daylight saving time ends.
-        _CountedRule(RetentionReasonCode.HOURLY, policy.keep_hourly, local("%Y-%m-%d %H:00 %z")),
-        _CountedRule(RetentionReasonCode.DAILY, policy.keep_daily, local("%Y-%m-%d")),
-        _CountedRule(RetentionReasonCode.WEEKLY, policy.keep_weekly, local("%G-W%V")),
-        _CountedRule(RetentionReasonCode.MONTHLY, policy.keep_monthly, local("%Y-%m")),
-        _CountedRule(RetentionReasonCode.YEARLY, policy.keep_yearly, local("%Y")),
+        (RetentionReasonCode.HOURLY, policy.keep_hourly, "%Y-%m-%d %H:00 %z"),
+        (RetentionReasonCode.DAILY, policy.keep_daily, "%Y-%m-%d"),
+        (RetentionReasonCode.WEEKLY, policy.keep_weekly, "%G-W%V"),
+        (RetentionReasonCode.MONTHLY, policy.keep_monthly, "%Y-%m"),
+        (RetentionReasonCode.YEARLY, policy.keep_yearly, "%Y"),
     )
 
 
@@ -582,22 +590,28 @@ def forecast_retention(
 def _simulated_times(
     policy: RetentionPolicy, *, now: datetime, then: datetime, interval: timedelta
 ) -> Iterator[datetime]:
-    """Yield simulated snapshot timestamps for a retention forecast.
+    """Yield the times of the scheduled snapshots after `now` that count toward a limit at `then`, oldest first.
 
-    `then` is the forecast time. Timestamps that cannot affect the result are skipped.
+    Every time must be on the schedule. An additional snapshot would make the forecast too early.
     """
-    rules = (
-        (interval, max(policy.keep_last, policy.min_restore_points)),
-        (timedelta(hours=1), policy.keep_hourly),
-        (_DAY, policy.keep_daily),
-        (7 * _DAY, policy.keep_weekly),
-        (28 * _DAY, policy.keep_monthly * 31 // 28),
-        (365 * _DAY, policy.keep_yearly),
-    )
-    counted = (then - number * max(step, interval) for step, limit in rules for number in range(limit + 1))
-    next_days = (now + number * max(_DAY, interval) for number in range(1, 32))
-    year_end = now.replace(month=12, day=31, hour=12)
-    yield from sorted({at.replace(microsecond=0) for at in (*counted, *next_days, year_end) if now < at <= then})
+    slots = range(1, (then - now) // interval + 1)
+
+    def last_slot_of_each_period(pattern: str) -> Iterator[int]:
+        def period_of(slot: int) -> str:
+            return (now + slot * interval).astimezone(policy.time_zone).strftime(pattern)
+
+        remaining = slots
+        while remaining:
+            yield remaining[-1]
+            period = period_of(remaining[-1])
+            period_start = bisect_left(remaining, True, key=lambda slot: period_of(slot) == period)
+            remaining = remaining[:period_start]
+
+    counted = set(islice(reversed(slots), max(policy.keep_last, policy.min_restore_points, 1)))
+    for _, count, pattern in _period_limits(policy):
+        counted.update(islice(last_slot_of_each_period(pattern), count))
+    for slot in sorted(counted):
+        yield now + slot * interval
 
 
 def _simulate_snapshot(template: Snapshot, at: datetime) -> Snapshot:
