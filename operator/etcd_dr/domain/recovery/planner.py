@@ -166,11 +166,11 @@ def _recommend_with_quorum(assessment: Assessment, ready: Sequence[Candidate]) -
     ]
     by_priority = [
         _find_candidate(ready, RecoveryMethod.NOTHING),
-        *(required_replacements[:1] if any(m.cause is Cause.FILES_GONE for m in assessment.members) else []),
-        *alarms[:1],
+        *(required_replacements if any(m.cause is Cause.FILES_GONE for m in assessment.members) else []),
+        *alarms,
         _find_candidate(ready, RecoveryMethod.START),
         _find_candidate(ready, RecoveryMethod.REPAIR),
-        *required_replacements[:1],
+        *required_replacements,
     ]
     return next((c for c in by_priority if c is not None), None)
 
@@ -210,7 +210,7 @@ def build_no_method_error(
     candidates: Sequence[Candidate], assessment: Assessment, *, is_requested: bool = False
 ) -> NothingPossible:
     if is_requested:
-        problem = combine_problems(map(_explain_not_ready, candidates))
+        problem = combine_problems(map(_explain_not_chosen, candidates))
     elif not any(c.command for c in candidates):
         problem = (
             "no recovery method can be used with the available information: "
@@ -254,9 +254,11 @@ def build_no_method_error(
     return error
 
 
-def _explain_not_ready(candidate: Candidate) -> str:
+def _explain_not_chosen(candidate: Candidate) -> str:
     if candidate.obstacle:
         return f"the {_method_label(candidate)} cannot be used: {candidate.obstacle}"
+    if candidate.is_ready:
+        return f"the {_method_label(candidate)} does not match the specified member"
     return f"the {_method_label(candidate)} requires confirmation: {combine_problems(candidate.because)}"
 
 
@@ -456,7 +458,7 @@ def _define_new_cluster(
         if snapshot is None:
             raise NothingPossible(
                 f"snapshot {candidate.target} is no longer in the store",
-                subject=assessment.cluster if situation.catalog.value else "",
+                subject=assessment.cluster,
                 next_step=hint("Create a new plan:", ShellCommand("etcd-dr recover plan")),
             )
         source = snapshot_source(snapshot, candidate.moment)
