@@ -1,5 +1,5 @@
-# Every part of the chart at once, for a golden rendering; no example to follow. Alerts, dashboards and definitions are
-# files of their own, so their text is left out.
+# Enables every part of the chart for the golden rendering. Do not use these values as an example. The rendering omits
+# the alerts, dashboards and CRDs, which have their own files.
 config:
   clusters:
     - name: prod

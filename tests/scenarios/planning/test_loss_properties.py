@@ -174,6 +174,7 @@ def roll_back_to(snapshot_id: str) -> PlanOptions:
     (MemberState.RUNNING, MemberState.RUNNING, MemberState.OUTDATED),
 )
 @example(Write(300), [BootstrapEmpty(), SaveSnapshot(), Restore(0), SaveSnapshot()], ALL_RUNNING)
+@example(Write(1), [BootstrapEmpty(), Write(1)], (MemberState.RUNNING, MemberState.RUNNING, MemberState.OUTDATED))
 def test_reported_loss_is_unknown_or_not_below_the_true_loss(
     first_writes: Event, history: list[Event], states: tuple[MemberState, ...]
 ) -> None:

@@ -124,8 +124,12 @@ def may_have_been_bootstrapped_since(assessment: Assessment, snapshot: Snapshot)
 
     True if no inspected data directory predates the snapshot, at one-second precision. Comparing IDs and revisions is
     not enough, because a new cluster has the same IDs and may have reached the same revision.
+
+    If the cluster has quorum, only its live members count. A stopped member may still have the previous cluster's data.
     """
     members = [member for member in assessment.members if member.has_cluster_data and member.revision is not None]
+    if assessment.has_quorum:
+        members = [member for member in members if member.is_live] or members
     return bool(members) and all(_was_created_after(member, snapshot) for member in members)
 
 
