@@ -206,6 +206,7 @@ def test_commands_that_query_the_members_agree(
 def test_health_thresholds_apply_to_every_command(operator: OperatorHarness) -> None:
     commands = StatusCommands(operator)
     operator.configure(health=HealthSection(thresholds={"snapshot_stale_warning_intervals": 3}))
+    operator.controller.refresh()
 
     operator.clock.advance(2.9 * HOUR)
 

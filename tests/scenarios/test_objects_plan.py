@@ -234,7 +234,7 @@ def test_does_not_overwrite_an_object_created_after_planning(
 
     results = object_restore.execute(plan)
 
-    assert not_created(results) == {"configmap/a": outcome, "configmap/b": ObjectOutcome.EXISTS}
+    assert list(not_created(results).items()) == [("configmap/a", outcome), ("configmap/b", ObjectOutcome.EXISTS)]
     assert results["configmap/b"].detail == "another client created an identical object"
     assert object_restore.live("ConfigMap/a")["data"] == {"x": "other"}
     if not revert_changed:

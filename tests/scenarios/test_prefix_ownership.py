@@ -94,8 +94,8 @@ def test_recognizes_the_data_under_a_new_cluster_id_and_warns_once(
     outcome = env.take_snapshot()
 
     assert outcome.warnings
+    assert env.events.named("prefix.claimed")[1].fields["same_as"]
     assert_owns_prefix(env)
-    assert was_recognized_under_new_id(env)
 
 
 @pytest.mark.parametrize(

@@ -76,8 +76,11 @@ def assert_removed_only(
     assert [decision.id for decision in outcome.removed] == removed_ids
     for target in removed:
         assert stored_keys(env, target) == []
+    unpruned = FakeEnvironment(now=NOON)
+    for daily in SNAPSHOTS:
+        unpruned.add_stored_snapshot(daily)
     for daily in remaining:
-        assert len(stored_keys(env, daily)) == 4  # data, manifest and two verifications
+        assert stored_keys(env, daily) == stored_keys(unpruned, daily)
     assert [s.id for s in env.catalog.snapshots if s.is_verified] == [daily.id for daily in remaining]
     recorded_ids = [record.snapshot_id for record in list_removal_records(env.archive)]
     assert recorded_ids == (removed_ids if has_records else [])
