@@ -2,7 +2,7 @@
 
 Example:
 
-    recovery.stop_at("place_data")
+    recovery.run_until_node_fails("place_data")
     recovery.resume()
     assert recovery.is_recovered()
 """

@@ -10,7 +10,7 @@
 Example:
 
     plane = FakeControlPlane.of("cp1", "cp2", "cp3")
-    plane.node("cp2").vanish("place_data", halfway=True)  # Fails once.
+    plane.node("cp2").drop_connection("place_data", halfway=True)  # Fails once.
     plane.node("cp3").deny()  # Fails every call.
 """
 
@@ -477,7 +477,7 @@ class FakeControlPlane:
         return cls(nodes, platform=platform)
 
     def node(self, name: str) -> FakeNode:
-        """Return the node of that name. Raises KeyError."""
+        """Return the node with this name, or raise KeyError."""
         for node in self.nodes:
             if node.name == name:
                 return node

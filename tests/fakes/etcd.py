@@ -281,11 +281,11 @@ class FakeCluster:
         return [names[endpoint] for endpoint, called in self.calls if called == method]
 
     def add_learner(self, name: str) -> FakeMember:
-        """Add a learner in the leader's state and return it."""
-        model = self.members[0]
-        learner = named_member(name, database=model.database, is_learner=True)
-        learner.revision = model.revision
-        learner.compact_revision = model.compact_revision
+        """Add a learner with the first member's database and revisions, and return it."""
+        template = self.members[0]
+        learner = named_member(name, database=template.database, is_learner=True)
+        learner.revision = template.revision
+        learner.compact_revision = template.compact_revision
         self.members.append(learner)
         return learner
 

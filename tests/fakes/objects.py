@@ -101,7 +101,7 @@ def snapshot_bytes_of(history: EtcdHistory) -> bytes:
 
 
 def protobuf_message(**fields: Any) -> bytes:
-    """Encode a protobuf message by field number: `message(_1="name", _2=b"...")`. A list is a repeated field."""
+    """Encode a protobuf message by field number: `protobuf_message(_1="name")`. A list is a repeated field."""
     return b"".join(
         encode_field(int(number[1:]), item)
         for number, value in fields.items()

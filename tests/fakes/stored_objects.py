@@ -281,6 +281,6 @@ def _text(value: int | bytes) -> str:
 
 
 def key_of(document: Mapping[str, Any], resource: str, *, prefix: str = "/registry") -> bytes:
-    """Return the etcd key of an object; `resource` as the key has it, such as `services/specs`."""
+    """Return the etcd key of an object. `resource` is the path after the prefix, such as `services/specs`."""
     metadata = document["metadata"]
     return "/".join([prefix, resource, *filter(None, [metadata.get("namespace")]), metadata["name"]]).encode()

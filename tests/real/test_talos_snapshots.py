@@ -183,7 +183,8 @@ def test_consistency_check_reports_the_source_of_the_hash(harness: TalosHarness,
         result = harness("snapshot", "save", "-o", "json")
         return next((entry for entry in result.document["proofs"] if entry["level"] == "consistent"), {})
 
-    verification = poll_until(save_and_verify, lambda verification: verification.get("result") == "passed")
+    # An election can prevent the comparison. A hash mismatch must fail the test, so it is never retried.
+    verification = poll_until(save_and_verify, lambda verification: verification.get("result") in ("passed", "failed"))
 
     assert verification["result"] == "passed"
     assert ("computed locally" in verification["detail"]) is not has_etcd_access

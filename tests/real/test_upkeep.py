@@ -25,7 +25,7 @@ from real.talos_harness import TalosHarness
 from scenarios.documented_json import differences, examples
 
 FreshCluster = Callable[..., LocalCluster]
-MakeDouble = Callable[..., TalosSimulator]
+MakeSimulator = Callable[..., TalosSimulator]
 DEFRAGMENT = ("members", "defragment", "-o", "json")
 
 
@@ -124,7 +124,7 @@ def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FreshClus
     assert disarmed.document["alarm"] is None
 
 
-def test_talos_nodes_are_defragmented_through_the_machine_api(talos_simulator: MakeDouble, tmp_path: Path) -> None:
+def test_talos_nodes_are_defragmented_through_the_machine_api(talos_simulator: MakeSimulator, tmp_path: Path) -> None:
     site = TalosHarness(talos_simulator(nodes=3), tmp_path)
 
     result = poll_until(lambda: site(*DEFRAGMENT, "--yes"), lambda result: result.status != 75)

@@ -122,7 +122,7 @@ def _problem_codes(readiness: Readiness) -> set[str]:
 
 
 class _HealthyNode:
-    """An `ExaminedNode` whose etcd configuration matches the member list."""
+    """A node whose etcd configuration matches the member list."""
 
     def __init__(self, member: FakeMember) -> None:
         self.name = member.name
