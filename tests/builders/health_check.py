@@ -118,7 +118,7 @@ class HealthCheckBuilder:
     """Starts with the healthy members m1 (the leader), m2 and so on, no earlier checks and no store.
 
     Every member runs etcd 3.5.30 and is at revision 1000, raft index 2000 and term 5. Its database uses 200 MiB of a
-    2 GiB quota, and it has seen one leader change. The check runs at `MORNING`.
+    2 GiB quota, and it has seen one leader change. The check runs at `START_TIME`.
     """
 
     def __init__(self, *, voters: int = 3, learners: int = 0) -> None:

@@ -40,7 +40,7 @@ HOUR_OLD_SNAPSHOT = snapshot(START_TIME - HOUR, revision=900, cluster_id=CLUSTER
 
 
 class SnapshotFactsBuilder:
-    """Starts as a healthy, 30-day-old store with a daily schedule. Ages are relative to `MORNING`.
+    """Starts as a healthy, 30-day-old store with a daily schedule. Ages are relative to `START_TIME`.
 
     The store has a default snapshot, which is verified and was just taken. The first `add_snapshot` call replaces it.
     """

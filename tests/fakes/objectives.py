@@ -17,7 +17,7 @@ def build_objectives_report(
     outlook: ScheduleForecast | None = None,
     drill_seconds: float | None = None,
 ) -> ObjectivesReport:
-    """Evaluate the objectives at `MORNING` for verified snapshots of these ages.
+    """Evaluate the objectives at `START_TIME` for verified snapshots of these ages.
 
     If `drill_seconds` is specified, the first snapshot has passed a drill.
     """

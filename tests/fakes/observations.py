@@ -55,7 +55,7 @@ def member_list(*members: Member) -> MemberList:
 
 
 def certificate(role: CertificateRole, source: str, *, days: float = 365, lifetime_days: float = 365) -> Certificate:
-    """Return a certificate that expires `days` after `MORNING`."""
+    """Return a certificate that expires `days` after `START_TIME`."""
     expires_at = START_TIME + timedelta(days=days)
     return Certificate(
         role=role,

@@ -261,7 +261,7 @@ def enable_tls(api: FakeApiServer) -> TlsFiles:
         untrusted=untrusted.certificate,
         untrusted_key=untrusted.key,
         client=client.certificate,
-        client_key=client.key,
+        private_key=client.key,  # The key must be matched by its content, not by its name.
     )
     api.mount("/ca.pem", {"secret": {"secretName": "server"}}, subPath="ca")
     sources = [{"name": "clients"}, {"name": "server", "items": [{"key": "crt", "path": "own/tls.crt"}]}]
@@ -284,7 +284,7 @@ def add_root_password_variable(api: FakeApiServer) -> None:
     api.container["env"].append({"name": "ETCD_ROOT_PASSWORD", "valueFrom": source})
 
 
-def assert_tls_from_secrets(section: EtcdSection, *, certificate: str = "client", key: str = "client_key") -> None:
+def assert_tls_from_secrets(section: EtcdSection, *, certificate: str = "client", key: str = "private_key") -> None:
     assert str(section.cacert) == "secret/shop/server[ca]"
     assert str(section.cert) == f"secret/shop/clients[{certificate}]"
     assert str(section.key) == f"secret/shop/clients[{key}]"
@@ -380,5 +380,5 @@ def test_follows_changes_and_keeps_the_last_state_while_the_api_is_unavailable(a
     members.refresh()
 
     assert vars(members.section().cacert) == {"body": b"rotated"}
-    assert str(members.section().key) == "secret/shop/clients[client_key]"
+    assert str(members.section().key) == "secret/shop/clients[private_key]"
     assert StatefulSetMembers(api.etcd_section(endpoints=[URL])).section().endpoints == (URL,)

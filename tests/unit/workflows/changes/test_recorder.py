@@ -219,7 +219,7 @@ def writer(env: FakeEnvironment) -> Iterator[RecordingWriter]:
 
 
 def make_batch(revision: int, *, seconds: tuple[int, int]) -> RecordedBatch:
-    """Return a batch with one change. `seconds` is its time range, relative to `MORNING`."""
+    """Return a batch with one change. `seconds` is its time range, relative to `START_TIME`."""
     since, until = (START_TIME + offset * SECOND for offset in seconds)
     payload = PayloadWriter()
     payload.add_revision(

@@ -396,6 +396,7 @@ class TestMembersRemovedInDatabase:
     def test_not_reported_for_a_correct_database_on_etcd_3_4(self) -> None:
         health = HealthCheckBuilder()
         health.set_status("m1", "m2", "m3", version="3.4.23")
+        health.add_store()
 
         report = health.report()
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from builders.findings import assert_finding, outlines
+from builders.findings import assert_finding, outlines, warning
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
@@ -142,7 +142,7 @@ def test_reports_blocked_pod_scheduling() -> None:
 
     findings = evaluate_with_health_and_doctor(documents)
 
-    assert len(findings) == 2
+    assert outlines(findings) == [warning("statefulset.held"), warning("pod.gated", "etcd-1")]
     assert_finding(findings, "statefulset.held", Severity.WARNING)
     assert_finding(findings, "pod.gated", Severity.WARNING, member="etcd-1")
     assert "etcd-dr recover release" in findings[0].next_step
