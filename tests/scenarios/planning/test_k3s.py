@@ -59,6 +59,7 @@ def test_saves_the_data_of_the_survivor_before_the_reset(planning: PlanningHarne
 
     assert result.phases[:1] == [phase(ManualStep, "cp3")]
     assert "etcd-dr snapshot import" in result.steps(ManualStep)[0].instruction
+    assert any("--cluster-reset" in step.instruction for step in result.steps(ManualStep)[1:])
 
 
 def test_wiped_server_joins_after_its_old_member_is_removed(planning: PlanningHarness) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from builders.planning import ALL_MEMBERS, LogLine, PlanningHarness
+from builders.planning import LogLine, PlanningHarness
 from builders.planning_result import assert_contains_in_order
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
@@ -192,7 +192,7 @@ def test_chooses_the_survivor_by_applied_index_rather_than_revision(planning: Pl
 
 def test_does_not_prefer_a_survivor_for_its_higher_raft_term(planning: PlanningHarness) -> None:
     planning.set_member_count(5)
-    planning.wipe(*ALL_MEMBERS)
+    planning.wipe("cp1", "cp2", "cp3")
     planning.member("cp4").raft_applied_index = 1500
     planning.member("cp4").revision = 600
     planning.member("cp4").raft_term = 90
@@ -200,7 +200,7 @@ def test_does_not_prefer_a_survivor_for_its_higher_raft_term(planning: PlanningH
     result = planning.assess()
 
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
-    assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
+    assert result.abnormal_members == dict.fromkeys(("cp1", "cp2", "cp3"), MemberVerdict.WIPED)
     assert not result.other_problems
     assert result.recommended.way is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp5"

@@ -211,7 +211,8 @@ def test_starts_a_voter_that_was_added_but_never_started(planning: PlanningHarne
 
     [start_etcd] = result.steps(StartEtcd)
     assert start_etcd.node == "cp2"
-    assert [step.joins for step in result.steps(StartEtcd)] == [peer_urls_of("cp1", "cp2")]
+    assert start_etcd.joins == peer_urls_of("cp1", "cp2")
+    assert list(start_etcd.joins) == ["cp1", "cp2"]
 
 
 def test_unstarted_voter_without_a_node_must_be_started_manually_or_declared_lost(planning: PlanningHarness) -> None:

@@ -252,13 +252,13 @@ def headline(planning: PlanningHarness) -> str:
 def test_headline_reports_quorum(planning: PlanningHarness) -> None:
     planning.save_snapshot()
 
-    assert headline(planning) == ("prod: the cluster has quorum")
+    assert headline(planning) == "prod: the cluster has quorum"
 
 
 def test_headline_reports_a_member_that_needs_attention(planning: PlanningHarness) -> None:
     planning.wipe("cp3")
 
-    assert headline(planning) == ("prod: the cluster has quorum, but cp3 needs attention")
+    assert headline(planning) == "prod: the cluster has quorum, but cp3 needs attention"
 
 
 def test_headline_reports_data_loss_in_a_running_cluster(planning: PlanningHarness) -> None:
@@ -290,7 +290,7 @@ def test_headline_reports_possible_data_loss_if_a_stopped_member_is_ahead(planni
 def test_headline_reports_a_permanent_loss_of_quorum(planning: PlanningHarness) -> None:
     planning.wipe("cp1", "cp2")
 
-    assert headline(planning) == ("prod: quorum is permanently lost")
+    assert headline(planning) == "prod: quorum is permanently lost"
 
 
 def test_current_status_starts_with_data_loss_if_a_snapshot_is_ahead(planning: PlanningHarness) -> None:
