@@ -75,11 +75,14 @@ def resolve_history(catalog: Catalog, log: ChangeLog, selector: AtRevision) -> R
     return find_unique_history(catalog, selector.revision, at=selector.by, logged=logged, revision_time=revision_time)
 
 
-def _is_abandoned(base: Snapshot, selector: AtRevision, history: RevisionHistory | None) -> bool:
-    """Return whether `history` had replaced the history of `base` by the selector's time."""
+def _is_abandoned(restore_point: RestorePoint, selector: AtRevision, history: RevisionHistory | None) -> bool:
+    """Return whether `history` had replaced the history of `restore_point` by the selector's time."""
     if selector.by is None or history is None:
         return False
-    return history.excludes(base, selector.revision) and base.order < history.snapshots[0].order
+    if restore_point.at == selector.by:
+        # RevisionAmbiguous suggests this time. With clock skew, it can be after the next history's first snapshot.
+        return False
+    return history.supersedes(restore_point.snapshot, selector.revision)
 
 
 def _snapshot_only(selection: SnapshotSelection) -> RestorePointSelection:
@@ -105,7 +108,7 @@ class _RestorePointResolver:
         else:
             history = resolve_history(self.catalog, self.log, selector)
             restore_point = self.log.at_revision(selector.revision, snapshots, by=selector.by)
-            if restore_point is not None and _is_abandoned(restore_point.snapshot, selector, history):
+            if restore_point is not None and _is_abandoned(restore_point, selector, history):
                 restore_point = None
         if restore_point is not None:
             note = hint(*self._notes(restore_point, selector))

@@ -170,6 +170,10 @@ class RevisionHistory:
         """Return whether `snapshot` is from another history and so cannot be used to restore `revision`."""
         return revision > self.written.after and snapshot not in self.snapshots and not snapshot.summary.is_imported
 
+    def supersedes(self, snapshot: Snapshot, revision: int) -> bool:
+        """Return whether `snapshot` is from an earlier history and so cannot be used to restore `revision`."""
+        return self.excludes(snapshot, revision) and snapshot.order < self.snapshots[0].order
+
 
 def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapping[str, int]) -> list[RevisionHistory]:
     """Return the cluster histories that contain `revision`, oldest first.

@@ -454,9 +454,10 @@ def _at_revision(catalog: Catalog, revision: int, by: datetime | None) -> Snapsh
         for snapshot in catalog.snapshots
         if revision_of(snapshot) <= revision and (by is None or snapshot.taken_at <= by)
     ]
-    candidates = [
-        snapshot for snapshot in candidates if history is None or not history.excludes(snapshot, revision_of(snapshot))
-    ]
+    if history is not None:
+        # By the specified time, the cluster may have had a later history that is not known to contain the revision.
+        is_excluded = history.excludes if by is None else history.supersedes
+        candidates = [snapshot for snapshot in candidates if not is_excluded(snapshot, revision_of(snapshot))]
     if not candidates:
         lowest = sorted(catalog.snapshots, key=revision_of)[:1]
         raise _not_found(catalog, f"no snapshot was taken at or before revision {revision}", near=lowest)

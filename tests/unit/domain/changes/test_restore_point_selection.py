@@ -176,6 +176,20 @@ def test_ambiguous_revision_suggests_a_command_for_that_revision_in_each_history
     assert next_step.index("before the restore") < next_step.index("after the restore")
 
 
+@pytest.mark.parametrize("restored_minute", [9, 10, 120], ids=["overlapping-clocks", "same-second", "later"])
+def test_suggested_commands_select_the_revision_in_the_history_that_they_describe(restored_minute: int) -> None:
+    restored = restored_snapshot(minute(restored_minute), revision=1010, restored_from=1000)
+    catalog = catalog_of(FIRST, restored)
+    log = ChangeLog.of([FIRST_RECORDING, segment(restored, revisions=(1011, 1250), minutes=(restored_minute, 130))])
+    with pytest.raises(RevisionAmbiguous) as raised:
+        select_restore_point(catalog, log, AtRevision(1100))
+    times = [datetime.fromisoformat(command.split()[-1]) for command in hint_commands(raised.value.next_step)]
+
+    points = [select_restore_point(catalog, log, AtRevision(1100, by=time)).restore_point for time in times]
+
+    assert [(point.snapshot, point.revision) for point in points] == [(FIRST, 1100), (restored, 1100)]
+
+
 # Drills
 
 

@@ -241,6 +241,16 @@ def test_time_selects_the_newest_snapshot_if_no_history_contains_the_revision() 
     assert select(catalog_of(abandoned, restored), AtRevision(160, by=NOW)).snapshot == restored
 
 
+def test_time_after_a_restore_selects_the_new_history_even_if_only_the_old_history_contains_the_revision() -> None:
+    abandoned = snapshot("2026-08-18", revision=150, entries=150)
+    restored = snapshot("2026-08-19", revision=120, entries=25)
+
+    selection = select(catalog_of(abandoned, restored), AtRevision(150, by=NOW))
+
+    assert selection.snapshot == restored
+    assert not selection.is_exact
+
+
 # Notes about skipped snapshots
 
 
