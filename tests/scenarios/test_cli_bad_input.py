@@ -52,7 +52,7 @@ def assert_clear_error(result: CommandResult, *, status: int, message: str) -> N
     assert result.status == status, result.err
     assert message.lower() in result.err.lower()
     assert result.err.splitlines()[0].startswith("error: ")
-    assert not any(text in result.err for text in ("Traceback", "this is a bug", "hunter2"))
+    assert not any(text in result.err for text in ("Traceback", "a bug in etcd-dr", "hunter2"))
     assert result.out == ""
 
 

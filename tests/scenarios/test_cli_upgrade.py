@@ -53,7 +53,7 @@ class UpgradeCommands:
     def offline(self, *arguments: object) -> CommandResult:
         """Run a command without adding endpoints or a store."""
         result = self.cli("upgrade", *arguments)
-        assert not re.search("Traceback|this is a bug", result.out + result.err)
+        assert not re.search("Traceback|a bug in etcd-dr", result.out + result.err)
         # A JSON document has its line breaks escaped. --help succeeds only if the command and its options are valid.
         for command in _COMMAND.findall((result.out + result.err).replace("\\n", "\n")):
             if command not in self._validated_commands:

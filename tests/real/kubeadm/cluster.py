@@ -3,7 +3,7 @@
     cluster.init("cp1")
     cluster.join("cp2")
     cluster.kubectl("get", "nodes")
-    cluster.wait_until_it_works()
+    cluster.wait_until_pods_run()
 
 Each node's /etc/hosts resolves the API server's name to the node's own address. The cluster therefore needs no load
 balancer, and a failed node does not affect API access on the other nodes.

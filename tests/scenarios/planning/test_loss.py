@@ -77,7 +77,7 @@ def test_starting_an_emptied_cluster_is_listed_last_with_an_unknown_loss(
     assert restore.way is RecoveryMethod.RESTORE
     assert start.way is RecoveryMethod.START
     assert start.loss.revisions is None
-    assert not any("from before" in reason or "is newer than" in reason for reason in restore.reasons)
+    assert not any("ahead of" in reason or "is newer than" in reason for reason in restore.reasons)
 
 
 def test_repair_of_an_emptied_cluster_does_not_claim_to_lose_nothing(planning: PlanningHarness) -> None:

@@ -277,4 +277,5 @@ def test_each_unknown_member_gets_a_diagnostic_step() -> None:
 
     assert [step.partition(":")[0] for step in steps] == ["m1", "m2"]
     assert problem in steps[1]
-    assert "make node" not in steps[1]
+    assert "so that it can be inspected" in steps[0]
+    assert "so that it can be inspected" not in steps[1]
