@@ -164,6 +164,7 @@ def test_extended_database_has_every_record_and_reports_the_leases_in_use(
 @example(1, 30, (0.1, 0.1, 1.0), Shape(inline=False))  # The search for old versions stops early.
 @example(1, 200, (0.5, 0.5, 1.0), Shape())  # All the old records are already compacted.
 @example(1, 200, (0.5, 1.0, 1.0), Shape())  # There are no new records.
+@example(1, 20, (0, 0.3, 1.0), Shape(leaf_records=1, branch_children=2, inline=False))  # A branch has no left sibling.
 def test_dropping_compacted_records_preserves_keys_versions_and_hash_kv(
     seed: int, writes: int, fractions: tuple[float, ...], shape: Shape
 ) -> None:
