@@ -22,7 +22,7 @@ export ETCD_DR_TOOLS_DIR ?= $(CURDIR)/.tools
 unexport PYTHONDONTWRITEBYTECODE
 
 # `--dist loadfile` runs the tests of a file on one worker, so that they can share a cluster.
-# `--no-loadscope-reorder` keeps the order from tests/conftest.py instead of starting with the largest files.
+# `--no-loadscope-reorder` keeps the order from tests/scheduling.py instead of starting with the largest files.
 PYTEST := $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
 TOOLS := $(BIN)/python -m tools
 

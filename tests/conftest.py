@@ -1,16 +1,11 @@
-"""Plugins, process settings and test scheduling for the entire suite."""
+"""Plugins and process settings for the entire suite."""
 
 from __future__ import annotations
 
 import gc
 import os
-import re
 import signal
-from collections import defaultdict
 from collections.abc import Iterator
-from functools import cache
-from pathlib import Path
-from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -24,6 +19,7 @@ pytest_plugins = [
     "builders.fixtures",
     "cpu_time",
     "excluded_modules",
+    "scheduling",
     "real.peers.fixtures",
     "real.peers.cloud_fixtures",
     "real.peers.talos_fixtures",
@@ -82,39 +78,3 @@ def pytest_collection() -> Iterator[None]:
     gc.collect()
     gc.freeze()
     gc.enable()
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start the slowest files first, so that the workers finish at about the same time."""
-    longest_timeout: dict[Path, float] = defaultdict(float)
-    for item in items:
-        marker = item.get_closest_marker("timeout")
-        if marker is not None and marker.args:
-            longest_timeout[item.path] = max(longest_timeout[item.path], float(marker.args[0]))
-    items.sort(key=lambda item: (not _needs_kubernetes(item.path), -longest_timeout[item.path]))
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """Run each file on one worker, and run all files that need an API server on the same worker.
-
-    An API server uses about 11 CPU seconds to start, and 10% of a CPU while it is idle.
-    """
-    from xdist.scheduler import LoadFileScheduling  # noqa: PLC0415 - xdist is optional
-
-    class FileScheduling(LoadFileScheduling):
-        def _split_scope(self, nodeid: str) -> str:
-            file: str = super()._split_scope(nodeid)
-            return "kubernetes" if _needs_kubernetes(config.rootpath / file) else file
-
-    return FileScheduling(config, log)
-
-
-_API_SERVER_FIXTURES = re.compile(
-    r"kube_(apiserver|cluster|namespace|programs)|real\.(chart_namespace|helm_cluster|shop|lost_objects)"
-)
-
-
-@cache
-def _needs_kubernetes(file: Path) -> bool:
-    return file.parent.name in ("real", "contract") and bool(_API_SERVER_FIXTURES.search(file.read_text("utf-8")))

@@ -155,9 +155,9 @@ def three_nodes(_reusable_cluster: _ReusableCluster) -> ProtectedCluster:
     return _reusable_cluster.acquire()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def pods_node(kubeadm_assets: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries) -> Iterator[KubeadmCluster]:
-    """One node that all tests of etcd in pods share. Each test uses a separate namespace."""
+    """One node that the tests of a file share. Each test uses its own namespace."""
     with _network() as network:
         yield pods.node_for_pods(network, kit=kubeadm_assets, etcd=kube_etcd)
 

@@ -48,6 +48,7 @@ ip link set br0 up
 for number in $(seq {_MAX_MACHINES}); do ip route add 10.244.$number.0/24 via 10.0.0.$number; done
 """
 # $1 is the cgroup, followed by boot.sh and its arguments. A new cpuset has no CPUs or memory nodes until they are set.
+# With the default of 1024 CPU shares, an entire cluster would get only as much CPU time as one thread of another test.
 _START_SCRIPT = """\
 set -eu
 group=$1
@@ -61,6 +62,7 @@ for hierarchy in /sys/fs/cgroup/*/; do
   done
   echo $$ > "$hierarchy$group/cgroup.procs"
 done
+echo 8192 > "/sys/fs/cgroup/cpu/${group%/*}/cpu.shares"
 exec unshare --mount --net --pid --fork --uts --ipc --cgroup --kill-child sh "$@"
 """
 # Runs in the machine's network namespace. $1 is the machine's number.

@@ -1,0 +1,61 @@
+"""Distributes the test files to the xdist workers.
+
+All tests of a file run on one worker, so that they can share a cluster. Files that need Kubernetes form larger groups:
+
+- The `nodes` and `pods` groups each run one kubeadm cluster at a time. More clusters overload a small machine, and
+  `kubeadm join` then times out.
+- The `api-server` group shares one API server, which uses about 11 CPU seconds to start.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from functools import cache
+from pathlib import Path
+
+import pytest
+from xdist.remote import Producer
+from xdist.scheduler import LoadFileScheduling
+
+# The scheduler receives only test IDs, so it finds the fixtures of a file in its source. The first match applies.
+_GROUP_PATTERNS = {
+    "pods": r"\bpods_(node|set)\b",
+    "nodes": r"\b(kubeadm_assets|kubeadm_cluster|make_site|protected_cluster|three_nodes|bench_kubeadm)\b",
+    "api-server": r"kube_(apiserver|cluster|namespace|programs)|real\.(chart_namespace|helm_cluster|shop|lost_objects)",
+}
+
+
+@cache
+def _group_of(file: Path) -> str | None:
+    if file.parent.name not in ("real", "contract", "bench"):
+        return None
+    source = file.read_text("utf-8")
+    return next((group for group, pattern in _GROUP_PATTERNS.items() if re.search(pattern, source)), None)
+
+
+class GroupScheduling(LoadFileScheduling):
+    def _split_scope(self, nodeid: str) -> str:
+        file = super()._split_scope(nodeid)
+        return _group_of(self.config.rootpath / file) or file
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> GroupScheduling:
+    return GroupScheduling(config, log)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Start the groups and the slowest files first, so that the workers finish at about the same time."""
+    longest_timeout: dict[Path, float] = defaultdict(float)
+    for item in items:
+        marker = item.get_closest_marker("timeout")
+        if marker is not None and marker.args:
+            longest_timeout[item.path] = max(longest_timeout[item.path], float(marker.args[0]))
+
+    def priority(file: Path) -> tuple[bool, float, bool, Path]:
+        return _group_of(file) is None, -longest_timeout[file], file.parent.name != "real", file
+
+    files = sorted({item.path for item in items}, key=priority)
+    positions = {file: position for position, file in enumerate(files)}
+    items.sort(key=lambda item: positions[item.path])
