@@ -17,6 +17,7 @@ _NAMESPACES = tuple(f"shop-{number}" for number in range(8))
 _MIN_SNAPSHOT_AGE = timedelta(minutes=2)
 
 
+@pytest.mark.matrix
 def test_point_in_time_recovery_restores_deleted_namespaces(protected_cluster: Callable[..., ProtectedCluster]) -> None:
     """The namespaces are created after the last snapshot, so only the change log contains them."""
     protected = protected_cluster(1, cron="@yearly")

@@ -290,6 +290,7 @@ def test_rebuilds_from_the_survivor_after_two_pods_bootstrap_an_empty_cluster(
     scenario.assert_recovered(outcome)
 
 
+@pytest.mark.matrix
 def test_restores_the_snapshot_after_all_volumes_are_deleted(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Delete"))
     scenario.lose_all_pvcs()
