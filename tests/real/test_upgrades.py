@@ -523,7 +523,7 @@ def test_checks_and_rehearses_a_systemd_member_with_a_separate_wal_directory(
     process = psutil.Process(member.pid)
     process.suspend()
     before = read_file_state(member.data_dir, log)
-    records = node.examine(deadline=60.0).records
+    records = node.examine(reads_log=True, deadline=60.0).records
     after = read_file_state(member.data_dir, log)
     process.resume()
     checked = nodes.cli("upgrade", "check", "--to", "3.6", "-o", "json").document
