@@ -48,7 +48,9 @@ ip link set br0 up
 for number in $(seq {_MAX_MACHINES}); do ip route add 10.244.$number.0/24 via 10.0.0.$number; done
 """
 # $1 is the cgroup, followed by boot.sh and its arguments. A new cpuset has no CPUs or memory nodes until they are set.
-# With the default of 1024 CPU shares, an entire cluster would get only as much CPU time as one thread of another test.
+#
+# A cluster gets the default weight of 1024 CPU shares for each machine. A higher weight starves the other tests, because
+# Linux (autogroup scheduling) gives all pytest workers together only 1024 shares.
 _START_SCRIPT = """\
 set -eu
 group=$1
@@ -62,7 +64,8 @@ for hierarchy in /sys/fs/cgroup/*/; do
   done
   echo $$ > "$hierarchy$group/cgroup.procs"
 done
-echo 8192 > "/sys/fs/cgroup/cpu/${group%/*}/cpu.shares"
+cluster=/sys/fs/cgroup/cpu/${group%/*}
+echo $((1024 * $(ls -d "$cluster"/*/ | wc -l))) > "$cluster/cpu.shares"
 exec unshare --mount --net --pid --fork --uts --ipc --cgroup --kill-child sh "$@"
 """
 # Runs in the machine's network namespace. $1 is the machine's number.
