@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -645,6 +646,22 @@ class TestPods(ProcessContract, DataContract):
         assert data.is_empty is False
         assert data.is_complete is False
         assert data.has_deleted_open_files is False
+
+    def test_export_is_complete_over_a_slow_connection(self, node: RecoveryNode) -> None:
+        """Kubernetes drops the output in transit if its keepalive ping, sent every 5 s, reaches a finished command."""
+        node.stop_etcd()
+        expected = io.BytesIO()
+        node.export_data(expected.write)
+        received = io.BytesIO()
+
+        def write_slowly(chunk: bytes) -> None:
+            received.write(chunk)
+            if expected.tell() - received.tell() < 20_000_000:
+                time.sleep(len(chunk) / 1_000_000)
+
+        node.export_data(write_slowly)
+
+        assert received.tell() == expected.tell()
 
     def test_secret_is_read_and_never_written(self, machine: PodMachine, node: RecoveryNode) -> None:
         """Writes to the utility pod's own file system are also rejected, because they would disappear with that pod."""

@@ -83,6 +83,10 @@ class PodApi(ExitStack):
         self.admits: Callable[[Document], bool] = lambda _: True
         self.exec_status = 101
         self.filter_input: Callable[[bytes], bytes] = lambda data: data
+        self.output_message_bytes = 32 << 10
+        self.output_limit_bytes: int | None = None
+        """If set, `exec` drops the rest of the output and reports success (kubernetes/kubernetes#124571)."""
+        self.last_process: subprocess.Popen[bytes] | None = None
         self.on_ping: Callable[[], object] = lambda: None
         self.url = f"http://127.0.0.1:{self.enter_context(listening(partial(Http, self._handle)))}"
 
@@ -149,17 +153,31 @@ class PodApi(ExitStack):
         environment = {"PATH": f"{self.programs}:{os.environ['PATH']}"}
         pipe = subprocess.PIPE
         with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, env=environment) as process:
+            self.last_process = process
             Thread(target=self._forward_input, args=(stream, process), daemon=True).start()
-            errors = Thread(target=_forward_output, args=(process.stderr, b"\x02", stream))
+            errors = Thread(target=_forward_errors, args=(process.stderr, stream))
             errors.start()
-            _forward_output(process.stdout, b"\x01", stream)
+            is_complete = self._forward_output(stream, process)
             errors.join()
         status: Document = {"status": "Success"}
-        if process.returncode:
+        if process.returncode and is_complete:
             cause = {"reason": "ExitCode", "message": str(process.returncode)}
-            status = {"status": "Failure", "details": {"causes": [cause]}}
+            message = f"command terminated with exit code {process.returncode}"
+            status = {"status": "Failure", "message": message, "details": {"causes": [cause]}}
         stream.send(b"\x03" + json.dumps(status).encode())
         stream.send(b"", ABNF.OPCODE_CLOSE)
+
+    def _forward_output(self, stream: ServerStream, process: subprocess.Popen[bytes]) -> bool:
+        """Send standard output to the client, and return whether all of it was sent."""
+        total_bytes = 0
+        while chunk := process.stdout.read1(self.output_message_bytes):
+            total_bytes += len(chunk)
+            if self.output_limit_bytes is not None and total_bytes > self.output_limit_bytes:
+                process.stdin.close()
+                process.stdout.read()
+                return False
+            stream.send(b"\x01" + chunk)
+        return True
 
     def _forward_input(self, stream: ServerStream, process: subprocess.Popen[bytes]) -> None:
         with suppress(OSError, ValueError):  # the command exited or the connection was closed
@@ -174,8 +192,10 @@ class PodApi(ExitStack):
                     process.stdin.write(self.filter_input(payload[1:]))
                     process.stdin.flush()
         process.kill()
+        with suppress(OSError):
+            process.stdin.close()
 
 
-def _forward_output(pipe: BufferedReader, channel: bytes, stream: ServerStream) -> None:
+def _forward_errors(pipe: BufferedReader, stream: ServerStream) -> None:
     while chunk := pipe.read1():
-        stream.send(channel + chunk)
+        stream.send(b"\x02" + chunk)

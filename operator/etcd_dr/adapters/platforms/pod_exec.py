@@ -4,6 +4,11 @@ The API expects the command in the URL, but proxies limit the length of URLs. Fo
 therefore contains only a short, fixed launcher script, which reads the real command from the first line of standard
 input. The remaining input is passed to that command.
 
+If a command exits while its output is still in transit, Kubernetes can drop the rest of the output and report success
+(kubernetes/kubernetes#124571). A wrapper script therefore appends a trailer with the exit status to the output, and
+keeps running until standard input is closed. Output without a trailer is incomplete. For a download, the client closes
+standard input only after it has received the trailer.
+
 This module requires version 5 of the `exec` protocol, because earlier versions cannot close standard input (Kubernetes
 1.30, KEP-4006). In this protocol, each message starts with its channel number.
 """
@@ -11,6 +16,7 @@ This module requires version 5 of the `exec` protocol, because earlier versions 
 from __future__ import annotations
 
 import json
+import secrets
 import shlex
 import time
 from collections.abc import Sequence
@@ -31,6 +37,9 @@ _STDERR_BYTES = 8192
 _NO_COMMAND = 97
 # POSIX `read` consumes nothing after the newline. It fails on a truncated line, so a partial command never runs.
 _LAUNCHER = f'LC_ALL=C; IFS= read -r line || exit {_NO_COMMAND}; eval "exec $(printf %b "$line")"'
+# Arguments: MARKER COMMAND... The trailer consists of the marker and a three-digit exit status.
+_WRAPPER = 'marker=$1; shift; "$@" {redirection}; printf %s%03d "$marker" "$?"; cat > /dev/null 2>&1'
+_STATUS_DIGITS = 3
 
 
 class ExecInterrupted(Exception):
@@ -38,7 +47,7 @@ class ExecInterrupted(Exception):
 
 
 class _InputClosed(Exception):
-    """The command's stdin is closed."""
+    """The command has exited, or the connection is closed."""
 
 
 def open_exec(api: KubernetesApi, pod_path: str, container: str, *, seconds: float) -> PodStream:
@@ -55,44 +64,59 @@ class ExecSession:
         self._until = until
         self._stdout = bytearray()
         self._write = write or self._stdout.extend
+        self._streams_output = write is not None
+        self._marker = secrets.token_hex(16)
+        self._possible_trailer = b""
+        self._exit_status: int | None = None
         self._stderr = b""
-        self._status = b""
+        self._api_status = b""
         self._is_closed = False
 
     def run(self, command: Sequence[str], feed: StdinFeed | None) -> ProgramResult:
-        line = shlex.join(command).replace("\\", "\\\\").replace("\n", "\\n")
+        """Run the command. Raises ExecInterrupted unless its entire output and its exit status arrive."""
+        wrapper = _WRAPPER.format(redirection="< /dev/null" if feed is None else "")
+        line = shlex.join(("sh", "-c", wrapper, "sh", self._marker, *command))
+        line = line.replace("\\", "\\\\").replace("\n", "\\n")
         with suppress(_InputClosed):
             self._send_input(f"{line}\n".encode(errors="surrogateescape"))
             if feed is not None:
                 feed(self._send_input)
+            elif self._streams_output:
+                self._wait_for_trailer()
+        with suppress(_InputClosed):
             self._send(_CLOSE + _STDIN)
         while not self._is_closed:
             self._receive(wait_seconds=self._seconds_left())
-        return ProgramResult(self._exit_status(), bytes(self._stdout), self._stderr.decode(errors="replace").strip())
+        if self._exit_status is None:
+            raise ExecInterrupted(self._interruption_reason())
+        return ProgramResult(self._exit_status, bytes(self._stdout), self._stderr.decode(errors="replace").strip())
 
-    def _exit_status(self) -> int:
+    def _wait_for_trailer(self) -> None:
+        while self._exit_status is None and not self._is_closed:
+            self._receive(wait_seconds=self._seconds_left())
+
+    def _interruption_reason(self) -> str:
         try:
-            status = json.loads(self._status)
-        except ValueError as error:
-            raise ExecInterrupted("the stream closed before the command finished") from error
-        for cause in (status.get("details") or {}).get("causes") or ():
-            if cause.get("reason") != "ExitCode":
-                continue
-            if int(cause["message"]) == _NO_COMMAND:
-                raise ExecInterrupted("standard input did not reach the container")
-            return int(cause["message"])
-        if status.get("status") != "Success":
-            raise ExecInterrupted(status.get("message", "the command was not run"))
-        return 0
+            status = json.loads(self._api_status)
+        except ValueError:
+            return "the stream closed before the command finished"
+        if status.get("status") == "Success":
+            return "the command's output was truncated"
+        causes = (status.get("details") or {}).get("causes") or ()
+        if {"reason": "ExitCode", "message": str(_NO_COMMAND)} in causes:
+            return "standard input did not reach the container"
+        return str(status.get("message", "the command was not run"))
 
     def _send_input(self, chunk: bytes) -> None:
         for start in range(0, len(chunk), _MESSAGE_BYTES):
+            if self._exit_status is not None:
+                raise _InputClosed
             self._send(_STDIN + chunk[start : start + _MESSAGE_BYTES])
 
     def _send(self, message: bytes) -> None:
         while not self._is_closed and self._receive(wait_seconds=0):
             pass
-        if self._is_closed or self._status:
+        if self._is_closed or self._api_status:
             raise _InputClosed
         try:
             self._stream.send(message, seconds=self._seconds_left())
@@ -107,7 +131,7 @@ class ExecSession:
                 return False
             message = self._stream.receive(seconds=self._seconds_left())
         except STREAM_ERRORS as error:
-            if not self._status:
+            if self._exit_status is None and not self._api_status:
                 raise ExecInterrupted(str(error) or type(error).__name__) from error
             message = None
         if message is None:
@@ -116,12 +140,22 @@ class ExecSession:
         channel = message[:1]
         payload = message[1:]
         if channel == _STDOUT and payload:
-            self._write(payload)
+            self._handle_output(payload)
         elif channel == _STDERR:
             self._stderr = (self._stderr + payload)[-_STDERR_BYTES:]
         elif channel == _STATUS:
-            self._status += payload
+            self._api_status += payload
         return True
+
+    def _handle_output(self, payload: bytes) -> None:
+        """Forward the output, except for the last bytes, which may be the trailer."""
+        trailer_bytes = len(self._marker) + _STATUS_DIGITS
+        received = self._possible_trailer + payload
+        self._possible_trailer = received[-trailer_bytes:]
+        if output := received[:-trailer_bytes]:
+            self._write(output)
+        if self._possible_trailer[:-_STATUS_DIGITS] == self._marker.encode():
+            self._exit_status = int(self._possible_trailer[-_STATUS_DIGITS:])
 
     def _seconds_left(self) -> float:
         seconds = self._until - time.monotonic()
