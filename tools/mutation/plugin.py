@@ -92,6 +92,7 @@ class MutationRun:
     def _run_mutants(self) -> Counter[Outcome]:
         options = self._config.option
         terminal = self._config.pluginmanager.get_plugin("terminalreporter")
+        terminal.line("")
         terminal.section(f"mutants to run: {len(self._mutants)}")
         runner = MutantRunner(self._profiled_tests(), jobs=options.mutant_jobs, budget_seconds=options.budget)
         outcomes = Counter(dict.fromkeys(Outcome, 0))
@@ -102,6 +103,8 @@ class MutationRun:
                 terminal.line(f"{outcome}: {path} {mutant.id}\n{mutant.diff()}\n")
             if outcomes.total() % 100 == 0:
                 terminal.line(f"finished {outcomes.total()} of {len(self._mutants)} mutants")
+        for test_id in sorted(runner.crashed_test_ids):
+            terminal.line(f"excluded after a crash: {test_id}")
         counts = ", ".join(f"{count} {outcome}" for outcome, count in outcomes.items())
         terminal.line(f"Mutants: {counts}. Omitted as equivalent: {self._equivalent_count}.")
         return outcomes

@@ -1,12 +1,18 @@
-"""Runs the tests against each mutant in a forked copy of the pytest process."""
+"""Runs the tests against each mutant in a forked copy of the pytest process.
+
+gRPC is not fork-safe, so a test that opens a connection can crash the copy. A crash does not count as detection. The
+test is excluded, and the mutant runs again with the remaining tests.
+"""
 
 from __future__ import annotations
 
+import faulthandler
 import multiprocessing
 import signal
 import time
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
+from ctypes import c_int
 from dataclasses import dataclass
 from enum import StrEnum
 from multiprocessing.connection import Connection, wait
@@ -18,6 +24,7 @@ from _pytest.runner import runtestprotocol
 from .mutants import Mutant
 
 _FORK = multiprocessing.get_context("fork")
+_NO_TEST = -1
 
 
 class Outcome(StrEnum):
@@ -25,10 +32,10 @@ class Outcome(StrEnum):
     TIMED_OUT = "timed out"
     SURVIVED = "survived"
     UNDECIDED = "undecided"
-    """The time budget expired, or the process crashed, before all tests had run."""
+    """The time budget expired, or the mutant could not be loaded."""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class ProfiledTest:
     """A test that passed on the original code, with its cost and the lines that it executed."""
 
@@ -45,6 +52,7 @@ class MutantRunner:
         self._jobs = jobs
         self._budget_seconds = budget_seconds
         self._catches: Counter[tuple[str, str]] = Counter()
+        self.crashed_test_ids: set[str] = set()
 
     def run(self, mutants: Iterable[Mutant]) -> Iterator[tuple[Mutant, Outcome]]:
         pending = deque(mutants)
@@ -54,30 +62,41 @@ class MutantRunner:
                 mutant = pending.popleft()
                 mutant.loaded_function()  # Build the function index once, instead of in every child.
                 receiver, sender = _FORK.Pipe(duplex=False)
-                process = _FORK.Process(target=self._run_child, args=(mutant, sender))
+                test_index = _FORK.RawValue(c_int, _NO_TEST)
+                process = _FORK.Process(target=self._run_child, args=(mutant, sender, test_index))
                 process.start()
                 sender.close()
-                running[receiver] = (mutant, process)
+                running[receiver] = (mutant, process, test_index)
             for receiver in wait(list(running)):
-                mutant, process = running.pop(receiver)
-                yield mutant, self._collect_outcome(mutant, process, receiver)
+                mutant, process, test_index = running.pop(receiver)
+                outcome = self._collect_outcome(mutant, process, receiver)
+                if outcome is None and test_index.value != _NO_TEST:
+                    self.crashed_test_ids.add(self._tests[test_index.value].item.nodeid)
+                    pending.appendleft(mutant)
+                else:
+                    yield mutant, outcome or Outcome.UNDECIDED
 
-    def _collect_outcome(self, mutant: Mutant, process: multiprocessing.Process, receiver: Connection) -> Outcome:
+    def _collect_outcome(
+        self, mutant: Mutant, process: multiprocessing.Process, receiver: Connection
+    ) -> Outcome | None:
+        """Return the mutant's outcome, or None if the process crashed."""
         try:
             with receiver:
                 outcome, test_id = receiver.recv()
         except EOFError:
             process.join()
-            return Outcome.TIMED_OUT if -process.exitcode in (signal.SIGPROF, signal.SIGALRM) else Outcome.UNDECIDED
+            return Outcome.TIMED_OUT if -process.exitcode in (signal.SIGPROF, signal.SIGALRM) else None
         process.kill()  # A failed test can leave threads running.
         process.join()
         self._catches[mutant.qualified_name, test_id] += 1
         return outcome
 
-    def _run_child(self, mutant: Mutant, sender: Connection) -> None:
-        sender.send(self._find_failing_test(mutant))
+    def _run_child(self, mutant: Mutant, sender: Connection, test_index: c_int) -> None:
+        faulthandler.disable()
+        sender.send(self._find_failing_test(mutant, test_index))
 
-    def _find_failing_test(self, mutant: Mutant) -> tuple[Outcome, str]:
+    def _find_failing_test(self, mutant: Mutant, test_index: c_int) -> tuple[Outcome, str]:
+        """Run tests until one fails. The parent process reads the running test from `test_index`."""
         function = mutant.loaded_function()
         if function is None:
             return Outcome.SURVIVED, ""
@@ -86,6 +105,7 @@ class MutantRunner:
         for test in self._select_tests(mutant):
             if time.process_time() > self._budget_seconds:
                 return Outcome.UNDECIDED, ""
+            test_index.value = self._tests.index(test)
             function.__code__ = mutated_code
             if _passes(test):
                 continue
@@ -105,7 +125,7 @@ class MutantRunner:
         ranked = []
         for test in self._tests:
             lines = test.lines.get(mutant.path, frozenset())
-            if lines.isdisjoint(mutant.lines):
+            if lines.isdisjoint(mutant.lines) or test.item.nodeid in self.crashed_test_ids:
                 continue
             similar_tests[lines] += 1
             catches = self._catches[mutant.qualified_name, test.item.nodeid]

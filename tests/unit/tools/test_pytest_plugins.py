@@ -70,6 +70,13 @@ def test_failure_that_also_occurs_without_the_mutant_does_not_count(tmp_path: Pa
     assert "1 survived" in result.stdout
 
 
+def test_crash_does_not_count_as_detection(tmp_path: Path) -> None:
+    result = mutate(tmp_path, "Policy(9).is_exceeded and (next(once, False) or __import__('os')._exit(1))")
+
+    assert "excluded after a crash: test_example.py::test_policy" in result.stdout
+    assert "1 survived" in result.stdout
+
+
 def test_rejects_an_equivalent_mutant_that_no_longer_exists(tmp_path: Path) -> None:
     result = mutate(tmp_path, "True", equivalents='"removed:123456" = "A reason."')
 
