@@ -10,9 +10,20 @@ from pathlib import Path
 
 import pytest
 
+from etcd_dr.domain.members.observation import ClockReading
 from fakes.polling import eventually
 from real.local_nodes import LocalNodes
 from real.peers.local_cluster import LocalCluster
+
+
+@pytest.fixture(autouse=True)
+def exact_node_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Report the true clock offset of a local node, which is zero.
+
+    A measured offset is wrong by up to 0.5 s plus half the round trip. That error could reverse the order of the
+    snapshot and the creation of the data directory, which are only about a second apart in these tests.
+    """
+    monkeypatch.setattr(ClockReading, "between", lambda *_, **__: ClockReading(offset_seconds=0, resolution_seconds=0))
 
 
 @pytest.fixture
