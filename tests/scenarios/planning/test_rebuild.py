@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from builders.planning import ALL_MEMBERS, PlanningHarness
 from builders.planning_result import (
     assert_consecutive_phases,
@@ -184,3 +186,9 @@ def test_revision_bump_is_not_counted_as_loss_for_a_survivor_that_predates_it(pl
     rebuild = result.candidate(RecoveryMethod.REBUILD)
     assert rebuild.loss.revisions is None
     assert any("does not include the revision bump" in reason for reason in rebuild.reasons)
+
+
+def test_summary_states_the_revision_of_the_survivor(planning: PlanningHarness) -> None:
+    planning.wipe("cp1", "cp2")
+
+    assert re.search(r"cp3 \(revision \d+\)", planning.assess().recommended.summary)

@@ -145,11 +145,12 @@ def test_time_selects_a_history_whose_log_starts_before_its_first_snapshot() -> 
     assert selection.restore_point.snapshot == restored
 
 
-def test_revision_and_time_can_precede_the_oldest_snapshot_if_the_log_covers_them() -> None:
+@pytest.mark.parametrize("time", [minute(0), minute(0.5)])
+def test_revision_and_time_can_precede_the_oldest_snapshot_if_the_log_covers_them(time: datetime) -> None:
     base = original_snapshot(minute(1), revision=1000)
     log = ChangeLog.of([segment(base, revisions=(1001, 1200), minutes=(0, 10))])
 
-    selection = select_restore_point(catalog_of(base), log, AtRevision(1000, by=minute(0)))
+    selection = select_restore_point(catalog_of(base), log, AtRevision(1000, by=time))
 
     assert selection.restore_point.snapshot == base
     assert selection.is_exact

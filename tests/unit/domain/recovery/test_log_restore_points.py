@@ -81,6 +81,13 @@ def test_log_that_ends_at_the_newest_snapshot_adds_no_restore_point() -> None:
     assert end_of_log(log, [BASE, snapshot(at(60), revision=110)]) is None
 
 
+def test_log_without_a_snapshot_has_no_restore_point() -> None:
+    assessment = Assessment("prod", at(90), "kubeadm", None, members=(), quorum=QuorumStatus.LOST_FOR_GOOD, reason="")
+    log = ChangeLog.of([segment(revisions=(101, 110), seconds=(0, 60))])
+
+    assert select_log_restore_point(assessment, catalog_of(), log, PlanOptions()) is None
+
+
 def test_log_is_replayed_onto_the_newest_verified_snapshot_by_default() -> None:
     assessment = Assessment("prod", at(90), "kubeadm", None, members=(), quorum=QuorumStatus.LOST_FOR_GOOD, reason="")
     unverified = snapshot(at(30), revision=105, state="unverified")

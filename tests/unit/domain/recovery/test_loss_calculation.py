@@ -276,6 +276,13 @@ def test_one_data_directory_older_than_the_snapshot_rules_out_a_new_bootstrap(cr
     assert may_have_been_bootstrapped_since(cluster, snapshot_at("11:00")) is is_possible
 
 
+def test_old_data_of_a_stopped_member_does_not_rule_out_a_new_bootstrap_of_a_running_cluster() -> None:
+    live = [member(name, MemberVerdict.HEALTHY, created_at=at("11:30")) for name in ("cp1", "cp2")]
+    cluster = replace(running_cluster(), members=(*live, member("cp3", created_at=at("09:00"))))
+
+    assert may_have_been_bootstrapped_since(cluster, snapshot_at("11:00"))
+
+
 def test_old_data_of_another_cluster_does_not_rule_out_a_new_bootstrap() -> None:
     foreign = member("cp2", MemberVerdict.FOREIGN, created_at=at("09:00"))
     cluster = failed_cluster(member(created_at=at("11:30")), foreign)
@@ -407,6 +414,13 @@ def test_file_times_do_not_override_other_evidence_of_lost_writes(later: LaterWr
 
     assert (loss.seconds, loss.revisions) == (0, None)
     assert loss.text.endswith(later.message_suffix)
+
+
+def test_segment_interval_limits_the_loss_if_the_time_of_the_failure_is_unknown() -> None:
+    loss = end_of_log_loss(failed_cluster(), LaterWrites(), at=at("11:30"), segment_interval=timedelta(seconds=30))
+
+    assert loss.seconds is None
+    assert "at most 30 s of writes" in loss.text
 
 
 def test_writes_between_the_end_of_the_log_and_the_failure_are_lost() -> None:

@@ -227,6 +227,14 @@ def test_time_after_a_restore_skips_the_snapshots_of_the_abandoned_history() -> 
     assert not selection.is_exact
 
 
+def test_revision_from_before_a_restore_skips_the_snapshots_after_the_restore() -> None:
+    shared = snapshot("2026-08-17", revision=100, entries=100)
+    abandoned = snapshot("2026-08-18", revision=150, entries=150)
+    restored = snapshot("2026-08-19", revision=120, entries=25)
+
+    assert select(catalog_of(shared, abandoned, restored), AtRevision(140)).snapshot == shared
+
+
 def test_revision_selects_the_closest_snapshot_even_if_it_is_not_the_newest() -> None:
     closest = snapshot("2026-08-18", revision=150, entries=150)
     restored = snapshot("2026-08-19", revision=120, entries=25)
@@ -311,3 +319,9 @@ def test_reports_a_cluster_reset_only_if_it_happened_by_the_requested_time() -> 
 
     assert "lost its data" in describe_skipped(catalog, after=last_good, until=empty.taken_at)
     assert describe_skipped(catalog, after=last_good, until=empty.taken_at - SECOND) == ""
+
+
+def test_id_prefix_requires_four_characters() -> None:
+    assert parse_selector("4cb2") == ById("4cb2")
+    with pytest.raises(UsageError, match="too short"):
+        parse_selector("4cb")
