@@ -110,6 +110,7 @@ def test_documented_commands_delete_everything_that_uninstall_leaves(
         cluster.kubectl("-n", "etcd-dr", "create", "secret", "generic", secret)
     cluster.helm("install", *release, "--values", PODS, "--set=signing.create=true")
     create_lease(cluster)
+    list_custom_resources(cluster)
     page = (PROJECT / "docs" / "how-to" / "uninstall.md").read_text(encoding="utf-8")
     section = page.partition("## Uninstall a Helm release")[2].partition("\n## ")[0]
 
@@ -127,6 +128,16 @@ def create_lease(cluster: HelmCluster) -> None:
         KubernetesLeases(api, group="etcd-dr", clusters=["apisix"], seconds=60).put(LeaseRecord("apisix"))
     finally:
         api.close()
+
+
+def list_custom_resources(cluster: HelmCluster) -> None:
+    """List the custom resources, as the operator does, so that the API server initializes their watch caches.
+
+    Otherwise, a CRD's finalizer can fail with "storage is (re)initializing", and the deletion stalls for minutes.
+    """
+    cluster.kubectl("wait", "--for=condition=Established", "crd", "--all", "--timeout=120s")
+    # A paginated request would bypass the cache instead of waiting for it.
+    cluster.kubectl("get", "etcdsnapshots,etcddrills,etcdrecoveries", "--all-namespaces", "--chunk-size=0")
 
 
 def remaining_objects(cluster: HelmCluster) -> list[str]:

@@ -162,6 +162,8 @@ def test_restores_a_deleted_crd_with_its_custom_resources(
     api.create(definitions, {**definition_manifest(group), "metadata": {"name": name, "labels": {"group": group}}})
     wait_while(lambda: api.create(databases, orders) and None)
     api.merge(f"{databases}/orders/status", {"status": {"phase": "Succeeded"}})
+    # Listing waits for the watch cache. If the cache is not ready, the CRD's deletion can stall for minutes.
+    assert len(api.get(databases)["items"]) == 1
     api.delete(f"{definitions}/{name}")
     wait_while(lambda: "the CRD still exists" if name in str(api.get(definitions)) else None)
 
