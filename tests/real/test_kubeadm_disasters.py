@@ -94,7 +94,7 @@ def test_printed_instructions_replace_a_destroyed_machine(three_nodes: Protected
     assessment = three_nodes.run("recover", "assess").stdout
     removal = re.search(r"crictl exec .* member remove [0-9a-f]+", assessment)
     assert removal is not None, assessment
-    assert "kubeadm join" in assessment
+    assert "kubeadm join" in assessment, assessment
     cluster.machines["cp1"].run("sh", "-c", removal[0])
     cluster.delete_node("cp3")
     cluster.join("cp3")

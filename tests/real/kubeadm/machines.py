@@ -40,9 +40,10 @@ _MAX_MACHINES = 5
 _CLONE_NEWNET = 0x40000000  # sched.h
 _PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
+# MAC addresses are fixed. Otherwise, stale ARP entries can make a machine unreachable after a reboot or a replacement.
 _CREATE_BRIDGE_SCRIPT = f"""\
 ip link set lo up
-ip link add br0 type bridge
+ip link add br0 address 02:00:00:00:01:00 type bridge
 ip address add {TEST_HOST_ADDRESS}/24 dev br0
 ip link set br0 up
 for number in $(seq {_MAX_MACHINES}); do ip route add 10.244.$number.0/24 via 10.0.0.$number; done
@@ -74,8 +75,7 @@ set -eu
 echo 1 > /proc/sys/net/ipv4/ip_forward
 ip link set lo up
 ip address add 10.0.0.$1/24 dev eth0
-echo 1 > /proc/sys/net/ipv4/conf/eth0/arp_notify  # peers may have cached the MAC address of a previous machine
-ip link set eth0 up
+ip link set eth0 address 02:00:00:00:00:$(printf %02x $1) up
 for other in $(seq {_MAX_MACHINES}); do
   [ $other = $1 ] || ip route add 10.244.$other.0/24 via 10.0.0.$other
 done
