@@ -553,7 +553,9 @@ def operator_for(
         yield Operator(cluster)
     finally:
         run_helm("uninstall", "etcd-dr")
-        cluster.kubectl("--namespace=kube-system", "delete", "secret", "etcd-dr-store")
+        # Helm keeps the PVC, and the next test on this node uses a different storage class.
+        remaining = ("secret/etcd-dr-store", "pvc/etcd-dr-recovery")
+        cluster.kubectl("--namespace=kube-system", "delete", *remaining, "--ignore-not-found", seconds=300)
 
 
 @pytest.mark.matrix
