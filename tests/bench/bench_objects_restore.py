@@ -162,7 +162,7 @@ def create(kubectl: list[str], items: list[KubernetesObject]) -> float:
 def strip_server_fields(saved: KubernetesObject) -> KubernetesObject:
     """Return an object without the status and metadata of the deleted instance."""
     metadata = {name: value for name, value in saved["metadata"].items() if name not in _INSTANCE_METADATA}
-    return {**saved, "metadata": metadata, "status": None}
+    return {name: value for name, value in saved.items() if name != "status"} | {"metadata": metadata}
 
 
 if __name__ == "__main__":
