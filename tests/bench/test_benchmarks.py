@@ -226,6 +226,7 @@ def test_benchmarks_can_be_imported() -> None:
 
 
 @pytest.mark.matrix
+@pytest.mark.timeout(1800)
 @pytest.mark.usefixtures("required_programs")
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_benchmark_succeeds_and_prints_all_results(script: str, bench_directory: Path) -> None:

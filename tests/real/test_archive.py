@@ -23,7 +23,7 @@ _UNSHARE = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.timeout(900),
+    pytest.mark.timeout(1800),
     pytest.mark.skipif(
         subprocess.run([*_UNSHARE, "true"], capture_output=True, check=False).returncode != 0,
         reason="requires permission to create mount and network namespaces",

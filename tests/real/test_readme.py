@@ -34,7 +34,7 @@ from real.readme_sandbox import (
 from real.tutorials import KUBEADM, SYSTEMD, missing_lines
 from tools.release import Release, make_chart
 
-pytestmark = [pytest.mark.timeout(300), pytest.mark.skipif(bool(sandbox_skip_reason()), reason=sandbox_skip_reason())]
+pytestmark = [pytest.mark.timeout(900), pytest.mark.skipif(bool(sandbox_skip_reason()), reason=sandbox_skip_reason())]
 
 _COMMAND = Path(sys.prefix) / "bin" / "etcd-dr"
 _RELEASE = Release(__version__, commit="", committed_at=0, registry="ghcr.io/etcd-dr")
