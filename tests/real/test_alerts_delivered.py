@@ -60,7 +60,7 @@ class MonitoringStack:
         self.alerts: WebhookReceiver = stack.enter_context(WebhookReceiver())
         self.notifications: WebhookReceiver = stack.enter_context(WebhookReceiver())
 
-    def configure(self, cluster: LocalCluster) -> None:
+    def configure(self, cluster: LocalCluster, *, with_copy: bool = False) -> None:
         """Write the configuration for the CLI and the operator."""
         health = {"interval": "1s", "timeout": "5s", "thresholds": HIGH_LATENCY_THRESHOLDS}
         self._config = operator_settings(
@@ -69,6 +69,11 @@ class MonitoringStack:
         self._config["notifications"] = [
             {"name": "own", "format": "generic", "url": self.notifications.url, "settle": "0s"}
         ]
+        if with_copy:
+            copy = self._directory / "offsite"
+            copy.mkdir()
+            self._config["stores"].append({"name": "offsite", "directory": {"path": str(copy)}})
+            self._config["clusters"][0]["copies"] = [{"store": "offsite"}]
         (self._directory / "etcd-dr.yaml").write_text(yaml.safe_dump(self._config))
 
     def start(self) -> None:
@@ -185,7 +190,7 @@ def test_healthy_cluster_fires_no_alerts_and_populates_the_dashboards(
     # The long timeout prevents a spurious election, which would trigger an alert.
     cluster = fresh_cluster(size=3, heartbeat_milliseconds=100, election_milliseconds=15_000)
     write_keys(cluster)
-    monitoring.configure(cluster)
+    monitoring.configure(cluster, with_copy=True)
     run_cli(tmp_path, "snapshot", "save")
     run_cli(tmp_path, "snapshot", "save")
     run_cli(tmp_path, "drill", "run")
