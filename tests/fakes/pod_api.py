@@ -159,6 +159,7 @@ class PodApi(ExitStack):
             errors.start()
             is_complete = self._forward_output(stream, process)
             errors.join()
+            # Leaving this block closes standard input. containerd also does that as soon as the output ends.
         status: Document = {"status": "Success"}
         if process.returncode and is_complete:
             cause = {"reason": "ExitCode", "message": str(process.returncode)}

@@ -38,7 +38,9 @@ _NO_COMMAND = 97
 # POSIX `read` consumes nothing after the newline. It fails on a truncated line, so a partial command never runs.
 _LAUNCHER = f'LC_ALL=C; IFS= read -r line || exit {_NO_COMMAND}; eval "exec $(printf %b "$line")"'
 # Arguments: MARKER COMMAND... The trailer consists of the marker and a three-digit exit status.
-_WRAPPER = 'marker=$1; shift; "$@" {redirection}; printf %s%03d "$marker" "$?"; cat > /dev/null 2>&1'
+# Without the final `exit`, BusyBox replaces the shell with `cat`, which closes standard output. containerd then closes
+# standard input, so the wrapper would exit too early.
+_WRAPPER = 'marker=$1; shift; "$@" {redirection}; printf %s%03d "$marker" "$?"; cat > /dev/null 2>&1; exit'
 _STATUS_DIGITS = 3
 
 

@@ -46,7 +46,9 @@ def test_truncated_output_is_an_error_although_kubernetes_reports_success(api, l
         run(api, "head -c 100 /dev/zero", write=io.BytesIO().write if is_download else None)
 
 
-def test_process_keeps_running_until_the_download_has_arrived(api):
+@pytest.mark.parametrize("shell", ["sh", "bash", "busybox"])
+def test_process_keeps_running_until_the_download_has_arrived(api, stock_program, shell):
+    (api.programs / "sh").symlink_to(stock_program(shell))
     received = io.BytesIO()
 
     def write(chunk):
