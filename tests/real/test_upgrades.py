@@ -22,10 +22,10 @@ from etcd_dr.domain.health.upgrade_facts import SETTINGS
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT
 from etcd_dr.domain.nodes.etcd import SettingsBySource
 from etcd_dr.domain.nodes.removed_settings import EtcdSettingSource
-from etcd_dr.errors import LocalStorageFull, MemberUnreachable, ToolFailed
+from etcd_dr.errors import EtcdError, LocalStorageFull, MemberUnreachable, ToolFailed
 from real.kubeadm.machines import wait_for
 from real.local_nodes import LocalNodes
-from real.member_log import change_member, new_member, wait_until_exited
+from real.member_log import change_member, new_member
 from real.peers.control_planes import RunningControlPlane
 from real.peers.load_writer import LoadWriter
 from real.peers.talos import TalosSimulator
@@ -102,19 +102,22 @@ def test_snapshot_save_and_health_report_stale_members(start_with_stale_member: 
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=MATRIX)])
-def test_removing_a_stale_member_on_3_6_crashes_every_member(start_with_stale_member: StartCluster, size: int) -> None:
-    """The members crash again at each start, but a newer 3.5 can run on the same data directories."""
+def test_removing_a_stale_member_on_3_6_crashes_the_cluster(start_with_stale_member: StartCluster, size: int) -> None:
+    """The members crash again at each start, but a newer 3.5 can run on the same data directories.
+
+    A member crashes when it applies the removal. The last member may never learn that the removal was committed.
+    """
     upgrade = start_with_stale_member(size)
     new = require_etcd("3.6")
     members = upgrade.member_ids()
     upgrade.rolling_restart(new)
     [stale_id] = upgrade.member_ids() - members
 
-    with pytest.raises(MemberUnreachable):
+    with upgrade.expect_majority_to_panic("failed to delete member from store"), pytest.raises(EtcdError):
         upgrade.remove(stale_id)
-    for member in upgrade.cluster.members:
-        wait_until_exited(member)
-    upgrade.assert_fails_to_start(new, "failed to delete member from store", status=2, all_members=True)
+    with upgrade.expect_majority_to_panic("failed to delete member from store"):
+        for member in upgrade.cluster.members:
+            upgrade.restart_member(member, new)
 
     for member in upgrade.cluster.members:
         upgrade.restart_member(member, require_etcd("3.5", since=26))

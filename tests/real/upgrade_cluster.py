@@ -25,6 +25,7 @@ from etcd_dr.domain.etcd_version import without_etcd_variables
 from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.removed_settings import EtcdSettingSource
 from fakes.loopback import client_tls
+from fakes.polling import eventually
 from real.local_nodes import LocalNodes
 from real.member_log import FAST_ELECTION, REQUEST_SECONDS, wait_until_exited
 from real.peers.etcd_tools import StockTools
@@ -139,20 +140,28 @@ class UpgradeCluster:
         [*_, started] = (line for line in self.first.log.read_text().splitlines() if "starting an etcd server" in line)
         return json.loads(started)[field]
 
-    def assert_fails_to_start(
-        self, binaries: EtcdBinaries, message: str, *, status: int | None = None, all_members: bool = False
-    ) -> None:
-        """Assert that the first member, or every member, logs `message` and exits when started with `binaries`."""
-        members = self.cluster.members if all_members else [self.first]
-        log_offsets = []
-        for member in members:
-            member.stop()
-            log_offsets.append(member.log.stat().st_size)
-            self.restart_member(member, binaries)
+    def assert_fails_to_start(self, binaries: EtcdBinaries, message: str, *, status: int | None = None) -> None:
+        """Assert that the first member logs `message` and exits when started with `binaries`."""
+        self.first.stop()
+        log_offset = self.first.log.stat().st_size
+        self.restart_member(self.first, binaries)
+        wait_until_exited(self.first)
+        assert message in self.first.log.read_bytes()[log_offset:].decode()
+        assert status in (None, self.first.exit_status)
+
+    @contextmanager
+    def expect_majority_to_panic(self, message: str) -> Iterator[None]:
+        """Assert that the block causes a majority of the members to panic with `message`. Then stop the others."""
+        members = self.cluster.members
+        log_offsets = [member.log.stat().st_size for member in members]
+        yield
+        eventually(lambda: sum(not member.is_running for member in members) > len(members) // 2)
         for member, offset in zip(members, log_offsets, strict=True):
-            wait_until_exited(member)
-            assert message in member.log.read_bytes()[offset:].decode()
-            assert status in (None, member.exit_status)
+            if member.is_running:
+                member.kill()
+            else:
+                assert message in member.log.read_bytes()[offset:].decode()
+                assert member.exit_status == 2
 
     def assert_upgrades(self, binaries: EtcdBinaries, *names: str) -> None:
         """Assert that `upgrade check` has no findings, and that the data is intact after the upgrade."""
