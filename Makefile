@@ -45,7 +45,7 @@ pytest-args-all := --hypothesis-profile=thorough
 test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests against real etcd and S3 (a few minutes)
 	$(PYTEST) $(pytest-args-$(SUITE)) $(PYTEST_ARGS)
 
-test-all: ## Run all tests against every available etcd version (over an hour)
+test-all: ## Run all tests against every available etcd version (over two hours)
 	@$(MAKE) test SUITE=all
 
 MUTATE_TESTS ?= tests/unit tests/scenarios tests/contract
