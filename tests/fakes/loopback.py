@@ -73,6 +73,7 @@ class Http(BaseHTTPRequestHandler):
 def server_tls(files: TlsFiles, *protocols: str, verify_mode: ssl.VerifyMode = ssl.CERT_NONE) -> ssl.SSLContext:
     """Return a server context that presents the certificate and offers `protocols` through ALPN."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files.ca)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 rejects some certificates that Go accepts.
     context.load_cert_chain(files.certificate, files.key)
     context.verify_mode = verify_mode
     context.set_alpn_protocols(protocols)
@@ -82,6 +83,7 @@ def server_tls(files: TlsFiles, *protocols: str, verify_mode: ssl.VerifyMode = s
 def client_tls(files: TlsFiles, *protocols: str) -> ssl.SSLContext:
     """Return a client context that presents the certificate and trusts only its CA."""
     context = ssl.create_default_context(cafile=files.ca)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 rejects some certificates that Go accepts.
     context.load_cert_chain(files.certificate, files.key)
     context.set_alpn_protocols(protocols)
     return context
