@@ -136,6 +136,15 @@ def test_does_not_replay_a_history_that_was_abandoned_before_the_specified_time(
     assert selection.restore_point == RestorePoint.of(restored)
 
 
+def test_uses_an_earlier_history_if_no_other_history_reached_the_revision() -> None:
+    restored = restored_snapshot(minute(120), revision=1010, restored_from=1000)
+
+    selection = select_restore_point(catalog_of(FIRST, restored), LOG, AtRevision(1100, by=minute(130)))
+
+    assert selection.restore_point.snapshot == FIRST
+    assert selection.restore_point.revision == 1100
+
+
 def test_time_selects_a_history_whose_log_starts_before_its_first_snapshot() -> None:
     restored = restored_snapshot(minute(121), revision=1010, restored_from=1000)
     log = ChangeLog.of([FIRST_RECORDING, segment(restored, revisions=(1011, 1250), minutes=(120, 130))])
