@@ -37,6 +37,8 @@ class RecoveryNode:
         self.put_file = partial(node.put_file, deadline=TIMEOUT_SECONDS)
         self.read_database = partial(node.read_database, deadline=TIMEOUT_SECONDS)
         self.read_file = partial(node.read_file, deadline=TIMEOUT_SECONDS)
+        self.read_records = partial(node.read_records, deadline=TIMEOUT_SECONDS)
+        self.read_wal_position = partial(node.read_wal_position, deadline=TIMEOUT_SECONDS)
         self.restart_kubelet = partial(node.restart_kubelet, deadline=TIMEOUT_SECONDS)
         self.writer_log = partial(node.writer_log, deadline=TIMEOUT_SECONDS)
 

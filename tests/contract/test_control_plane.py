@@ -161,6 +161,25 @@ class DataContract:
             assert exported.read() == database.getvalue() == machine.database()
             assert any(name.endswith(".wal") for name in tar.getnames())
 
+    def test_reads_the_records_and_the_wal_position_of_intact_data(self, machine: Machine, node: RecoveryNode) -> None:
+        """The WAL always reaches the database's applied index, which is how a truncated WAL is recognized."""
+        node.stop_etcd()
+        peek = node.inspect().data.peek
+
+        records = node.read_records([peek.revision + 10])
+        wal = node.read_wal_position(applied_index=peek.consistent_index)
+
+        assert max((int.from_bytes(position[:8]) for position in records), default=1) == peek.revision
+        assert node.read_records([1]) == {}
+        assert wal.last_index >= max(peek.consistent_index, wal.commit_index)
+        assert (wal.pending_writes, wal.problem) == (0, "")
+
+        machine.wipe()
+        with pytest.raises(NodeFault):
+            node.read_records([peek.revision])
+        with pytest.raises(NodeFault):
+            node.read_wal_position(applied_index=0)
+
     def test_existing_data_must_be_set_aside_and_can_be_reverted(self, machine: Machine, node: RecoveryNode) -> None:
         """A recovery can be aborted at any step, so reverting also works after incomplete data was rejected."""
         node.stop_etcd()

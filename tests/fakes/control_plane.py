@@ -16,10 +16,12 @@ Example:
 
 from __future__ import annotations
 
+import hashlib
 import io
 import tarfile
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from pathlib import Path
 from typing import TypeVar
 
@@ -29,6 +31,7 @@ from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport
 from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.stored_membership import StoredMembers
+from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import EtcdDrError, FileUnreadable, NodeDenied, NodeFault, NodeUnreachable
 from etcd_dr.ports.control_plane import Write
 from etcd_dr.ports.kubernetes import ApiAccess
@@ -54,6 +57,18 @@ class FakeData:
     files: Mapping[str, bytes] = field(default_factory=dict)
     applied_index: int | None = None
     """The last applied Raft index. Defaults to the revision."""
+    forks: tuple[tuple[int, str], ...] = ()
+    """The first revision and the name of each branch that the data's history has taken. Branches have different writes."""
+    oldest_record: int = 2
+    """The revision of the oldest record that compaction has left."""
+    written_at: datetime | None = None
+    wal_revision: int | None = None
+    """The revision that the member reaches after it has applied its WAL. Defaults to the revision."""
+
+    def record(self, revision: int) -> tuple[bytes, bytes]:
+        """Return the key and the value of the record at a revision."""
+        branch = "/".join(name for first, name in self.forks if first <= revision)
+        return revision.to_bytes(8) + b"_" + bytes(8), hashlib.sha256(f"{revision} {branch}".encode()).digest()
 
 
 @dataclass
@@ -269,6 +284,29 @@ class FakeNode:
 
         self._call("read_database", deadline, read)
 
+    def read_records(self, revisions: Collection[int], *, deadline: float) -> Mapping[bytes, bytes]:
+        def read() -> Mapping[bytes, bytes]:
+            data = self._existing()
+            if data.revision is None or data.damage or (self.is_running and self.has_concurrent_writes):
+                raise NodeFault("cannot read the database", subject=self._name)
+            found = (min(revision, data.revision) for revision in revisions)
+            return dict(data.record(revision) for revision in found if revision >= data.oldest_record)
+
+        return self._call("read_records", deadline, read)
+
+    def read_wal_position(self, *, applied_index: int, deadline: float) -> WalPosition:
+        def read() -> WalPosition:
+            data = self._existing()
+            if not data.has_wal:
+                raise NodeFault("no WAL file was found", subject=self._name)
+            revision = data.revision or 1
+            unapplied = (data.wal_revision or revision) - revision
+            last_index = (data.applied_index or revision) + unapplied
+            pending = max(0, unapplied, last_index - applied_index)
+            return WalPosition(last_index, last_term=1, commit_index=last_index, pending_writes=pending)
+
+        return self._call("read_wal_position", deadline, read)
+
     def set_data_aside(self, *, recovery_id: str, deadline: float) -> str | None:
         def set_aside() -> str | None:
             name = f"{self._directory()}.{aside_suffix(recovery_id)}"
@@ -417,6 +455,7 @@ class FakeNode:
             set_aside=aside,
             has_deleted_open_files=self.is_running and self.held_open is not None and not data.has_wal,
             is_unused=data.is_unused,
+            written_at=data.written_at,
         )
 
     def _peek(self, data: FakeData) -> DatabasePeek:

@@ -15,8 +15,9 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from functools import cache
 from itertools import islice
 
 from etcd_dr.boltdb.contents import DatabaseMetadata
@@ -44,6 +45,7 @@ from etcd_dr.hints import ShellCommand, hint
 _FILLERS = b"\0\t\n\r\x1a \xff"
 _CHUNK_BYTES = 1 << 20
 _MAX_SAMPLE_CANDIDATES = 20_000
+_RECORDS_PER_LOOKUP = 8
 _TOMBSTONE_BYTES = 18  # revision.go: 8 bytes main, '_', 8 bytes sub, and 't' for a deletion
 
 
@@ -212,6 +214,38 @@ def _last_key(pages: PageReader, bucket: bytes) -> bytes | None:
     return key
 
 
+def records_up_to(read_at: ReadAt, revisions: Iterable[int]) -> dict[bytes, bytes]:
+    """Return the last few records at or before each revision, by their revision keys.
+
+    Each lookup reads one path of the B+tree. Raises PeekFailed if a page is damaged.
+    """
+    pages, buckets = open_buckets(read_at)
+    inline, root = _open_bucket(buckets[b"key"])
+    read_page = cache(pages.page)
+    records = {}
+    for revision in revisions:
+        limit = revision.to_bytes(8) + b"\xff"
+        leaf = _find_leaf(read_page, read_page(root) if inline is None else inline, limit)
+        earlier = [element for element in leaf.elements() if element.key <= limit] if leaf is not None else []
+        for element in earlier[-_RECORDS_PER_LOOKUP:]:
+            if len(element.key) not in (17, 18) or element.key[8:9] != b"_":
+                raise PeekFailed("a key in bucket `key` is not a valid revision")
+            records[element.key] = element.value
+    return records
+
+
+def _find_leaf(read_page: Callable[[int], TreePage], page: TreePage, key: bytes) -> TreePage | None:
+    """Return the leaf that would contain `key`, or None if `key` sorts before all records."""
+    for _ in range(MAX_DEPTH):
+        if not page.is_branch:
+            return page
+        element = page.last_up_to(key)
+        if element is None:
+            return None
+        page = read_page(element.child)
+    raise PeekFailed("the tree of bucket `key` is too deep")
+
+
 def _open_bucket(bucket: bytes) -> tuple[TreePage | None, int]:
     """Return (page, 0) for an inline bucket, or (None, root page ID) for a regular bucket."""
     if len(bucket) < BUCKET_HEADER.size:
@@ -284,18 +318,22 @@ class FileVersions:
         revision_keys = [revision_key for revision_key, _, _ in islice(self._live(), _MAX_SAMPLE_CANDIDATES)]
         return self.records_at(revision_keys[:: -(-len(revision_keys) // max_count) or 1])
 
+    def spread_records(self, max_count: int) -> dict[bytes, bytes]:
+        """Return the newest record and older records, without scanning the database.
+
+        Each lookup halves the revision. This favors old records, which are the least likely to be overwritten.
+        """
+        lookups = (records_up_to(self._read_at, [self.revision >> shift]) for shift in range(max_count))
+        return dict(max(records.items()) for records in lookups if records)
+
     def records_at(self, revision_keys: Iterable[bytes]) -> dict[bytes, bytes]:
         """Look up records by revision key. Records removed by compaction are omitted."""
         pages, buckets = open_buckets(self._read_at)
         inline, root = _open_bucket(buckets[b"key"])
         records = {}
         for revision_key in revision_keys:
-            page = pages.page(root) if inline is None else inline
-            for _ in range(MAX_DEPTH):
-                element = page.last_up_to(revision_key)
-                if element is None or not page.is_branch:
-                    break
-                page = pages.page(element.child)
+            leaf = _find_leaf(pages.page, pages.page(root) if inline is None else inline, revision_key)
+            element = leaf.last_up_to(revision_key) if leaf is not None else None
             if element is not None and element.key == revision_key:
                 records[revision_key] = element.value
         return records

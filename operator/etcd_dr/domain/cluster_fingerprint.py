@@ -6,7 +6,7 @@ restored cluster gets the same ID. If it is run with a member name and URLs, the
 A Kubernetes cluster is identified by the UID of its `kube-system` namespace, which is random and never changes. Other
 clusters are identified by a sample of their live records, because a restore preserves these records. Two databases
 match if they have the same records at the same revisions. Sampled records that a database no longer contains are
-ignored.
+ignored. A recovery also uses the records to check that a member continues the history of a snapshot.
 
 Fingerprints are stored in unencrypted manifests, so they contain only digests, salted with the cluster name. Only one
 byte of each record's digest is stored, which is not enough for an attacker to confirm a guess about the record's
@@ -27,6 +27,7 @@ RecordLookup = Callable[[Collection[bytes]], Mapping[bytes, bytes]]
 """A function that looks up records in a database's `key` bucket by their revision keys."""
 MAX_SAMPLE_RECORDS = 32
 _SAMPLE_RECORD = re.compile(r"(\d{1,18})_(\d{1,18}):(\w+)", re.ASCII)
+_RECORDS_AT_EACH_END = 4
 _UID_DIGITS = 32
 _RECORD_DIGITS = 2
 
@@ -46,8 +47,7 @@ class ClusterFingerprint(StoredRecord):
     """For each Kubernetes cluster in the database, 16 bytes of the digest of the UID of the `kube-system` namespace.
     Empty if the namespace is encrypted."""
     records: tuple[str, ...] = ()
-    """For an etcd without Kubernetes data, the position and one digest byte of some sample records, in the form
-    `<revision>_<number>:<byte>`."""
+    """The position and one digest byte of some sample records, in the form `<revision>_<number>:<byte>`."""
 
     @classmethod
     def of(cls, uids: Iterable[str], records: Mapping[bytes, bytes], *, cluster: str) -> Self:
@@ -76,11 +76,7 @@ class ClusterFingerprint(StoredRecord):
             return ClusterMatch.SAME
         if uids and other != EMPTY_FINGERPRINT and "" not in uids | other_uids:  # Kubernetes never deletes kube-system.
             return ClusterMatch.DIFFERENT
-        digests = {
-            int(match[1]).to_bytes(8) + b"_" + int(match[2]).to_bytes(8): match[3]
-            for match in map(_SAMPLE_RECORD.fullmatch, self.records)
-            if match
-        }
+        digests = self._digests
         other_records = records_at(digests)
         if not other_records:
             return ClusterMatch.UNKNOWN
@@ -88,6 +84,38 @@ class ClusterFingerprint(StoredRecord):
             _record_digest(position, record, cluster) == digests[position] for position, record in other_records.items()
         )
         return ClusterMatch.SAME if 2 * matching > len(other_records) else ClusterMatch.DIFFERENT
+
+    def revisions_to_compare(self, *, up_to: int) -> set[int]:
+        """Return the revisions of a few sample records, for a database that is expensive to read.
+
+        The newest records reveal a recent fork, and the oldest records are the least likely to have been compacted.
+        """
+        revisions = sorted(
+            revision for position in self._digests if (revision := int.from_bytes(position[:8])) <= up_to
+        )
+        return {*revisions[:_RECORDS_AT_EACH_END], *revisions[-_RECORDS_AT_EACH_END:]}
+
+    def compare_history(self, records: Mapping[bytes, bytes], *, cluster: str) -> ClusterMatch:
+        """Determine whether a database with these records has the same history up to their last common revision.
+
+        Unlike `compare`, this also detects a fork. A single older record that differs indicates damage instead.
+        """
+        digests = self._digests
+        common = sorted(digests.keys() & records.keys())
+        if not common:
+            return ClusterMatch.UNKNOWN
+        different = [
+            position for position in common if _record_digest(position, records[position], cluster) != digests[position]
+        ]
+        return ClusterMatch.DIFFERENT if len(different) > 1 or common[-1] in different else ClusterMatch.SAME
+
+    @property
+    def _digests(self) -> dict[bytes, str]:
+        return {
+            int(match[1]).to_bytes(8) + b"_" + int(match[2]).to_bytes(8): match[3]
+            for match in map(_SAMPLE_RECORD.fullmatch, self.records)
+            if match
+        }
 
 
 EMPTY_FINGERPRINT = ClusterFingerprint()

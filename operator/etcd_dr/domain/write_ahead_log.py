@@ -123,6 +123,16 @@ class ParsedWalFile:
     """
     problem: str = ""
     """The reason why parsing stopped early, or an empty string."""
+    snapshot_index: int = 0
+    """The highest index in a snapshot record. A member that receives a snapshot skips the entries up to its index."""
+    last_entry: tuple[int, int] | None = None
+    """The start and end offsets of the last raftpb.Entry."""
+
+    def last_term(self, raw: bytes) -> int | None:
+        """Return the term of the last entry in the parsed file `raw`, or None if the file has no entries."""
+        if self.last_entry is None:
+            return None
+        return next((value for number, value, _ in locate_fields(raw, *self.last_entry) if number == 2), None)
 
 
 def parse_wal_file(raw: bytes) -> ParsedWalFile:
@@ -179,12 +189,14 @@ def _parse_record(raw: bytes, start: int, end: int) -> tuple[int, int, int, int]
 def _add_record(wal_file: ParsedWalFile, raw: bytes, kind: int, data_start: int, data_end: int) -> None:
     if kind == _ENTRY:
         wal_file.entries.append(_parse_entry(raw, data_start, data_end))
+        wal_file.last_entry = (data_start, data_end)
     elif kind == _STATE:
         wal_file.commit = max(
             wal_file.commit, *(value for number, value, _ in locate_fields(raw, data_start, data_end) if number == 3), 0
         )
     elif kind == _SNAPSHOT:
         index = max((value for number, value, _ in locate_fields(raw, data_start, data_end) if number == 1), default=0)
+        wal_file.snapshot_index = max(wal_file.snapshot_index, index)
         wal_file.is_restored |= index > 0 and all(start < 0 for _, start, _ in wal_file.entries)
 
 

@@ -18,7 +18,7 @@ Talos has separate protocols, which leave retries to the caller (see docs/how-to
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
@@ -28,6 +28,7 @@ from etcd_dr.domain.members.observation import ClockReading, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import FileEntry, MountUsage, ResourceKind, ServiceReport, TalosResource, TalosVersion
+from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.ports.etcd import SnapshotStream
 from etcd_dr.ports.kubernetes import ApiAccess
 from etcd_dr.ports.object_store import Download
@@ -82,6 +83,17 @@ class InspectableNode(Protocol):
         """
 
 
+@runtime_checkable
+class ComparableNode(Protocol):
+    """A node on which parts of etcd's files can be read, to compare the data of the members. etcd may be running."""
+
+    def read_records(self, revisions: Collection[int], *, deadline: float) -> Mapping[bytes, bytes]:
+        """Return the last few records of the database at or before each revision, by their revision keys."""
+
+    def read_wal_position(self, *, applied_index: int, deadline: float) -> WalPosition:
+        """Return how far the WAL reaches. Entries after `applied_index` count as pending."""
+
+
 class InspectableControlPlane(Protocol):
     """Read-only access to a cluster's nodes, in the configured order."""
 
@@ -93,7 +105,7 @@ class InspectableControlPlane(Protocol):
     def nodes(self) -> Sequence[InspectableNode]: ...
 
 
-class Node(InspectableNode, Protocol):
+class Node(InspectableNode, ComparableNode, Protocol):
     """A control-plane node that a recovery can modify. Close it after use."""
 
     def free_disk_bytes(self, *, deadline: float) -> int | None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 import secrets
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -26,12 +26,13 @@ from etcd_dr.adapters.platforms.member_files import ShellMemberFiles
 from etcd_dr.adapters.platforms.scripts import EXIT_NOT_FOUND
 from etcd_dr.adapters.platforms.shell import NodeSession
 from etcd_dr.adapters.programs import ProgramResult, StdinFeed, Write
-from etcd_dr.boltdb.peek import EmptyDatabase, peek
-from etcd_dr.boltdb.single_pages import PeekFailed
+from etcd_dr.boltdb.peek import EmptyDatabase, peek, records_up_to
+from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH, DatabasePeek
 from etcd_dr.domain.health.faults import describe_data_damage, is_bare_mount_point
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, MissingDisk
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport, PathStatus
+from etcd_dr.domain.wal_position import WalPosition, is_wal_name, read_wal_position
 from etcd_dr.domain.write_ahead_log import WalIdentity, WalUnreadable, has_wal_entries, read_wal_identity
 from etcd_dr.errors import FileUnreadable, NodeFault, NodeUnreachable
 
@@ -339,6 +340,24 @@ class DataDirectory:
                 context={"path": path, "sha256_here": digest.hexdigest(), "sha256_there": remote_digest},
             )
 
+    def read_records(self, revisions: Collection[int]) -> Mapping[bytes, bytes]:
+        """Return the last few records at or before each revision. Raises NodeFault if they cannot be read."""
+        read_at = _page_reader(f"{self._data_dir}/{MEMBER_DATABASE_PATH}", self._session)
+        problem = ""
+        for _ in range(_MAX_PEEK_ATTEMPTS):  # A running etcd may reuse a page before it is read.
+            try:
+                return records_up_to(read_at, revisions)
+            except PeekFailed as error:
+                problem = str(error)
+        raise self._session.fault(f"cannot read the database: {problem}")
+
+    def read_wal_position(self, *, applied_index: int) -> WalPosition:
+        files = self.files()
+        newest = max(filter(is_wal_name, files.logs), default=None)
+        if newest is None:
+            raise self._session.fault("no WAL file was found")
+        return read_wal_position(newest, files.read(newest), applied_index=applied_index)
+
     def files(self) -> ShellMemberFiles:
         wal = self._wal_dir or f"{self._data_dir}/member/wal"
         return ShellMemberFiles(self._session, f"{self._data_dir}/member/snap", wal)
@@ -436,12 +455,7 @@ class DataDirectory:
         return NodeFault("the path does not exist on the node", subject=f"{self._session.node}:{path}")
 
 
-def _peek_database(path: str, session: NodeSession, *, size: int, is_in_use: bool) -> tuple[DatabasePeek | None, str]:
-    """Read the database's metadata, and return a (metadata, error message) pair.
-
-    The error message is empty on success. A failed read is retried, because etcd may be modifying the file.
-    """
-
+def _page_reader(path: str, session: NodeSession) -> ReadAt:
     def read_at(offset: int, count: int) -> bytes:
         unit = _PEEK_BLOCK_BYTES
         first = offset // unit
@@ -450,6 +464,16 @@ def _peek_database(path: str, session: NodeSession, *, size: int, is_in_use: boo
         raw = session.output(scripts.READ_PART, *blocks)
         return raw[offset - first * unit :][:count]
 
+    return read_at
+
+
+def _peek_database(path: str, session: NodeSession, *, size: int, is_in_use: bool) -> tuple[DatabasePeek | None, str]:
+    """Read the database's metadata, and return a (metadata, error message) pair.
+
+    The error message is empty on success. A failed read is retried, because etcd may be modifying the file.
+    """
+
+    read_at = _page_reader(path, session)
     if size == 0:
         return _UNUSED_DATABASE, "the file is empty"
     problem = ""

@@ -8,7 +8,7 @@ contains the recovery ID.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path, PurePosixPath
@@ -26,6 +26,7 @@ from etcd_dr.domain.health.log_causes import has_served
 from etcd_dr.domain.members.member_records import FILES, MemberRecords
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import NodeError, NodeFault, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
@@ -246,6 +247,12 @@ class ShellNode:
 
     def read_database(self, write: Write, *, deadline: float) -> None:
         self._open_service(deadline).data_directory().read_database(write)
+
+    def read_records(self, revisions: Collection[int], *, deadline: float) -> Mapping[bytes, bytes]:
+        return self._open_service(deadline).data_directory().read_records(revisions)
+
+    def read_wal_position(self, *, applied_index: int, deadline: float) -> WalPosition:
+        return self._open_service(deadline).data_directory().read_wal_position(applied_index=applied_index)
 
     def set_data_aside(self, *, recovery_id: str, deadline: float) -> str | None:
         return self._open_service(deadline, recovery_id).data_directory().set_aside()

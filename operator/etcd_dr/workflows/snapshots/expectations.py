@@ -87,10 +87,10 @@ def _scan_objects(plain: Path, uids: set[str], context: Context) -> tuple[StaleK
 
 
 def _content(plain: Path, uids: set[str], cluster: str) -> ClusterFingerprint:
-    records = {}
-    if not uids - {""}:
-        with boltdb.open_versions(plain, in_place=False) as versions:
-            records = versions.sample_records(MAX_SAMPLE_RECORDS)
+    with boltdb.open_versions(plain, in_place=False) as versions:
+        # A UID already identifies the cluster. The records then only have to reveal a fork of its history.
+        sample = versions.spread_records if uids - {""} else versions.sample_records
+        records = sample(MAX_SAMPLE_RECORDS)
     return ClusterFingerprint.of(uids, records, cluster=cluster)
 
 
