@@ -14,14 +14,17 @@ from builders.environment import FakeEnvironment
 from builders.planning_result import PlanningResult
 from etcd_dr.domain.changes.change_log import SegmentName
 from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, ClockReading, ProbeResult
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, PlanOptions
+from etcd_dr.domain.recovery.journal import JournalEntry
 from etcd_dr.domain.recovery.new_cluster import compute_member_id
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
@@ -30,6 +33,8 @@ from etcd_dr.domain.snapshots.selection import trust_snapshots
 from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
+from etcd_dr.workflows.journal.store import StoreJournal
+from etcd_dr.workflows.recovery.past_recoveries import JournalSource
 from etcd_dr.workflows.recovery.plan import AssessmentResult, AssessPorts, PlanAuthor, assess_cluster
 from fakes.catalog import State, snapshot
 from fakes.control_plane import FakeControlPlane, FakeData, FakeNode
@@ -70,6 +75,9 @@ class DataChanges(TypedDict, total=False):
     has_wal: bool
     damage: str
     is_unused: bool
+    forks: tuple[tuple[int, str], ...]
+    oldest_record: int
+    wal_revision: int
 
 
 class LaunchChanges(TypedDict, total=False):
@@ -123,14 +131,14 @@ class PlanningHarness(FakeEnvironment):
         Also asserts that the assessment has no side effects, and that the default plan follows the recommendation.
         """
         stored_objects = self._stored_objects()
-        expected_calls = [[*node.calls, "inspect"] for node in self.plane.nodes]
+        expected_calls = [[*calls, "inspect"] for calls in self._node_calls()]
 
         observed = self.observe(trust_unsigned=options.trust_unsigned)
         result = PlanningResult(observed, PlanAuthor("me@here", "0", self.context), options, self.etcdutl_versions)
 
         if options == DEFAULT_OPTIONS and self.etcdutl_versions is None:
             result.assert_plan_follows_recommendation()
-        assert [node.calls for node in self.plane.nodes] == expected_calls, "each node must only be inspected, once"
+        assert self._node_calls() == expected_calls, "each node must only be inspected, once"
         assert self._stored_objects() == stored_objects
         assert self.cluster.open_connections.total() == 0
         return result
@@ -149,6 +157,7 @@ class PlanningHarness(FakeEnvironment):
             control_plane=self.plane,
             archive=self.archive if self.has_store else None,
             pause=self.pause,
+            journals=[JournalSource(self.journal)],
         )
         return assess_cluster(
             ports,
@@ -395,6 +404,7 @@ class PlanningHarness(FakeEnvironment):
         cluster_id: int = CLUSTER_ID,
         size_bytes: int = 10**6,
         etcd_version: str = "3.5.30",
+        content: ClusterFingerprint | None = None,
     ) -> str:
         """Add a snapshot to the store and return its ID. `entries` is its applied Raft index."""
         template = snapshot(
@@ -421,6 +431,7 @@ class PlanningHarness(FakeEnvironment):
             source=template.manifest.source.replace(etcd_version=etcd_version),
             database=template.manifest.database.replace(size_bytes=size_bytes, total_size_bytes=size_bytes),
             trailer_digest=template.manifest.plain_digest,
+            expects=None if content is None else Expectations(content=content),
         )
         self.add_stored_snapshot(template.with_records(manifest=manifest), data=b"data")
         return str(template.id)
@@ -434,11 +445,26 @@ class PlanningHarness(FakeEnvironment):
         name = SegmentName(first_revision, last_revision, base.taken_at, ended_at)
         self.store.put(f"{self.layout.recording(base)}{name}", b"changes", if_absent=True)
 
+    @cached_property
+    def journal(self) -> StoreJournal:
+        return StoreJournal(self.archive)
+
+    def add_journal(self, plan: Plan, entries: Sequence[JournalEntry]) -> None:
+        """Store the journal of an earlier recovery."""
+        self.journal.create(plan)
+        for entry in entries:
+            self.journal.append(entry)
+
     def register_cluster_ids(self, *cluster_ids: int) -> None:
         """Set the etcd cluster IDs in the store's cluster marker, oldest first."""
         ids = tuple(map(format_etcd_id, cluster_ids))
         marker = ClusterMarker(cluster="prod", etcd_cluster_ids=ids, created_at=self.clock.now(), created_by="test")
         self.store.put(self.layout.marker, canonical_json(marker), if_absent=False)
+
+    def _node_calls(self) -> list[list[str]]:
+        """Return the calls that each node has received, except for reads of etcd's files."""
+        reads = ("read_records", "read_wal_position")
+        return [[call for call in node.calls if call not in reads] for node in self.plane.nodes]
 
     def _stored_objects(self) -> dict[str, bytes]:
         return {key: self.store.body(key) for key in self.store.keys}

@@ -105,6 +105,12 @@ class PlanningResult:
         assert all(step.title and step.why and step.check for step in plan.steps)
         return plan
 
+    def plan_for(self, candidate: Candidate) -> Plan:
+        """Return the plan for a candidate, as if the user had confirmed any flags that it needs."""
+        return plan_recovery(
+            self.observed, self.candidates, author=self._author, chosen=candidate, options=self._options
+        )
+
     def steps(self, step_type: type[StepT]) -> list[StepT]:
         return [step for step in self.plan.steps if isinstance(step, step_type)]
 

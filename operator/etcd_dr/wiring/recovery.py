@@ -39,8 +39,11 @@ from etcd_dr.workflows.readiness.settings import readiness_settings, schedule_in
 from etcd_dr.workflows.store_writes import with_more_stores
 
 if TYPE_CHECKING:
+    from etcd_dr.workflows.journal.replicated import ReplicatedJournal
+    from etcd_dr.workflows.journal.store import StoreJournal
     from etcd_dr.workflows.readiness.kit import KitPorts
     from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
+    from etcd_dr.workflows.recovery.past_recoveries import JournalSource
     from etcd_dr.workflows.recovery.plan import AssessPorts
     from etcd_dr.workflows.recovery.prerequisites import RestoreCheckPorts
 
@@ -182,18 +185,36 @@ def recovery_journal(
     lists the IDs of recoveries to accept without a trusted signature.
     """
     from etcd_dr.adapters.journal import DirectoryJournal
-    from etcd_dr.workflows.journal.replicated import ReplicatedJournal
-    from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
+    from etcd_dr.workflows.journal.store import MirroredJournal
 
     local = DirectoryJournal(recoveries_dir(state_dir, cluster))
     if archive is None:
         return local
-    remote: ReplicatedJournal | StoreJournal
-    if archive.copies:
-        remote = ReplicatedJournal(archive, local, trust_unsigned=trust_unsigned)
-    else:
-        remote = StoreJournal(archive, trust_unsigned=trust_unsigned)
+    remote = _stored_journal(archive, local, trust_unsigned=trust_unsigned)
     return MirroredJournal(local, remote, archive.context, read_only=read_only, require_trusted=remote.require_trusted)
+
+
+def journal_sources(archive: Archive | None, cluster: str, *, state_dir: Path) -> list[JournalSource]:
+    """Return the local journal and the journal in the store, for reading earlier recoveries."""
+    from etcd_dr.adapters.journal import DirectoryJournal
+    from etcd_dr.workflows.recovery.past_recoveries import JournalSource
+
+    local = DirectoryJournal(recoveries_dir(state_dir, cluster))
+    if archive is None:
+        return [JournalSource(local)]
+    remote = _stored_journal(archive, local)
+    return [JournalSource(local), JournalSource(remote, remote.require_trusted)]
+
+
+def _stored_journal(
+    archive: Archive, local: JournalStore, *, trust_unsigned: Collection[str] = ()
+) -> ReplicatedJournal | StoreJournal:
+    from etcd_dr.workflows.journal.replicated import ReplicatedJournal
+    from etcd_dr.workflows.journal.store import StoreJournal
+
+    if archive.copies:
+        return ReplicatedJournal(archive, local, trust_unsigned=trust_unsigned)
+    return StoreJournal(archive, trust_unsigned=trust_unsigned)
 
 
 def recoveries_dir(state_dir: Path, cluster: str) -> Path:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import closing
+from dataclasses import replace
 from datetime import UTC, datetime
 
 from etcd_dr.adapters.identity_files import known_keys
@@ -26,7 +27,7 @@ from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import EtcdPrograms
 from etcd_dr.wiring.members import connect_etcd
-from etcd_dr.wiring.recovery import assess_ports, find_differences, recovery_journal, recovery_ports
+from etcd_dr.wiring.recovery import assess_ports, find_differences, journal_sources, recovery_journal, recovery_ports
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_encoder, make_scan_request
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest, ExternalBackupDependencies
@@ -68,7 +69,8 @@ class ConfiguredSessionDependencies:
         return ConfiguredToolset(target, archive.context, archive, environ=os.environ).with_identities()
 
     def for_assessment(self, session: RecoverySession) -> AssessPorts:
-        return assess_ports(session.target, session.stores, session.context, control_plane=session.control_plane)
+        ports = assess_ports(session.target, session.stores, session.context, control_plane=session.control_plane)
+        return replace(ports, journals=journal_sources(session.stores, session.cluster, state_dir=session.state_dir))
 
     def for_execution(self, session: RecoverySession, *, trust_unsigned: Sequence[str]) -> RecoveryPorts:
         return recovery_ports(

@@ -142,6 +142,11 @@ class Archive:
     availability: StoreAvailability = field(default_factory=StoreAvailability, repr=False, compare=False)
 
     @property
+    def root_urls(self) -> list[str]:
+        """The URL of the cluster's folder in each store."""
+        return [archive.store.url(archive.layout.root) for archive in self.per_store]
+
+    @property
     def without_copies(self) -> Archive:
         return replace(self, copies=()) if self.copies else self
 

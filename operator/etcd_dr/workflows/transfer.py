@@ -323,7 +323,7 @@ def read_plain(
     phase_name: str,
     skip_plain_digest: bool = False,
     restart: Callable[[], object] | None = None,
-    on_damage: OnDamage = lambda _store, _result: None,
+    on_damage: OnDamage | None = None,
 ) -> DecodedSnapshot:
     """Decode a stored snapshot and stream the data to `write`.
 
@@ -345,13 +345,15 @@ def read_plain(
                     write,
                     decoder=decoder,
                     skip_plain_digest=skip_plain_digest,
-                    checks_undecodable=bool(archive.copies),
+                    checks_undecodable=bool(archive.copies) or on_damage is not None,
                 )
         except ObjectMissing as error:
-            on_damage(store, read_error_result(error))
+            if on_damage is not None:
+                on_damage(store, read_error_result(error))
             raise
         if decoded.stored.finding and (damage := decoded.problem(manifest)) is not None:
-            on_damage(store, decoded.stored)
+            if on_damage is not None:
+                on_damage(store, decoded.stored)
             raise damage
         return decoded
 
@@ -435,7 +437,7 @@ def fetch_snapshot(
     decoder: Decoder,
     files: FileSink,
     overwrite: bool = False,
-    on_damage: OnDamage = lambda _store, _result: None,
+    on_damage: OnDamage | None = None,
 ) -> FetchedSnapshot:
     """Download and decode a snapshot to a file (mode 0600) that `etcdutl snapshot restore` accepts.
 

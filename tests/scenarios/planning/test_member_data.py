@@ -155,7 +155,8 @@ def test_member_with_a_corrupt_alarm_and_a_different_hash_is_damaged(planning: P
 def test_different_revisions_without_quorum_are_not_a_data_conflict(planning: PlanningHarness) -> None:
     planning.set_member_count(5)
     planning.stop("cp3", "cp4", "cp5")
-    planning.member("cp2").revision = 1005
+    planning.set_progress("cp2", revision=1005, raft_index=1005)
+    planning.update_data("cp3", "cp4", wal_revision=1005)
 
     result = planning.assess()
 

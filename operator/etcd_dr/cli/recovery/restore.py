@@ -32,8 +32,10 @@ from etcd_dr.cli.recovery.wizard import (
 from etcd_dr.commands import RecoveryPlanOptions, RestoreCommand
 from etcd_dr.domain.recovery.alternatives import is_serving_without_data_loss, less_destructive_methods
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import build_no_method_error
+from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.errors import NodeUnreachable, NothingPossible, RecoveryLocked, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.session import parse_plan_choice
@@ -100,8 +102,6 @@ def _plan_restore_interactively(
         _raise_if_restore_is_blocked(overview, choice, command=command)
     else:
         choice = replace(choice, options=replace(choice.options, method=method.way, selector=None))
-    if method.way in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD):
-        _raise_if_members_cannot_be_stopped(overview)
     if method.needs:
         choice = confirm_required_flags(method, prompter, choice)
         overview = session.assess(choice)
@@ -134,7 +134,6 @@ def _plan_without_prompts(
             next_step=next_step,
         )
     _raise_if_restore_is_blocked(overview, choice, command=command)
-    _raise_if_members_cannot_be_stopped(overview)
     plan = session.plan(overview, choice.options)
     _show_plan(screen, overview, plan, verbose=verbose)
     return plan
@@ -195,6 +194,13 @@ def _show_methods(screen: Screen, methods: Sequence[Candidate]) -> None:
 def _raise_if_restore_is_blocked(overview: RecoveryOverview, choice: RecoveryChoice, *, command: str) -> None:
     candidate = _restore_candidate(overview)
     if not candidate.is_possible:
+        uninspected = [member for member in overview.assessment.members if member.node_state.value is None]
+        if candidate.obstacle == describe_unstoppable_members(uninspected):
+            raise NodeUnreachable(
+                problem_summary(candidate.obstacle),
+                subject=overview.assessment.cluster,
+                next_step=problem_advice(candidate.obstacle),
+            )
         raise build_no_method_error([candidate], overview.assessment, is_requested=True)
     if is_serving_without_data_loss(overview.assessment) and not choice.options.roll_back:
         raise NothingPossible(
@@ -211,22 +217,6 @@ def _raise_if_restore_is_blocked(overview: RecoveryOverview, choice: RecoveryCho
         )
     if overview.key_error is not None:
         raise overview.key_error
-
-
-def _raise_if_members_cannot_be_stopped(overview: RecoveryOverview) -> None:
-    """Raise NodeUnreachable if a running member cannot be stopped, because it would keep serving stale data."""
-    causes = []
-    for member in overview.assessment.members:
-        if member.is_live and member.node_state.value is None:
-            failure = member.node_state.failure
-            causes.append(f"{member.name}: {failure.message if failure else 'its node is unknown'}")
-    if causes:
-        raise NodeUnreachable(
-            f"cannot stop etcd on nodes that are not accessible ({'; '.join(causes)})",
-            subject=overview.assessment.cluster,
-            next_step="Fix access to these nodes, then run the command again. To restore without these nodes, shut "
-            "them down first.",
-        )
 
 
 def _show_plan(screen: Screen, overview: RecoveryOverview, plan: Plan, *, verbose: bool) -> None:

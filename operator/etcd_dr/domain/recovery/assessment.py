@@ -19,8 +19,10 @@ from enum import StrEnum
 
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.cluster import Member, format_etcd_id, quorum_size
+from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.members.cluster_view import is_leaderless
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
@@ -30,11 +32,14 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
+from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions, revisions_between
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.domain.text import format_count
+from etcd_dr.domain.wal_position import WalPosition
+from etcd_dr.errors import AccessDenied, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
 
 
@@ -131,6 +136,9 @@ class MemberAssessment:
     - `is_live` is true if the member responds, regardless of the state of its data.
     - `is_rebootstrapped` is true if the member started a new, empty cluster with the old cluster ID.
     - `predates_rebootstrap` is true if the member's data predates a suspected re-bootstrap of its peers.
+    - `has_unknown_history` is true if the member's records could not be compared with those of the cluster.
+    - `snapshot_match` is the result of comparing the member's records with the cluster's newest snapshot.
+    - `is_disputed` is true if a recovery found different data on the members, and could not tell which is correct.
     - `predates_recovery` is true if a later recovery superseded the member's data.
     - `rejects_client` is true if the member denies access to etcd-dr but may be serving other clients.
     - `foreign_observation` is set if the endpoint belongs to another cluster.
@@ -161,6 +169,9 @@ class MemberAssessment:
     data_cluster_id: int | None = None
     is_rebootstrapped: bool = False
     predates_rebootstrap: bool = False
+    has_unknown_history: bool = False
+    snapshot_match: ClusterMatch = ClusterMatch.UNKNOWN
+    is_disputed: bool = False
     predates_recovery: bool = False
     rejects_client: bool = False
     member: Member | None = None
@@ -196,6 +207,19 @@ class MemberAssessment:
         return self.is_live and self.verdict is not MemberVerdict.FOREIGN
 
     @property
+    def is_running(self) -> bool:
+        """Whether etcd was observed to run, either through its endpoint or on its node."""
+        return self.is_live or self.is_unresponsive or any(map(_shows_running_etcd, self.failed_endpoints))
+
+    @property
+    def records(self) -> RecordSample:
+        return self.inspection.records if self.inspection is not None else {}
+
+    @property
+    def wal(self) -> WalPosition | None:
+        return self.inspection.wal if self.inspection is not None else None
+
+    @property
     def is_unresponsive(self) -> bool:
         state = self.node_state.value
         return not self.is_live and state is not None and state.is_running is True
@@ -226,6 +250,10 @@ class MemberAssessment:
         return (self.is_live or self.has_data) and not is_foreign_or_wiped
 
 
+def _shows_running_etcd(endpoint: EndpointObservation) -> bool:
+    return endpoint.status.failure_code in (AccessDenied.code, TlsRefused.code) or is_leaderless(endpoint)
+
+
 class QuorumStatus(StrEnum):
     """Whether the cluster has quorum and, if not, whether it can regain it."""
 
@@ -241,8 +269,8 @@ class QuorumStatus(StrEnum):
 class RevisionRegression:
     """Evidence that the cluster has lost data, for example after bootstrapping on empty disks.
 
-    `new_revisions` is an upper bound on the revisions written since the loss. `survivors` and `emptied_members` are set
-    only if the regression was detected by comparing members.
+    `new_revisions` is an upper bound on the revisions written since the loss. `survivors` lists the members that have data
+    that the `emptied_members` lack. Both are empty unless comparing the members revealed a regression.
     """
 
     finding: str
@@ -269,6 +297,9 @@ class Assessment:
     - `cluster_id` is the ID before the recovery. `known_cluster_ids` also includes past IDs.
     - `highest_observed_revision` is the maximum across live members, data directories and the store.
       `highest_member_revision` considers only this cluster's members.
+    - `committed_revision` is the highest revision of the cluster's history in any member or store. It is 0 if the
+      cluster has quorum or cannot regain it.
+    - `is_store_unrelated` is true if nothing links the data on the nodes to the cluster that owns the store.
     - `data_conflict` is set if the user must decide which copy of the data is correct, as is always the case when
       `regression` is set.
     - `alarms` includes alarms from former members.
@@ -300,6 +331,8 @@ class Assessment:
     urgent_actions: tuple[str, ...] = ()
     regression: RevisionRegression | None = None
     server: DistributionServer | None = None
+    committed_revision: int = 0
+    is_store_unrelated: bool = False
 
     def revisions_between(self, after: int | None, up_to: int | None) -> int | None:
         """Return the number of revisions written in the given range.
@@ -391,7 +424,11 @@ class Assessment:
 
     @property
     def min_expected_revision(self) -> int:
-        return max((m.revision or 0 for m in self.members if m.verdict.may_vote_again), default=0)
+        """The revision that the cluster must have reached after its members are started or replaced."""
+        members = [member for member in self.members if member.verdict.may_vote_again]
+        if self.regression is None:
+            return max([self.committed_revision, *(member.revision or 0 for member in members)])
+        return max((m.revision or 0 for m in members if m.name not in self.regression.survivors), default=0)
 
     @property
     def foreign_members(self) -> tuple[MemberAssessment, ...]:
@@ -440,11 +477,16 @@ class Assessment:
 
 @dataclass(frozen=True, slots=True)
 class NodeInspection:
-    """The result of inspecting a configured node. `location` is for display, such as `ssh root@10.0.0.4`."""
+    """The result of inspecting a configured node. `location` is for display, such as `ssh root@10.0.0.4`.
+
+    `records` and `wal` are read only if the member's data must be compared with other copies.
+    """
 
     node: str
     location: str
     node_state: ProbeResult[NodeReport] = NOT_PROBED
+    records: RecordSample = field(default_factory=dict, repr=False)  # Records can contain secrets.
+    wal: WalPosition | None = None
 
     @property
     def launch(self) -> LaunchConfig | None:
@@ -464,12 +506,25 @@ class MemberHash:
 
 
 @dataclass(frozen=True, slots=True)
+class MemberFault:
+    """A fault that an earlier recovery found in a member's data.
+
+    `is_certain` is false if the recovery could not determine which copy of the data is correct.
+    """
+
+    cluster_id: str | None
+    found_at: datetime
+    description: str
+    is_certain: bool
+
+
+@dataclass(frozen=True, slots=True)
 class AssessmentInput:
     """The information collected from the members, the nodes and the store for an assessment.
 
     - `marker_cluster_ids` are ordered oldest first.
     - `hashes` were all requested for the same revision.
-    - `declarations` are keyed by member or node name.
+    - `declarations` are keyed by member or node name, and `member_faults` by member name.
     - `in_progress` describes an unfinished recovery, which may be running or abandoned.
     - `is_observed_last` is true if the members were queried after their nodes were inspected.
     """
@@ -488,6 +543,7 @@ class AssessmentInput:
     log: ProbeResult[ChangeLog] = NOT_PROBED
     server: DistributionServer | None = None
     is_observed_last: bool = False
+    member_faults: Mapping[str, MemberFault] = field(default_factory=dict)
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:

@@ -26,14 +26,16 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.divergence import detect_divergence
 from etcd_dr.domain.recovery.member_table import MemberTable, build_member_table
-from etcd_dr.domain.recovery.member_verdicts import ClusterEvidence, evaluate_member
+from etcd_dr.domain.recovery.member_verdicts import ClusterEvidence, apply_recorded_fault, evaluate_member
 from etcd_dr.domain.recovery.regressions import (
     describe_hidden_data,
     find_history_conflict,
     find_moved_data_regression,
     find_revision_regression,
+    highest_committed_revision,
     highest_recorded_revision,
 )
+from etcd_dr.domain.recovery.shared_history import classify_histories, find_unrelated_cluster_ids
 from etcd_dr.domain.recovery.versions import most_common_version
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.hidden_findings import hidden_warnings
@@ -63,7 +65,10 @@ def assess(inputs: AssessmentInput) -> Assessment:
     table = build_member_table(inputs, view, cluster_id=cluster_id)
     _validate_declarations(inputs, table)
     cluster, quorum_reason = _gather_evidence(inputs, view, cluster_id)
-    members = tuple(_mark_stuck_learner(evaluate_member(row, cluster), cluster) for row in table.rows)
+    members = tuple(evaluate_member(row, cluster) for row in table.rows)
+    members = classify_histories(members, inputs, cluster_id=cluster_id, has_quorum=cluster.has_quorum)
+    members = tuple(_mark_stuck_learner(apply_recorded_fault(member, cluster), cluster) for member in members)
+    unrelated_ids = find_unrelated_cluster_ids(inputs, cluster_id)
     proxy_problem = _find_proxy_problem(view)
     if proxy_problem:
         members = tuple(map(_unknown_if_not_reached, members))
@@ -99,7 +104,8 @@ def assess(inputs: AssessmentInput) -> Assessment:
                 for node, at in future_times.items()
             ),
         ),
-        known_cluster_ids=cluster.known_ids,
+        known_cluster_ids=unrelated_ids or cluster.known_ids,
+        is_store_unrelated=bool(unrelated_ids),
         declarations=dict(inputs.declarations),
         access_problem=access_problem,
         highest_member_revision=_highest_member_revision(members),
@@ -120,8 +126,27 @@ def assess(inputs: AssessmentInput) -> Assessment:
     if regression:
         data_problem = regression.reason
     else:
-        data_problem = describe_hidden_data(assessment) or find_history_conflict(inputs, assessment)
-    return replace(assessment, regression=regression, data_conflict=cluster.divergence.conflict or data_problem)
+        data_problem = (
+            describe_hidden_data(assessment)
+            or _describe_disputed_data(members)
+            or find_history_conflict(inputs, assessment)
+        )
+    return replace(
+        assessment,
+        regression=regression,
+        data_conflict=cluster.divergence.conflict or data_problem,
+        committed_revision=highest_committed_revision(inputs, assessment),
+    )
+
+
+def _describe_disputed_data(members: Sequence[MemberAssessment]) -> str:
+    disputed = [member for member in members if member.is_disputed]
+    if not disputed:
+        return ""
+    return hint(
+        f"cannot determine whether the data on {', '.join(member.name for member in disputed)} is correct",
+        f"Note that {disputed[0].evidence[-1]}.",
+    )
 
 
 def _without_guessed_cause(member: MemberAssessment) -> MemberAssessment:

@@ -122,6 +122,7 @@ class Candidate(BaseModel):
     - `needs` lists the missing confirmation flags, and `because` explains why they are required. Neither is stored,
       since a plan is created only after confirmation.
     - `named` contains the CLI flags for selecting this restore point again.
+    - `earlier_failure` is set if the method has already failed in the same situation.
     """
 
     # Serialize by alias, because stored plans and JSON output use the key `needs_hands` for `manual_steps`.
@@ -148,6 +149,7 @@ class Candidate(BaseModel):
     because: tuple[str, ...] = Field(default=(), exclude=True)
     named: str = Field(default="", exclude=True)
     switches: tuple[str, ...] = Field(default=(), exclude=True)
+    earlier_failure: str = Field(default="", exclude=True)
 
     @property
     def is_possible(self) -> bool:

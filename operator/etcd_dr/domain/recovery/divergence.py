@@ -12,6 +12,7 @@ from etcd_dr.domain.members.quorum import evaluate_quorum
 from etcd_dr.domain.recovery.assessment import MemberHash
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
+from etcd_dr.hints import hint
 
 SMALL_DATABASE_BYTES = 256 << 20
 
@@ -109,7 +110,13 @@ def _classify_difference(
             conflict=f"the members have different data, and no majority agrees on one version ({details})"
         )
     if any(status.is_leader and status.member_id in outliers for _, status in view.statuses):
-        return Divergence(conflict=f"the leader's data differs from the data on most other members ({details})")
+        return Divergence(
+            conflict=hint(
+                f"the leader's data differs from the data on most other members ({details})",
+                "To keep the data of the other members, transfer leadership to one of them with `etcdctl move-leader`. "
+                "Then create a new plan.",
+            )
+        )
     return Divergence(outliers, frozenset(matching))
 
 

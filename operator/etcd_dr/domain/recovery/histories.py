@@ -20,7 +20,7 @@ from datetime import datetime
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
+from etcd_dr.domain.recovery.losses import NO_LOSS, Loss, with_missing_data
 from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION
 from etcd_dr.domain.text import format_count
 
@@ -171,4 +171,24 @@ def with_diverged_data(loss: Loss, assessment: Assessment) -> Loss:
         text = (
             f"{loss.text}. The new cluster also excludes the conflicting data of {excluded}. That data is moved aside"
         )
-    return Loss(seconds=loss.seconds, text=text)
+    return Loss(text=text)
+
+
+def existing_cluster_loss(loss: Loss, assessment: Assessment) -> Loss:
+    """Return the loss of a method that continues with the cluster's current data.
+
+    `loss` is what the method itself discards. It is the total only if every other copy is known to have no more.
+    """
+    if assessment.regression is not None:
+        return with_missing_data(loss, assessment.regression)
+    if loss.revisions is None:
+        return loss
+    additional = "" if loss == NO_LOSS else f". Additional loss: {loss.text}"
+    if others := _diverged_histories(assessment):
+        return Loss(text=f"the conflicting data of {' and '.join(map(str, others))}{additional}")
+    if names := ", ".join(member.name for member in assessment.members if member.has_unknown_history):
+        return Loss(
+            text=f"unknown, because the data on {names} could not be compared with the other members. No data is lost "
+            f"unless members were bootstrapped again or continue from an old copy of their data{additional}"
+        )
+    return loss

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from etcd_dr.domain.cluster import parse_etcd_id
+from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.snapshots.revision_bump import revision_of
@@ -112,6 +113,8 @@ def shares_history(assessment: Assessment, member: MemberAssessment, snapshot: S
     """Return True unless there is evidence that the member's data has diverged from the snapshot."""
     if member.revision is None:
         return True
+    if member.snapshot_match is ClusterMatch.DIFFERENT:
+        return False
     if member.revision < revision_of(snapshot) and _was_created_after(member, snapshot):
         return False
     cluster_id = None if assessment.is_talos else member.data_cluster_id  # Talos does not report etcd's cluster ID

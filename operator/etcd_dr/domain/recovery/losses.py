@@ -119,15 +119,9 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
     if later.unknown_reason:
         return Loss(text=f"all writes that are missing from {survivor.name}{later.message_suffix}")
     if later.at_least:
-        written_at = survivor.written_at
-        last_alive_at = assessment.last_alive_at
-        seconds = max(0.0, (last_alive_at - written_at).total_seconds()) if written_at and last_alive_at else None
-        return Loss(
-            seconds=seconds,
-            text=f"at least {format_count(later.at_least, 'revision')} that the cluster committed but {survivor.name} "
-            "never "
-            "applied",
-        )
+        revisions = format_count(later.at_least, "revision")
+        return Loss(text=f"at least {revisions} that the cluster committed but {survivor.name} never applied")
+
     missing = []
     if len(assessment.voters) > 1:
         missing.append(f"Any write that {survivor.name} had not yet applied is lost")
@@ -186,9 +180,13 @@ def last_possible_write_time(assessment: Assessment) -> datetime | None:
 
     Every acknowledged write is stored on a majority of the members. If enough members were inspected, at least one of
     them must have stored the last write. The result is then the newest modification time of their data, plus one second
-    to allow for the timestamp resolution.
+    to allow for the timestamp resolution. This reasoning fails if the members have lost writes.
     """
     voters = assessment.voters
+    revisions = [member.revision for member in voters if member.has_cluster_data]
+    highest = assessment.highest_observed_revision or 0
+    if assessment.regression is not None or all(revision is not None and revision < highest for revision in revisions):
+        return None
     write_times = [m.written_at + _clock_lag(m) for m in voters if m.has_cluster_data and m.written_at is not None]
     if not voters or len(write_times) < len(voters) - quorum_size(len(voters)) + 1:
         return None

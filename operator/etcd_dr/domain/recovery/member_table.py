@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.cluster import Member, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.members.cluster_view import ClusterView
+from etcd_dr.domain.members.cluster_view import ClusterView, status_of
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation
 from etcd_dr.domain.members.urls import same_host_port
 from etcd_dr.domain.recovery.assessment import (
@@ -90,7 +90,9 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
         has_cluster_data = data is not None and data.cluster_id is not None and data.cluster_id == cluster_id
         # An unmatched node counts as a voter only if the member list is missing or may be outdated.
         is_voter = not members or (view.members is None and has_cluster_data)
-        rows.append(_build_row(None, inspection, view, is_voter=is_voter))
+        row = _build_row(None, inspection, view, is_voter=is_voter)
+        is_learner = row.observation is not None and status_of(row.observation).is_learner
+        rows.append(replace(row, is_voter=False) if is_learner else row)
 
     if newest is not None:
         live_members = view.members.members if view.members else ()
@@ -112,10 +114,10 @@ def _raft_ignores_removed_members(view: ClusterView) -> bool:
 
 
 def _newest_database(inputs: AssessmentInput, view: ClusterView, cluster_id: int | None) -> DatabasePeek | None:
-    """Return the database with the highest applied index, or None if no database is ahead of the live members.
+    """Return the database with the highest applied index, or None if the live member list is at least as new.
 
     The live member list can be outdated. For example, if all other members are down, a removed member may keep running
-    and report its old member list.
+    and report its old member list. A learner responds, but does not report a member list.
     """
     databases = []
     for inspection in inputs.inspections:
@@ -128,7 +130,8 @@ def _newest_database(inputs: AssessmentInput, view: ClusterView, cluster_id: int
 
     newest = max(databases, key=_applied_index, default=None)
     live_index = max((status.raft_applied_index for _, status in view.statuses), default=0)
-    return newest if newest is not None and _applied_index(newest) > live_index else None
+    is_needed = newest is not None and (view.members is None or _applied_index(newest) > live_index)
+    return newest if is_needed else None
 
 
 def _applied_index(peek: DatabasePeek) -> int:

@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from etcd_dr.domain.cluster import MemberStatus, format_etcd_id, quorum_size
+from etcd_dr.domain.cluster import MemberStatus, format_etcd_id, parse_etcd_id, quorum_size
 from etcd_dr.domain.health.faults import FaultEvidence, fault_evidence, has_only_wal, is_disk_full, stale_peer_urls
 from etcd_dr.domain.health.log_causes import (
     Cause,
@@ -403,6 +403,8 @@ class _MemberEvaluator:
             self._mark_damaged(f"{location}: {data.damage or 'the WAL is missing'}")
         elif damage is not None:
             self._mark_damaged(_format_log_finding(damage))
+        elif wal_problem := _find_wal_problem(self._row):
+            self._mark_damaged(f"{location}: {wal_problem}")
         else:
             self._mark_down(state, data)
         if self._verdict is MemberVerdict.DAMAGED:
@@ -595,6 +597,40 @@ class _MemberEvaluator:
 
 def _format_log_finding(finding: LogFinding) -> str:
     return f"the etcd log reports that {finding.meaning}: {finding.line}"
+
+
+def _find_wal_problem(member: MemberAssessment) -> str:
+    """Return a reason if the WAL lacks entries that the database has applied, or an empty string.
+
+    If such a member starts at all, it votes as if it never had these entries, and skips new entries at their indexes.
+    """
+    wal = member.wal
+    peek = member.data.peek if member.data is not None else None
+    if wal is None or peek is None or wal.last_index >= (peek.consistent_index or 0):
+        return ""
+    cause = f" ({wal.problem})" if wal.problem else ""
+    return f"the WAL ends at index {wal.last_index}{cause}, but the database has applied index {peek.consistent_index}"
+
+
+def apply_recorded_fault(member: MemberAssessment, cluster: ClusterEvidence) -> MemberAssessment:
+    """Mark a member as damaged if an earlier recovery found a fault in the data that the member still has."""
+    fault = cluster.inputs.member_faults.get(member.name)
+    if fault is None or not member.has_cluster_data or parse_etcd_id(fault.cluster_id) != cluster.cluster_id:
+        return member
+    state = member.node_state.value
+    created_at = member.data.created_at if member.data is not None else None
+    if state is not None and created_at is not None and created_at > to_remote_time(state.clock, fault.found_at):
+        return member
+    if member.verdict is MemberVerdict.HEALTHY and (member.id in cluster.divergence.matching or not fault.is_certain):
+        return member
+    problem = "is damaged" if fault.is_certain else "may be damaged"
+    return replace(
+        member,
+        verdict=MemberVerdict.DAMAGED,
+        can_be_source=member.can_be_source and not fault.is_certain,
+        is_disputed=not fault.is_certain,
+        evidence=(*member.evidence, f"the member's data {problem}, because {fault.description}"),
+    )
 
 
 def _find_deleted_files(state: NodeReport | None) -> FaultEvidence | None:

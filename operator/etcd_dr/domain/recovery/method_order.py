@@ -1,7 +1,8 @@
 """Sort recovery candidates by how much data they preserve, with the recommended method first.
 
 If a cluster was bootstrapped again on empty disks, candidates that keep its data are ranked last regardless of their
-revision, because that data lacks all earlier writes.
+revision, because that data lacks all earlier writes. The same applies to data that does not match the newest snapshot
+or may be damaged. Methods that have already failed come after all others.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
+from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.snapshots.revision_bump import revision_of
@@ -20,17 +22,18 @@ def sort_candidates(candidates: Iterable[Candidate], situation: RecoverySituatio
         group = (
             not candidate.is_possible,
             not candidate.is_recommended,
+            bool(candidate.earlier_failure),
             candidate.way is not RecoveryMethod.RESERVE,
             not candidate.keeps_data,
         )
         if not candidate.is_possible or candidate.keeps_data:
             return group
-        return (*group, _uses_emptied_data(candidate, situation), -_preserved_revision(candidate, situation))
+        return (*group, _uses_doubtful_data(candidate, situation), -_preserved_revision(candidate, situation))
 
     return tuple(sorted(candidates, key=rank))
 
 
-def _uses_emptied_data(candidate: Candidate, situation: RecoverySituation) -> bool:
+def _uses_doubtful_data(candidate: Candidate, situation: RecoverySituation) -> bool:
     assessment = situation.assessment
     if candidate.way is RecoveryMethod.RESTORE:
         return any(
@@ -40,6 +43,8 @@ def _uses_emptied_data(candidate: Candidate, situation: RecoverySituation) -> bo
         )
     if candidate.way is RecoveryMethod.REBUILD:
         source = assessment.member(candidate.target)
+        if source.is_disputed or source.snapshot_match is ClusterMatch.DIFFERENT:
+            return True
         if source in assessment.foreign_members:
             return source.is_rebootstrapped
         if assessment.regression is not None and source.name in assessment.regression.survivors:

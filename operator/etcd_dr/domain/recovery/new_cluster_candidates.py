@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 
+from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
@@ -51,6 +53,8 @@ from etcd_dr.domain.recovery.losses import (
     with_missing_data,
 )
 from etcd_dr.domain.recovery.new_cluster import NewMembers, QuotaUsage, choose_new_members, quota_increase_steps
+from etcd_dr.domain.recovery.old_members import check_old_members
+from etcd_dr.domain.recovery.past_failures import PastRecovery, find_repeated_failure
 from etcd_dr.domain.recovery.source_choice import (
     LogReadResult,
     SnapshotChoice,
@@ -59,8 +63,10 @@ from etcd_dr.domain.recovery.source_choice import (
     choose_survivor,
     describe_unreadable_stores,
     format_restore_point_flags,
+    is_foreign,
     unreadable_member_notes,
 )
+from etcd_dr.domain.recovery.start_and_repair import start_candidate
 from etcd_dr.domain.recovery.versions import VersionCompatibility, check_restore_tools, check_version_compatibility
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.mass_deletion import has_only_plain_keys
@@ -80,6 +86,11 @@ _DISCARDS_STOPPED_CLUSTER = (
     "this method would discard all writes after the restore point. A majority of the members still have their data "
     "and only need to be started"
 )
+_DISCARDS_AFTER_FAILED_START = (
+    "this method would discard the current data on a majority of the members. They still have their data, but "
+    "starting them has failed"
+)
+_FOREIGN_SNAPSHOT_LOSS = Loss(text="possibly all data, because the snapshot is from another etcd cluster")
 _UNKNOWN_LOSS = Loss(text="unknown, because no data source is available")
 
 
@@ -97,7 +108,7 @@ class NewClusterCandidates:
     has_unreadable_data: bool
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class RecoverySituation:
     """The inputs for building recovery candidates. `tools` is None if the etcdutl versions were not checked."""
 
@@ -107,6 +118,7 @@ class RecoverySituation:
     tools: Sequence[EtcdVersion] | None = None
     quota_usage: Mapping[int, QuotaUsage] = field(default_factory=dict)
     log_result: LogReadResult | None = None
+    past_recoveries: Sequence[PastRecovery] = ()
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:
@@ -116,15 +128,15 @@ class RecoverySituation:
         rebootstrap = self.catalog.value.unresolved_reset if self.catalog.value else None
         return rebootstrap is not None and rebootstrap.lacks_data(snapshot)
 
-    @property
+    @cached_property
     def rates(self) -> RestoreRates:
         return RestoreRates.observed(self.snapshots, platform=self.assessment.platform)
 
-    @property
+    @cached_property
     def new_membership(self) -> NewMembers:
         return choose_new_members(self.assessment)
 
-    @property
+    @cached_property
     def rebuild_compatibility(self) -> VersionCompatibility:
         return check_version_compatibility(self.assessment, self.new_membership, None, allow_other_minor=True)
 
@@ -138,11 +150,26 @@ class RecoverySituation:
             return (
                 tools
                 + talos.check_new_cluster_preconditions(self.assessment, self.new_membership, source_bytes)
+                + check_old_members(self.assessment, stopped_nodes=self.new_membership.nodes)
                 + compatibility.preconditions
             )
         required_bytes = dict.fromkeys(self.new_membership.nodes, restored_size_bytes(source_bytes))
         disk_space = Preconditions("; ".join(find_disk_space_shortages(self.assessment, required_bytes)))
-        return self.new_membership.preconditions + compatibility.preconditions + tools + disk_space
+        membership = self.new_membership
+        old_members = check_old_members(self.assessment, stopped_nodes=membership.nodes)
+        return membership.preconditions + old_members + compatibility.preconditions + tools + disk_space
+
+    @property
+    def has_start_failed(self) -> bool:
+        """Whether the members could regain quorum in principle, but starting them has already failed."""
+        if (
+            self.assessment.quorum is not QuorumStatus.MAY_RETURN
+            or self.assessment.is_talos
+            or not self.past_recoveries
+        ):
+            return False
+        start = start_candidate(self.assessment, self.rates)
+        return bool(find_repeated_failure(start, self.assessment, self.past_recoveries))
 
     def estimate_seconds(self, *, source_seconds: float, plain_bytes: int, keys: int | None = None) -> float | None:
         """Estimate the recovery's duration, including `source_seconds` for fetching the data.
@@ -205,7 +232,7 @@ def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCand
         rebuild=_rebuild_candidate(situation, survivors, choice),
         restore=_restore_candidate(situation, choice, survivors),
         diverged_rebuilds=() if assessment.is_talos else tuple(_diverged_rebuild_candidates(situation)),
-        is_survivor_newer=_is_survivor_newer(survivors.survivor, choice),
+        is_survivor_newer=_is_survivor_newer(assessment, survivors.survivor, choice),
         has_unreadable_data=bool(survivors.unreadable_members),
     )
 
@@ -241,6 +268,8 @@ def _rebuild_candidate(
     loss = rebuild_loss(assessment, survivor, writes_missing_on(assessment, situation.snapshots, survivor))
     preconditions = old_cluster_preconditions + choice.preconditions
     regression = assessment.regression
+    if regression is None and situation.has_start_failed:
+        preconditions = _confirm_rebuild(situation.options, survivor, because=_DISCARDS_AFTER_FAILED_START)
     if regression is not None and survivor.name in regression.survivors:
         preconditions = _confirm_rebuild(situation.options, survivor, because=_DISCARDS_INCOMPLETE_DATA)
         loss = Loss(
@@ -309,10 +338,20 @@ def _candidate_from_member(
 def _diverged_rebuild_candidates(situation: RecoverySituation) -> Iterator[Candidate]:
     assessment = situation.assessment
     conflict = describe_histories(situation.assessment)
+
+    def preference(member: MemberAssessment) -> tuple[bool, bool, int]:
+        is_requested = member.name == situation.options.member
+        return is_requested, member.snapshot_match is not ClusterMatch.DIFFERENT, member.revision or 0
+
     best: dict[tuple[int | None, bool], MemberAssessment] = {}
     for member in diverged_members(assessment):
         current_best = best.get((member.data_cluster_id, member.is_rebootstrapped))
-        if member.node and (current_best is None or (member.revision or 0) > (current_best.revision or 0)):
+        is_unreadable = member.revision is None and member.data is not None and bool(member.data.damage)
+        if (
+            member.node
+            and not is_unreadable
+            and (current_best is None or preference(member) > preference(current_best))
+        ):
             best[member.data_cluster_id, member.is_rebootstrapped] = member
     for source in best.values():
         yield _candidate_from_member(
@@ -334,6 +373,9 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
     old_cluster_preconditions = _check_old_cluster(
         assessment, roll_back=options.roll_back, is_point_in_time=is_point_in_time
     )
+    if situation.has_start_failed and old_cluster_preconditions.obstacle:
+        confirmation = Preconditions.require_flags("--roll-back", _DISCARDS_AFTER_FAILED_START)
+        old_cluster_preconditions = NO_PRECONDITIONS if options.roll_back else confirmation
     if snapshot is None:
         return Candidate(
             way=RecoveryMethod.RESTORE,
@@ -434,6 +476,8 @@ def _discarded_changes(choice: SnapshotChoice, later: LaterWrites) -> DiscardedW
 def _restore_loss(situation: RecoverySituation, choice: SnapshotChoice, snapshot: Snapshot, later: LaterWrites) -> Loss:
     assessment = situation.assessment
     regression = situation.assessment.regression
+    if is_foreign(snapshot, assessment.known_cluster_ids):
+        return _FOREIGN_SNAPSHOT_LOSS
     if regression is not None and not situation.is_from_rebootstrapped_cluster(snapshot):
         return restore_loss_after_data_loss(assessment, regression, at=choice.at or snapshot.taken_at)
     if choice.log_result is None or choice.restore_point is None or choice.restore_point.at == snapshot.taken_at:
@@ -498,7 +542,9 @@ def _check_old_cluster(assessment: Assessment, *, roll_back: bool, is_point_in_t
             )
 
 
-def _is_survivor_newer(survivor: MemberAssessment | None, snapshot_choice: SnapshotChoice) -> bool:
+def _is_survivor_newer(
+    assessment: Assessment, survivor: MemberAssessment | None, snapshot_choice: SnapshotChoice
+) -> bool:
     """Return whether the surviving member's data is at least as recent as the restore point in the store.
 
     If the revision is unknown, as on Talos, the data is assumed to be newer, unless the member is down and its last
@@ -506,6 +552,8 @@ def _is_survivor_newer(survivor: MemberAssessment | None, snapshot_choice: Snaps
     """
     if survivor is None or snapshot_choice.revision is None or snapshot_choice.at is None:
         return survivor is not None
+    if snapshot_choice.snapshot is not None and is_foreign(snapshot_choice.snapshot, assessment.known_cluster_ids):
+        return True  # The revisions of two clusters cannot be compared.
     if survivor.revision is not None:
         return survivor.revision >= snapshot_choice.revision
     written_at = survivor.written_at

@@ -154,6 +154,11 @@ class Plan(RecoveryRecord):
     refused: tuple[Candidate, ...] = ()
     facts: PlanFacts
     highest_revision_seen: int | None = None
+    snapshot_hash: StoredHashKv | None = Field(
+        default=None,
+        exclude_if=lambda value: value is None,
+        description="the hash that the members' data must have at the revision of the newest snapshot",
+    )
     source: SourceChoice | None = None
     expected: ExpectedCluster | None = None
     steps: tuple[Step, ...]

@@ -6,6 +6,7 @@
   is a fresh bootstrap on empty disks.
 - A surviving member is preferred over a snapshot, unless the snapshot is newer. Creating a new cluster is not
   recommended while a member's data is unreadable, because that data may be the newest.
+- A method that has already failed in the same situation is not recommended (`domain/recovery/past_failures.py`).
 - Reattaching the volumes of deleted PVCs takes precedence over all other methods (`domain/recovery/volumes.py`).
 - Only the node operations are platform-specific.
 """
@@ -27,8 +28,12 @@ from etcd_dr.domain.recovery.candidate import (
 )
 from etcd_dr.domain.recovery.distribution_steps import ALARM_CAUSES, requires_node_changes, with_distribution_steps
 from etcd_dr.domain.recovery.follow_up import follow_up_tasks
-from etcd_dr.domain.recovery.histories import blocking_diverged_members, describe_histories
-from etcd_dr.domain.recovery.losses import with_missing_data
+from etcd_dr.domain.recovery.histories import (
+    blocking_diverged_members,
+    describe_histories,
+    diverged_members,
+    existing_cluster_loss,
+)
 from etcd_dr.domain.recovery.method_order import sort_candidates
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, expected_cluster, plan_new_cluster
 from etcd_dr.domain.recovery.new_cluster_candidates import (
@@ -36,8 +41,10 @@ from etcd_dr.domain.recovery.new_cluster_candidates import (
     RecoverySituation,
     build_new_cluster_candidates,
 )
+from etcd_dr.domain.recovery.past_failures import find_repeated_failure
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
+from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
 from etcd_dr.domain.recovery.replacement import (
     is_stray_member,
     plan_replacement,
@@ -54,7 +61,9 @@ from etcd_dr.domain.recovery.start_and_repair import (
 from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.recovery.steps import FenceWriters, ReplaceFiles, RestoreCompanions, SetDataAside, StartEtcd, Step
 from etcd_dr.domain.recovery.volumes import VolumeReservation, unsupported_reserve_candidate
+from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.snapshots.revision_bump import bump_for
+from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import NothingPossible, UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -93,19 +102,29 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
         candidates = [reserve, *candidates]
         if reserve.is_ready:
             recommended = reserve
-    marked = [c.model_copy(update={"is_recommended": True}) if c is recommended else c for c in candidates]
+    marked = [_with_recommendation(c, situation, is_recommended=c is recommended) for c in candidates]
     marked = [with_distribution_steps(candidate, assessment) for candidate in marked]
-    return sort_candidates((_with_regression_loss(candidate, assessment) for candidate in marked), situation)
+    return sort_candidates((_with_total_loss(candidate, assessment) for candidate in marked), situation)
 
 
-def _with_regression_loss(candidate: Candidate, assessment: Assessment) -> Candidate:
-    if assessment.regression is None or candidate.way not in (
-        RecoveryMethod.START,
-        RecoveryMethod.REPAIR,
-        RecoveryMethod.REPLACE,
-    ):
+def _with_recommendation(candidate: Candidate, situation: RecoverySituation, *, is_recommended: bool) -> Candidate:
+    failure = find_repeated_failure(candidate, situation.assessment, situation.past_recoveries)
+    if not failure:
+        return candidate.model_copy(update={"is_recommended": is_recommended})
+    warning = f"the {_method_label(candidate)} was already tried, and {failure}"
+    return candidate.model_copy(
+        update={
+            "earlier_failure": warning,
+            "warnings": (warning, *candidate.warnings),
+            "reasons": (warning, *candidate.reasons),
+        }
+    )
+
+
+def _with_total_loss(candidate: Candidate, assessment: Assessment) -> Candidate:
+    if candidate.way not in (RecoveryMethod.START, RecoveryMethod.REPAIR, RecoveryMethod.REPLACE):
         return candidate
-    return candidate.model_copy(update={"loss": with_missing_data(candidate.loss, assessment.regression)})
+    return candidate.model_copy(update={"loss": existing_cluster_loss(candidate.loss, assessment)})
 
 
 def _recommend(
@@ -279,6 +298,8 @@ def _method_label(candidate: Candidate) -> str:
 def _explain_no_recommendation(assessment: Assessment, candidates: Sequence[Candidate]) -> str:
     if assessment.access_problem or assessment.data_conflict:
         return assessment.access_problem or assessment.data_conflict
+    if failure := next((c.earlier_failure for c in candidates if c.earlier_failure), ""):
+        return hint(failure, "If you have fixed the cause, select that method explicitly.")
     if assessment.quorum is QuorumStatus.CANNOT_TELL:
         return f"it is unknown whether quorum is permanently lost; {assessment.reason}"
     if histories := describe_histories(assessment):
@@ -383,6 +404,7 @@ def build_plan(
             assessment, snapshot_id=candidate.target if candidate.way is RecoveryMethod.RESTORE else ""
         ),
         highest_revision_seen=assessment.highest_observed_revision,
+        snapshot_hash=_promised_snapshot_hash(situation, candidate),
         source=new_cluster.source if new_cluster else None,
         expected=new_cluster.expected if new_cluster else None,
         steps=tuple(steps),
@@ -405,6 +427,24 @@ def build_plan(
         statements=dict(assessment.declarations),
         trusted_unsigned=tuple(str(s.id) for s in situation.snapshots if not s.signature.is_acceptable),
     )
+
+
+def _promised_snapshot_hash(situation: RecoverySituation, candidate: Candidate) -> StoredHashKv | None:
+    """Return the hash of the newest snapshot if the members' data is expected to contain that snapshot.
+
+    Members that agree with each other can still be wrong, and a single survivor has no other member to compare with.
+    """
+    assessment = situation.assessment
+    if assessment.has_quorum or assessment.data_conflict or assessment.is_talos or assessment.cluster_id is None:
+        return None
+    if candidate.way is RecoveryMethod.REBUILD:
+        if assessment.member(candidate.target).verdict is MemberVerdict.FOREIGN:
+            return None
+    elif candidate.way not in (RecoveryMethod.START, RecoveryMethod.REPAIR) or diverged_members(assessment):
+        return None
+    snapshots = snapshots_for_cluster(situation.snapshots, [assessment.cluster_id])
+    consistency = snapshots[-1].newest_results.get(VerificationLevel.CONSISTENT) if snapshots else None
+    return snapshots[-1].manifest.database.hash_kv if consistency is not None and consistency.passed else None
 
 
 def _backup_advice(*, has_external_backups: bool, is_manual: bool) -> Iterator[str]:

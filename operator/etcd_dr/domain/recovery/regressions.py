@@ -5,8 +5,9 @@ Revision regressions:
 - Wiped members that start with their usual flags bootstrap an empty cluster with the old IDs. Quorum and existing
   database files therefore do not rule out data loss. Only a comparison with previously observed revisions can detect
   it.
-- Snapshots contain only committed writes. If a majority of members are behind a snapshot with the same cluster ID, they
-  are missing committed writes.
+- Snapshots, the change log and the members' databases contain only committed writes, and a majority has logged each
+  committed write. If the members that lack such a write can form a quorum, they have lost data. They could elect a
+  leader without that write, even if the member that has it is started too.
 - A member with a brand-new database has definitely lost its data (`domain/recovery/member_verdicts.py`). Any other
   database may have been restored intentionally, so the user decides whether to keep it.
 
@@ -27,13 +28,15 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
+from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
 from etcd_dr.domain.health.faults import has_only_wal
-from etcd_dr.domain.members.cluster_view import ClusterView
+from etcd_dr.domain.members.cluster_view import ClusterView, status_of
 from etcd_dr.domain.members.quorum import evaluate_quorum
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.platforms import get_platform
@@ -64,46 +67,147 @@ def find_revision_regression(evidence: AssessmentInput, assessment: Assessment) 
     """
     if assessment.cluster_id is None or assessment.quorum not in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN):
         return None
-    has_quorum = assessment.has_quorum
-    available = (
-        assessment.reachable_members if has_quorum else [m for m in assessment.voters if m.verdict.may_vote_again]
-    )
-    revisions = {m.name: m.revision for m in available if m.revision is not None}
-    needed = quorum_size(len(assessment.voters))
-    if not revisions or (not has_quorum and len(revisions) < needed):
-        return None
+    in_store = _find_regression_from_store(evidence, assessment, assessment.cluster_id)
+    in_members = _find_regression_from_members(assessment)
+    if in_store is None or in_members is None:
+        return in_store or in_members
+    stored_revision = _highest_stored_revision(evidence, assessment.cluster_id)
+    if not all(_lacks_stored(assessment.member(name), stored_revision) for name in in_members.survivors):
+        return in_members
+    return replace(in_store, survivors=in_members.survivors, emptied_members=in_members.emptied_members)
 
-    cluster_revision = max(revisions.values())
-    cluster_snapshots = snapshots_for_cluster(evidence.snapshots, assessment.known_cluster_ids)
-    same_id_snapshots = snapshots_for_cluster(cluster_snapshots, [assessment.cluster_id])
-    ahead = [s for s in same_id_snapshots if revision_of(s) > cluster_revision]
-    newest_member = next(m for m in available if m.revision == cluster_revision)
-    last_good = _last_snapshot_before_rebootstrap(evidence, newest_member, assessment.cluster_id)
-    if last_good or ahead:
-        missing = last_good or max(ahead, key=revision_of)
-        best = last_good or max(cluster_snapshots, key=revision_of)
-        log_point = highest_restore_point(
-            evidence.log.value, snapshots=evidence.snapshots, bases=(best,), now=evidence.at
-        )
-        flags = f"--at {format_rfc3339(log_point.at)}" if log_point is not None else f"--snapshot {best.id}"
-        return _regression_from_store(
-            newest_member, f"snapshot {missing.id}", revision_of(missing), flags, assessment=assessment
-        )
-    log_point = highest_restore_point(
+
+def highest_committed_revision(evidence: AssessmentInput, assessment: Assessment) -> int:
+    """Return the revision that the cluster must reach when it regains quorum, or 0 if it is not waiting for quorum."""
+    if assessment.cluster_id is None or assessment.quorum is not QuorumStatus.MAY_RETURN:
+        return 0
+    revisions = (member.revision or 0 for member in assessment.members if member.has_cluster_data)
+    return max([_highest_stored_revision(evidence, assessment.cluster_id), *revisions])
+
+
+@dataclass(frozen=True, slots=True)
+class _CommittedWrite:
+    """The position of a write that is known to be committed. Unknown values are None."""
+
+    revision: int | None
+    index: int | None = None
+    term: int | None = None
+
+
+def _lacks(member: MemberAssessment, write: _CommittedWrite) -> bool:
+    """Return whether a write is missing from both the member's database and its WAL.
+
+    The result is false if neither could be read. The verification after the start covers that case.
+    """
+    wal = member.wal
+    if member.revision is not None and write.revision is not None and member.revision >= write.revision:
+        return False
+    if wal is None:
+        return member.revision is not None and write.revision is not None
+    if write.index is None:
+        return (member.revision or INITIAL_REVISION) + wal.pending_writes < (write.revision or 0)
+    # Entries from an earlier term were never committed, even if they reach the same index.
+    has_stale_entries = wal.last_term is not None and write.term is not None and wal.last_term < write.term
+    return wal.last_index < write.index or has_stale_entries
+
+
+def _lacks_stored(member: MemberAssessment, revision: int) -> bool:
+    return member.snapshot_match is ClusterMatch.DIFFERENT or _lacks(member, _CommittedWrite(revision))
+
+
+def _available_members(assessment: Assessment) -> Sequence[MemberAssessment]:
+    if assessment.has_quorum:
+        return assessment.reachable_members
+    return [member for member in assessment.voters if member.verdict.may_vote_again]
+
+
+def _can_serve_alone(assessment: Assessment, members: Sequence[MemberAssessment]) -> bool:
+    """Return whether these available members determine the cluster's data, without any of the others."""
+    if assessment.has_quorum:
+        others = (member for member in assessment.reachable_members if member not in members)
+        return bool(members) and all(member.revision is None for member in others)
+    return len(members) >= quorum_size(len(assessment.voters))
+
+
+def _find_regression_from_members(assessment: Assessment) -> RevisionRegression | None:
+    members = [member for member in assessment.members if member.has_cluster_data]
+    if assessment.has_quorum:
+        return _find_regression_from_wal(assessment, members)
+    for holder in sorted(members, key=lambda member: (-(member.revision or 0), member.name)):
+        for write in _committed_writes(holder):
+            lacking = [member for member in _available_members(assessment) if _lacks(member, write)]
+            if _can_serve_alone(assessment, lacking):
+                survivors = [member for member in members if member.revision is not None and not _lacks(member, write)]
+                return _regression_from_members(holder, lacking, survivors)
+    return None
+
+
+def _find_regression_from_wal(assessment: Assessment, members: Sequence[MemberAssessment]) -> RevisionRegression | None:
+    """Compare a running cluster with the WALs of stopped members. If a database is ahead, its member is foreign."""
+    serving = assessment.reachable_members
+    statuses = [status_of(member.observation) for member in serving if member.observation is not None]
+    last_index = max((status.raft_index for status in statuses), default=None)
+    for member in members:
+        if last_index is not None and member.wal is not None and member.wal.commit_index > last_index:
+            return _regression_from_members(member, serving, ())
+    return None
+
+
+def _committed_writes(member: MemberAssessment) -> Iterator[_CommittedWrite]:
+    """Yield the newest committed write that the member's database shows, and the newest that its WAL shows."""
+    if member.revision is not None:
+        # A running member reports its current term, which can be later than the term of its last entry.
+        yield _CommittedWrite(member.revision, member.applied_index, None if member.is_live else member.raft_term)
+    if member.wal is not None:
+        yield _CommittedWrite(None, member.wal.commit_index)
+
+
+def _find_regression_from_store(
+    evidence: AssessmentInput, assessment: Assessment, cluster_id: int
+) -> RevisionRegression | None:
+    available = _available_members(assessment)
+
+    def find_lacking(revision: int) -> list[MemberAssessment]:
+        lacking = [member for member in available if _lacks_stored(member, revision)]
+        return lacking if _can_serve_alone(assessment, lacking) else []
+
+    def describe(members: Sequence[MemberAssessment], missing: Snapshot, *, best: Snapshot) -> RevisionRegression:
+        point = highest_restore_point(evidence.log.value, snapshots=evidence.snapshots, bases=(best,), now=evidence.at)
+        flags = f"--at {format_rfc3339(point.at)}" if point is not None else f"--snapshot {best.id}"
+        stored = f"snapshot {missing.id}"
+        return _regression_from_store(_newest(members), stored, revision_of(missing), flags, assessment=assessment)
+
+    with_revision = [member for member in available if member.revision is not None]
+    if _can_serve_alone(assessment, with_revision) and (
+        last_good := _last_snapshot_before_rebootstrap(evidence, _newest(with_revision), cluster_id)
+    ):
+        return describe(with_revision, last_good, best=last_good)
+
+    same_id_snapshots = snapshots_for_cluster(evidence.snapshots, [cluster_id])
+    highest = max(same_id_snapshots, key=revision_of, default=None)
+    if highest is not None and (lacking := find_lacking(revision_of(highest))):
+        best = max(snapshots_for_cluster(evidence.snapshots, assessment.known_cluster_ids), key=revision_of)
+        return describe(lacking, highest, best=best)
+
+    point = highest_restore_point(
         evidence.log.value, snapshots=evidence.snapshots, bases=same_id_snapshots, now=evidence.at
     )
-    # This check requires quorum, because a stopped member may have its latest changes only in its WAL.
-    if has_quorum and log_point is not None and (revision := log_point.revision or 0) > cluster_revision:
-        stored = f"the change log up to {format_rfc3339(log_point.at)}"
-        flags = f"--at {format_rfc3339(log_point.at)}"
-        return _regression_from_store(newest_member, stored, revision, flags, assessment=assessment)
-    lagging = [m for m in available if m.revision is not None and 2 * m.revision < cluster_revision]
-    # Normal replication lag never reaches half of all revisions. If one member applied an entry, a majority must have
-    # logged it.
-    if not has_quorum and len(lagging) > len(assessment.voters) - needed:
-        survivors = [m for m in available if m.revision is not None and m not in lagging]
-        return _regression_from_members(newest_member, lagging, survivors)
-    return None
+    if point is None or not (lacking := find_lacking(point.revision or 0)):
+        return None
+    at = format_rfc3339(point.at)
+    return _regression_from_store(
+        _newest(lacking), f"the change log up to {at}", point.revision or 0, f"--at {at}", assessment=assessment
+    )
+
+
+def _newest(members: Sequence[MemberAssessment]) -> MemberAssessment:
+    return max(members, key=lambda member: member.revision or 0)
+
+
+def _highest_stored_revision(evidence: AssessmentInput, cluster_id: int) -> int:
+    snapshots = snapshots_for_cluster(evidence.snapshots, [cluster_id])
+    point = highest_restore_point(evidence.log.value, snapshots=evidence.snapshots, bases=snapshots, now=evidence.at)
+    return max([0 if point is None else point.revision or 0, *map(revision_of, snapshots)])
 
 
 def _last_snapshot_before_rebootstrap(
@@ -115,6 +219,9 @@ def _last_snapshot_before_rebootstrap(
         return None
     revision = newest_member.revision or 0
     entries = newest_member.applied_index
+    if (wal := newest_member.wal) is not None and wal.pending_writes:
+        revision += wal.pending_writes
+        entries = wal.last_index
     rebootstrap = catalog.unresolved_reset
     return (
         last_verified
@@ -136,33 +243,41 @@ def _regression_from_store(
             "If a Released volume still has the data, use --method reserve to reserve that volume for its original "
             "PVC. If a member still has the data, use --method rebuild to rebuild the cluster from that member."
         )
+    cause = "The cluster was bootstrapped again with empty data, or restored outside etcd-dr."
+    if assessment.is_store_unrelated:
+        cause = (
+            "Either the store belongs to another cluster, or this cluster was created again on new machines. Check "
+            "the store location and the cluster name first."
+        )
+        flags += " --foreign-snapshot"
     return RevisionRegression(
         f"the cluster (revision {newest_member.revision}) is missing the data in {stored} (revision {revision})",
         loss_description=f"the cluster is already missing the data in {stored} (revision {revision}), and this method "
         "does not "
         "restore it",
         new_revisions=_written_since_start(newest_member),
-        advice=hint("The cluster was bootstrapped again with empty data, or restored outside etcd-dr.", advice),
+        advice=hint(cause, advice),
         command=f"etcd-dr recover plan --roll-back {flags}",
     )
 
 
 def _regression_from_members(
-    newest_member: MemberAssessment, lagging: Sequence[MemberAssessment], survivors: Sequence[MemberAssessment]
+    holder: MemberAssessment, lacking: Sequence[MemberAssessment], survivors: Sequence[MemberAssessment]
 ) -> RevisionRegression:
-    revisions = ", ".join(f"{member.name}: {member.revision}" for member in lagging)
+    revisions = ", ".join(f"{member.name}: {member.revision or 'unknown'}" for member in lacking)
+    position = f"revision {holder.revision}" if holder in survivors else "in its WAL"
+    can_rebuild = holder in survivors and holder.can_be_source
     return RevisionRegression(
-        f"a majority of the members ({revisions}) are missing data that {newest_member.name} has (revision "
-        f"{newest_member.revision})",
-        loss_description=f"all data that exists only on {newest_member.name} (revision {newest_member.revision})",
-        new_revisions=max(map(_written_since_start, lagging)),
+        f"a majority of the members ({revisions}) are missing data that {holder.name} has ({position})",
+        loss_description=f"all data that exists only on {holder.name} ({position})",
+        new_revisions=max(map(_written_since_start, lacking)),
         advice=hint(
-            "Those members were bootstrapped again with empty data, or restored outside etcd-dr.",
-            f"If you start them, the cluster continues without the data on {newest_member.name}.",
-            f"To keep the data on {newest_member.name}, use --method rebuild --member {newest_member.name}.",
+            "Those members were bootstrapped again with empty data, or continue from an old copy of their data.",
+            f"If you start them, the cluster continues without the data on {holder.name}.",
+            f"To keep the data on {holder.name}, use --method rebuild --member {holder.name}." if can_rebuild else "",
         ),
         survivors=tuple(member.name for member in survivors),
-        emptied_members=tuple(member.name for member in lagging),
+        emptied_members=tuple(member.name for member in lacking),
     )
 
 
@@ -194,6 +309,12 @@ def find_history_conflict(evidence: AssessmentInput, assessment: Assessment) -> 
         )
 
     for member in sources:
+        if member.snapshot_match is ClusterMatch.DIFFERENT:
+            return hint(
+                f"cannot determine whether {member.name} or the store has the data that you need",
+                f"The data on {member.name} (revision {member.revision}) and the newest snapshot have different writes "
+                "at the same revisions, so their revisions cannot be compared.",
+            )
         is_bumped = assessment.revisions_between(member.revision, stored_revision) is None
         if (
             (member.revision or 0) < stored_revision

@@ -478,7 +478,7 @@ def _is_usable_source(member: MemberAssessment) -> bool:
     return member.verdict is not MemberVerdict.LEARNER or version is None or version.learner_serves_snapshots
 
 
-def _survivor_sort_key(member: MemberAssessment, *, has_applied_index: bool) -> tuple[int, int, int, bool, str]:
+def _survivor_sort_key(member: MemberAssessment, *, has_applied_index: bool) -> tuple[bool, int, int, int, bool, str]:
     """Return a sort key that puts the member with the newest data first.
 
     If two members have equally recent data, a responding member is preferred, because it can stream a snapshot that
@@ -486,7 +486,7 @@ def _survivor_sort_key(member: MemberAssessment, *, has_applied_index: bool) -> 
     """
     index = (member.applied_index or 0) if has_applied_index else 0
     term = (member.raft_term or 0) if has_applied_index else 0
-    return (-index, -term, -(member.revision or 0), not member.verdict.is_reachable, member.name)
+    return (member.is_disputed, -index, -term, -(member.revision or 0), not member.verdict.is_reachable, member.name)
 
 
 def _format_raft_position(member: MemberAssessment) -> str:

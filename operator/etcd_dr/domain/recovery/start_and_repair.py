@@ -4,8 +4,9 @@
   step is added first.
 - An alarm is disarmed only after its cause is fixed, because etcd would otherwise raise it again. If the database has
   reached its quota, space is freed first on the running members and then on the newly started members.
-- Without quorum, a voter that restarted on an empty disk is stopped before the other members start. It has lost
-  acknowledged writes, so its vote could elect a lagging leader and discard committed data.
+- Without quorum, members that run with empty or foreign data are stopped before the other members start. Their votes
+  could elect a leader that lacks committed writes, and a foreign member may be serving as a second cluster.
+- A member that has writes that a majority has lost is not started with that majority, so that its data stays intact.
 - Unstarted members join last, one at a time, because concurrent joins deadlock.
 - If a member's address changes, it can still reach its peers, but they cannot reach it. Updating the member list
   requires quorum, so a new cluster is needed if all addresses have changed (`domain/recovery/assessment.py`).
@@ -28,6 +29,7 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, Mem
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod
 from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
+from etcd_dr.domain.recovery.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.plan import api_server_nodes
 from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.step_list import KUBELET_BACKOFF_REASON, StepList
@@ -40,9 +42,9 @@ FALSE_ALARM_REASON = (
     "(etcd-io/etcd#18274)"
 )
 IMMEDIATE_SNAPSHOT_REASON = "the recovered data should be backed up immediately"
-_STOP_WIPED_VOTER_REASON = (
-    "this member has lost its data, so etcd-dr stops it to keep it from voting. The member can rejoin after the "
-    "other members regain quorum"
+_STOP_REASON = (
+    "this member does not have the cluster's data, so it must not vote or serve clients. The member can rejoin after "
+    "the other members regain quorum"
 )
 _START_DEADLINE_SECONDS = 180.0
 _COMPACTION_LOSS = Loss(
@@ -114,12 +116,8 @@ def start_candidate(assessment: Assessment, rates: RestoreRates) -> Candidate:
         expected_seconds=rates.serve_seconds(keys=None),
         effects=(
             *(
-                NodeEffect(
-                    node=m.node,
-                    effect="stop etcd to keep this member from voting, because it has lost its data. It can rejoin "
-                    "after the other members regain quorum",
-                )
-                for m in _running_wiped_voters(assessment)
+                NodeEffect(node=m.node, effect=f"stop etcd, because {_STOP_REASON}")
+                for m in _members_to_stop(assessment)
             ),
             *(NodeEffect(node=m.node, effect=_start_effect(assessment, m)) for m in members),
         ),
@@ -171,10 +169,15 @@ def _first_start_instruction(assessment: Assessment, member: MemberAssessment, *
     )
 
 
-def _running_wiped_voters(assessment: Assessment) -> list[MemberAssessment]:
+def _members_to_stop(assessment: Assessment) -> list[MemberAssessment]:
     if assessment.has_quorum:
         return []
-    return [m for m in assessment.voters if m.node and m.verdict is MemberVerdict.WIPED and m.is_unresponsive]
+    without_data = (MemberVerdict.WIPED, MemberVerdict.FOREIGN)
+    return [m for m in assessment.voters if m.verdict in without_data and m.is_running]
+
+
+def _describe_stop_obstacle(assessment: Assessment) -> str:
+    return describe_unstoppable_members([member for member in _members_to_stop(assessment) if member.launch is None])
 
 
 def startable_members(assessment: Assessment, *, fixed_cause: Cause = Cause.NONE) -> list[MemberAssessment]:
@@ -188,7 +191,10 @@ def startable_members(assessment: Assessment, *, fixed_cause: Cause = Cause.NONE
         is_unblocked = member.cause is fixed_cause if requires_repair else member.launch is not None
         return member.verdict is MemberVerdict.DOWN and is_unblocked
 
-    return [member for member in assessment.members if member.node and can_start(member)]
+    survivors = assessment.regression.survivors if assessment.regression is not None else ()
+    return [
+        member for member in assessment.members if member.node and member.name not in survivors and can_start(member)
+    ]
 
 
 def _requires_manual_fix(cause: Cause) -> bool:
@@ -228,8 +234,8 @@ def _start_effect(assessment: Assessment, member: MemberAssessment) -> str:
 def _check_start_preconditions(
     assessment: Assessment, members: Sequence[MemberAssessment], manually_started: Sequence[MemberAssessment]
 ) -> Preconditions:
-    if assessment.access_problem:
-        return Preconditions(assessment.access_problem)
+    if obstacle := assessment.access_problem or _describe_stop_obstacle(assessment):
+        return Preconditions(obstacle)
     needs_repair = _members_needing_manual_fix(assessment)
     unknown = [m for m in assessment.voters if m.verdict is MemberVerdict.UNKNOWN]
     uninspected = [m for m in unknown if m.node_state.value is None]
@@ -378,7 +384,7 @@ def _manual_repairs(assessment: Assessment) -> Iterator[Candidate]:
     voters = assessment.voters
     available = sum(m.verdict.may_vote_again for m in voters)
     needed = quorum_size(len(voters))
-    obstacle = assessment.access_problem
+    obstacle = assessment.access_problem or _describe_stop_obstacle(assessment)
     if not obstacle and not assessment.has_quorum and available < needed:
         obstacle = (
             f"{available} of {format_count(len(voters), 'voting member')} would be running after the repair, but "
@@ -430,9 +436,7 @@ def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
     if cause is Cause.FALSE_CORRUPT:
         plan.disarm(("CORRUPT",), through=assessment.reachable_members, why=FALSE_ALARM_REASON)
     plan.add_manual_steps(candidate.manual_steps)
-    plan.add_on_nodes(
-        steps.StopEtcd, [member.node for member in _running_wiped_voters(assessment)], why=_STOP_WIPED_VOTER_REASON
-    )
+    plan.add_on_nodes(steps.StopEtcd, [member.node for member in _members_to_stop(assessment)], why=_STOP_REASON)
     plan.start_phase()
     started = startable_members(assessment, fixed_cause=cause) if assessment.server is None else []
     added = [m for m in started if m.verdict is MemberVerdict.NEVER_STARTED]

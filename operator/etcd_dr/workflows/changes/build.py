@@ -58,7 +58,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import FileSink, ScratchSpace, atomic_file
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.replay import ChangeReplay
-from etcd_dr.workflows.transfer import read_plain
+from etcd_dr.workflows.transfer import OnDamage, read_plain
 
 if TYPE_CHECKING:
     from hashlib import _Hash as Hash
@@ -149,6 +149,7 @@ def fetch_restore_point(
     known: Sequence[Snapshot] = (),
     history: HistoryRetention = DEFAULT_HISTORY,
     with_digest: bool = False,
+    on_damage: OnDamage | None = None,
 ) -> RestorePointFile:
     """Build a restore point's database, and write it to `destination` with mode 0600.
 
@@ -174,6 +175,7 @@ def fetch_restore_point(
             phase_name="fetching",
             skip_plain_digest=is_examined,
             restart=part.clear,
+            on_damage=on_damage,
         )
         built = _apply_changes(
             restore_point, part.path, pending, context, known=known, history=history, on_written=part.flush_ahead

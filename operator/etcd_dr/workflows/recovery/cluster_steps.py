@@ -42,6 +42,14 @@ from etcd_dr.workflows.recovery.data_directories import predicted_hash
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, ResultT
 from etcd_dr.workflows.recovery.member_steps import RETRYABLE_MEMBERSHIP_REASONS, open_member
 from etcd_dr.workflows.recovery.node_steps import etcd_exited_error, inspect_if_exited
+from etcd_dr.workflows.recovery.promises import (
+    ReportedHash,
+    check_members_agree,
+    check_no_second_cluster,
+    check_revision,
+    check_snapshot_hash,
+    promised_snapshot_hash,
+)
 from etcd_dr.workflows.recovery.registration import register_cluster_id
 from etcd_dr.workflows.recovery.source_data import reverted_password_hint, save_snapshot
 from etcd_dr.workflows.recovery.talos_steps import inspect_talos_node
@@ -353,9 +361,9 @@ def _check_member_list(
 def verify_cluster(step: steps.VerifyCluster, execution: RecoveryExecution) -> StepFacts:
     """Verify the recovered cluster, and raise VerificationFailed if a check fails.
 
-    1. All members must be voters, and must report the same member list and leader.
+    1. All members must be voters, and must report the same member list and leader. No old cluster may be serving.
     2. All members must report the same HashKV for the same revision. If data was restored, the hash must also match the
-       predicted hash.
+       predicted hash. Otherwise, the members' history must contain the newest snapshot.
     3. The revision must be at least the highest previously observed revision, and there must be no alarms.
     4. A test key is written through each member, read through another member and deleted. This check runs last because
        it changes the hash.
@@ -364,6 +372,7 @@ def verify_cluster(step: steps.VerifyCluster, execution: RecoveryExecution) -> S
     skipped checks.
     """
     membership = execution.retry(partial(_check_agreement, step, execution, set()), seconds=_AGREEMENT_TIMEOUT_SECONDS)
+    check_no_second_cluster(step.contact_points, execution)
     etcd_execution = execution.using_etcd_api()
     if etcd_execution is None:
         return membership | _compare_snapshots(step, execution)
@@ -427,7 +436,10 @@ def _compare_live(step: steps.VerifyCluster, execution: RecoveryExecution, endpo
     hashes = execution.retry(
         lambda: _read_hashes(member_ids, execution, revision=predicted.revision if predicted else None)
     )
-    facts = _compare_hashes(hashes, predicted, execution)
+    if execution.plan.expected is None:
+        _compare_with_snapshot(member_ids, next(iter(hashes.values())), execution)
+    reported = [ReportedHash(endpoint, hash_kv, member_ids[endpoint]) for endpoint, hash_kv in hashes.items()]
+    facts = _compare_hashes(reported, predicted, execution)
 
     def read_revision_and_alarms() -> tuple[int, Sequence[Alarm]]:
         with execution.member(endpoints[0]) as member:
@@ -435,10 +447,23 @@ def _compare_live(step: steps.VerifyCluster, execution: RecoveryExecution, endpo
             return revision, member.alarms(deadline=execution.limits.change_deadline)
 
     revision, alarms = execution.retry(read_revision_and_alarms)
-    _check_revision(revision, step, execution)
+    check_revision(revision, step, execution.plan)
     _check_alarms(alarms, execution)
     written_at = execution.retry(lambda: _write_and_read(endpoints, execution))
     return facts | {"current_revision": revision, "written_at_revision": written_at}
+
+
+def _compare_with_snapshot(member_ids: Mapping[str, int], current: HashKv, execution: RecoveryExecution) -> None:
+    promised = promised_snapshot_hash(execution.plan)
+    if promised is None or current.compact_revision != promised.compact_revision:
+        return
+
+    def read_hash(endpoint: str) -> ReportedHash:
+        member_id = member_ids[endpoint]
+        return ReportedHash(endpoint, _read_hash(endpoint, member_id, execution, revision=promised.revision), member_id)
+
+    hashes = execution.retry(lambda: _query_concurrently(read_hash, list(member_ids)))
+    check_snapshot_hash(list(hashes.values()), execution.plan)
 
 
 def _identify_members(
@@ -524,7 +549,7 @@ def _compare_snapshots(step: steps.VerifyCluster, execution: RecoveryExecution) 
     try:
         statuses = {name: _save_node_snapshot(name, path, execution) for name, path in paths.items()}
         revision = min(status.current_revision for status in statuses.values())
-        _check_revision(revision, step, execution)
+        check_revision(revision, step, execution.plan)
         facts = {"current_revision": revision} | _compare_snapshot_hashes(paths, statuses, execution)
     finally:
         execution.workspace.discard(execution.workspace.directory / "verify")
@@ -565,7 +590,7 @@ def _compare_snapshot_hashes(
             "hash": None,
             "not_compared": f"the members' data could not be compared ({error.message}); {_WRITE_TEST_SKIPPED}",
         }
-    facts = _compare_hashes(hashes, predicted, execution)
+    facts = _compare_hashes([ReportedHash(name, hash_kv) for name, hash_kv in hashes.items()], predicted, execution)
     if predicted is not None and not facts["is_as_predicted"]:
         return facts | {
             "not_compared": (
@@ -576,19 +601,12 @@ def _compare_snapshot_hashes(
     return facts | {"not_compared": _WRITE_TEST_SKIPPED}
 
 
-def _compare_hashes(hashes: Mapping[str, HashKv], predicted: HashKv | None, execution: RecoveryExecution) -> StepFacts:
-    actual = next(iter(hashes.values()))
+def _compare_hashes(
+    hashes: Sequence[ReportedHash], predicted: HashKv | None, execution: RecoveryExecution
+) -> StepFacts:
+    check_members_agree(hashes, execution.plan)
+    actual = hashes[0].hash_kv
     is_comparable = predicted is not None and actual.is_comparable_with(predicted)
-    if len({hash_kv.hash for hash_kv in hashes.values()}) != 1:
-        details = ", ".join(f"{address} {hash_kv.hash}" for address, hash_kv in hashes.items())
-        raise VerificationFailed(
-            f"the members have different data hashes: {details}",
-            subject=execution.plan.cluster,
-            next_step=hint(
-                "Do not allow any client to write to the cluster. Check the recovery journal:",
-                ShellCommand("etcd-dr recover status"),
-            ),
-        )
     if predicted is not None and is_comparable and actual.hash != predicted.hash:
         raise VerificationFailed(
             f"the members' hash at revision {actual.revision} is {actual.hash}, but {predicted.hash} was expected",
@@ -605,15 +623,6 @@ def _compare_hashes(hashes: Mapping[str, HashKv], predicted: HashKv | None, exec
         "compact_revision": actual.compact_revision,
         "is_as_predicted": True if is_comparable else None,
     }
-
-
-def _check_revision(revision: int, step: steps.VerifyCluster, execution: RecoveryExecution) -> None:
-    if revision < step.lowest_revision:
-        raise VerificationFailed(
-            f"revision {revision} is lower than the previously seen revision {step.lowest_revision}, so watchers "
-            "would miss events",
-            subject=execution.plan.cluster,
-        )
 
 
 def _check_alarms(alarms: Sequence[Alarm], execution: RecoveryExecution) -> None:

@@ -18,6 +18,7 @@ from itertools import groupby
 from typing import Any
 
 from etcd_dr.domain.recovery.journal import EntryKind, StepFacts
+from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.steps import (
     AwaitMembersStep,
     BuildData,
@@ -233,8 +234,13 @@ def _run_step(step: Step, execution: RecoveryExecution, *, undo: bool) -> EtcdDr
     except EtcdDrError as error:
         failure = source_data.with_password_hint(error, execution)
         seconds = clock.monotonic() - started_at
+        faults: StepFacts = {fault.value: failure.context[fault] for fault in DataFault if fault in failure.context}
         recorder.write(
-            EntryKind.FAILED, step=step, detail=str(failure), seconds=seconds, facts={"error_code": failure.code}
+            EntryKind.FAILED,
+            step=step,
+            detail=str(failure),
+            seconds=seconds,
+            facts={"error_code": failure.code, **faults},
         )
         return failure
     recorder.write(done, step=step, seconds=clock.monotonic() - started_at, facts=facts)
@@ -263,10 +269,18 @@ def _step_failed_error(
             "If the store remains unavailable, continue without it:",
             ShellCommand(f"etcd-dr recover resume {execution.recovery_id} --without-store"),
         )
+    if any(fault in error.context for fault in DataFault):  # Resuming would find the same fault again.
+        advice = hint(
+            "Abort this recovery, then create a new plan. The new plan takes this failure into account:",
+            ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
+            ShellCommand("etcd-dr recover plan"),
+        )
+    else:
+        advice = hint(advice, _resume_or_abort_hint(execution, undo=undo))
     return StepFailed(
         f"step {step.id} failed{node_suffix}{others_suffix}: {error}",
         subject=f"recovery {execution.recovery_id}",
-        next_step=hint(advice, _resume_or_abort_hint(execution, undo=undo)),
+        next_step=advice,
         context={
             "step": step.id,
             "node": step.node or None,

@@ -4,6 +4,7 @@
 - If a leader election is in progress, the assessment waits for it to finish, to avoid recommending the wrong method.
 - If the store or an unreachable member appears to have newer data than the running cluster, the members are queried
   again, because a concurrent write could explain the difference.
+- The members' files are read a second time, to compare their data (`member_data.py`).
 - Computing a database hash blocks a member. Hashes are therefore requested only if the database is small, the cluster
   has no quorum, or there are signs that the members have diverged.
 """
@@ -45,6 +46,7 @@ from etcd_dr.domain.recovery.candidate import (
 from etcd_dr.domain.recovery.divergence import plan_hash_request
 from etcd_dr.domain.recovery.new_cluster import quota_usage_by_member
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
+from etcd_dr.domain.recovery.past_failures import PastRecovery, find_member_faults, with_recorded_damage
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.planner import build_plan, choose_candidate, propose_candidates
 from etcd_dr.domain.recovery.regressions import is_store_ahead, is_unresponsive_member_ahead
@@ -68,6 +70,8 @@ from etcd_dr.workflows.lanes import Lanes
 from etcd_dr.workflows.markers import read_combined_marker
 from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
+from etcd_dr.workflows.recovery.member_data import read_member_data
+from etcd_dr.workflows.recovery.past_recoveries import JournalSource, read_past_recoveries
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 ValueT = TypeVar("ValueT")
@@ -102,12 +106,14 @@ class AssessPorts:
     pause: Pause | None = None
     limits: SnapshotLimits = field(default_factory=SnapshotLimits)
     server: DistributionServer | None = None
+    journals: Sequence[JournalSource] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class AssessmentResult:
     assessment: Assessment
     gathered: AssessmentInput
+    past_recoveries: Sequence[PastRecovery] = ()
 
     @property
     def catalog(self) -> ProbeResult[Catalog]:
@@ -166,6 +172,13 @@ def assess_cluster(
     wait_for_log = query_store("change log", read_change_log)
     wait_for_catalog = query_store("catalogue", read_catalog)
 
+    wait_for_recoveries = _start_query(
+        tasks,
+        "journals",
+        partial(read_past_recoveries, ports.journals, now=clock.now()),
+        timeout_failure=timeout_failure,
+        until=started_at + _STORE_TIMEOUT_SECONDS,
+    )
     observation = _observe(ports)
     inspected_nodes = tuple(NodeInspection(node.name, node.location, wait()) for node, wait in node_queries)
     marker = wait_for_marker()
@@ -175,8 +188,10 @@ def assess_cluster(
     if archive is not None and any(store.availability.is_foreign for store in archive.copies):
         # Only the catalog reveals some stores of other clusters, so the first result may include their change logs.
         log = query_store("own change log", read_change_log)()
-    if catalog.value is not None:
-        catalog = replace(catalog, value=apply_trust(catalog.value))
+    past_recoveries = wait_for_recoveries().value or ()
+    if catalog.value is not None and archive is not None:
+        trusted = apply_trust(catalog.value)
+        catalog = replace(catalog, value=with_recorded_damage(trusted, past_recoveries, store_urls=archive.root_urls))
 
     known_ids = marker.value or ()
     stored = catalog.value.snapshots if catalog.value else ()
@@ -204,8 +219,14 @@ def assess_cluster(
         log=log,
         server=ports.server,
         is_observed_last=must_observe_again,
+        member_faults=find_member_faults(past_recoveries),
     )
-    return AssessmentResult(assess(gathered), gathered)
+    assessment = assess(gathered)
+    inspections = read_member_data(control_plane, gathered, assessment) if control_plane is not None else ()
+    if inspections != gathered.inspections:
+        gathered = replace(gathered, inspections=inspections)
+        assessment = assess(gathered)
+    return AssessmentResult(assessment, gathered, past_recoveries)
 
 
 def _start_query(
@@ -339,7 +360,9 @@ def propose_recovery(
     """
     database_usage = quota_usage_by_member(result.gathered.observation)
     return propose_candidates(
-        RecoverySituation(result.assessment, result.catalog, options, tools, database_usage, log_reading)
+        RecoverySituation(
+            result.assessment, result.catalog, options, tools, database_usage, log_reading, result.past_recoveries
+        )
     )
 
 

@@ -14,7 +14,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -31,6 +33,7 @@ from etcd_dr.domain.nodes.talos import DATABASE_FILE
 from etcd_dr.domain.records import parse_record
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
@@ -41,8 +44,10 @@ from etcd_dr.errors import (
     EtcdDrError,
     EtcdError,
     NodeError,
+    ObjectMissing,
     RecoveryError,
     SnapshotDamaged,
+    StoreError,
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import TalosAdmin, TalosNode
@@ -54,9 +59,11 @@ from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.fallback import try_each_store
 from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.promises import promised_snapshot_hash
 from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.commit import record_with_snapshot
 from etcd_dr.workflows.snapshots.expectations import evaluate_login, find_user, read_users
-from etcd_dr.workflows.transfer import fetch_snapshot, receive_stream
+from etcd_dr.workflows.transfer import OnDamage, ReadBackResult, fetch_snapshot, receive_stream
 
 
 def source_file(execution: RecoveryExecution) -> Path:
@@ -75,10 +82,41 @@ def fetch_from_store(step: FetchSnapshot, execution: RecoveryExecution) -> StepF
     # The plan budgets disk space for one database per member, so skip the early copies if any directory is already
     # built.
     has_disk_space = not execution.workspace.names(execution.workspace.directory / "built")
+    manifest = read_source_manifest(step, execution)
+    damage = _DamageRecorder(manifest, execution)
     with execution.workspace.open_download(early_copies=early_copy_paths(execution) if has_disk_space else ()) as files:
-        if step.moment is not None:
-            return _fetch_restore_point(step, step.moment, execution, files)
-        return _fetch_snapshot(step, execution, files)
+        download = _Download(manifest, files, damage.record)
+        try:
+            if step.moment is not None:
+                return _fetch_restore_point(step, step.moment, execution, download)
+            return _fetch_snapshot(step, execution, download)
+        except (SnapshotDamaged, ObjectMissing) as error:
+            # With a change log, the error may concern the log instead of the snapshot.
+            store_urls = damage.store_urls if step.moment is not None else execution.archive().root_urls
+            error.context = {**error.context, **DataFault.DAMAGED_STORES.record(store_urls)}
+            raise
+
+
+@dataclass(frozen=True, slots=True)
+class _Download:
+    manifest: Manifest
+    files: FileSink
+    on_damage: OnDamage
+
+
+@dataclass(frozen=True, slots=True)
+class _DamageRecorder:
+    """Marks a snapshot as damaged in each store that returns bad data, so that no command relies on that copy."""
+
+    manifest: Manifest
+    execution: RecoveryExecution
+    store_urls: set[str] = field(default_factory=set)
+
+    def record(self, store: Archive, result: ReadBackResult) -> None:
+        self.store_urls.update(store.without_copies.root_urls)
+        if not self.execution.ports.without_store:
+            with suppress(StoreError):  # If the step fails, the journal records the damage too.
+                record_with_snapshot(store, self.manifest, result.to_verification(at=store.context.clock.now()))
 
 
 def early_copy_paths(execution: RecoveryExecution) -> list[Path]:
@@ -92,13 +130,19 @@ def early_copy_paths(execution: RecoveryExecution) -> list[Path]:
     return [execution.workspace.path("source", f"copy-{number}.db") for number in range(1, count)]
 
 
-def _fetch_snapshot(step: FetchSnapshot, execution: RecoveryExecution, files: FileSink) -> StepFacts:
-    manifest = read_source_manifest(step, execution)
+def _fetch_snapshot(step: FetchSnapshot, execution: RecoveryExecution, download: _Download) -> StepFacts:
+    manifest = download.manifest
     path = source_file(execution)
     has_expected_size = execution.workspace.size_bytes(path) == manifest.database.size_bytes
     if not has_expected_size or execution.workspace.digest(path) != manifest.plain_digest:
         fetch_snapshot(
-            execution.archive(), manifest, path, decoder=execution.ports.tools.decoder, files=files, overwrite=True
+            execution.archive(),
+            manifest,
+            path,
+            decoder=execution.ports.tools.decoder,
+            files=download.files,
+            overwrite=True,
+            on_damage=download.on_damage,
         )
     # The digest covers the trailer, so the trailer's checksum does not need to be recomputed.
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)))
@@ -124,17 +168,16 @@ def _fetch_snapshot(step: FetchSnapshot, execution: RecoveryExecution, files: Fi
 
 
 def _fetch_restore_point(
-    step: FetchSnapshot, planned: LogRestorePoint, execution: RecoveryExecution, files: FileSink
+    step: FetchSnapshot, planned: LogRestorePoint, execution: RecoveryExecution, download: _Download
 ) -> StepFacts:
     """Build the database for a restore point, and verify that it matches the plan.
 
     If an earlier run of this recovery already built the database, the hashes from both runs must also match.
     """
-    manifest = read_source_manifest(step, execution)
     path = source_file(execution)
     previous_facts = execution.recorder.progress.facts.get(step.id, {})
     if not (previous_facts and is_fetched(step, execution)):
-        _replay_change_log(planned, manifest, path, execution=execution, files=files)
+        _replay_change_log(planned, download, path, execution=execution)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)), check_trailer=True)
     status = _require_intact(examination, subject=f"{step.snapshot_id} with the change log applied")
     if status.current_revision != planned.revision:
@@ -154,8 +197,9 @@ def _fetch_restore_point(
 
 
 def _replay_change_log(
-    planned: LogRestorePoint, manifest: Manifest, path: Path, *, execution: RecoveryExecution, files: FileSink
+    planned: LogRestorePoint, download: _Download, path: Path, *, execution: RecoveryExecution
 ) -> None:
+    manifest = download.manifest
     archive = execution.archive()
     snapshot = Snapshot.of(manifest)
     log = read_change_log(archive)
@@ -175,7 +219,14 @@ def _replay_change_log(
         )
     decoder = execution.ports.tools.decoder
     built = fetch_restore_point(
-        restore_point, path, archive=archive, decoder=decoder, files=files, overwrite=True, with_digest=True
+        restore_point,
+        path,
+        archive=archive,
+        decoder=decoder,
+        files=download.files,
+        overwrite=True,
+        with_digest=True,
+        on_damage=download.on_damage,
     )
     if built.changes_digest != planned.digest:
         raise _change_log_error(
@@ -237,8 +288,11 @@ def fetch_survivor(step: FetchSurvivor, execution: RecoveryExecution) -> StepFac
     streamed = _stream_survivor(step, execution, path) if step.endpoint else None
     digest = streamed or _read_survivor(step, execution, path)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)), check_trailer=True)
-    status = _require_intact(examination, subject=f"member {step.member}")
+    status = _require_intact(
+        examination, subject=f"member {step.member}", context=DataFault.DAMAGED_MEMBERS.record([step.member])
+    )
     is_equal = _compare_with_live_hash(step, execution, path, status) if streamed else None
+    _compare_with_snapshot(step, execution, path, status)
     if not examination.trailer.present:
         digest = _append_trailer(execution, path)
     facts = _fetched_facts(execution, path, examination, status, digest=digest)
@@ -281,6 +335,24 @@ def _compare_with_live_hash(
             subject=f"member {step.member}",
         )
     return True
+
+
+def _compare_with_snapshot(
+    step: FetchSurvivor, execution: RecoveryExecution, path: Path, status: DatabaseStatus
+) -> None:
+    """Check that the member's history contains the newest snapshot, unless a compaction prevents the comparison.
+
+    Database pages have no checksums, so only this comparison detects a changed value on a single survivor.
+    """
+    promised = promised_snapshot_hash(execution.plan)
+    if promised is None or status.compact_revision != promised.compact_revision:
+        return
+    if status.current_revision >= promised.revision and boltdb.hash_kv(path, revision=promised.revision) != promised:
+        raise _unusable_source_error(
+            f"the member's data differs from the newest snapshot at revision {promised.revision}",
+            subject=f"member {step.member}",
+            context=DataFault.DISPUTED_MEMBERS.record([step.member]),
+        )
 
 
 def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> Digest:
@@ -421,23 +493,25 @@ def _file_digest(execution: RecoveryExecution, path: Path) -> Digest:
     return digest
 
 
-def _require_intact(examination: Examination, *, subject: str) -> DatabaseStatus:
+def _require_intact(
+    examination: Examination, *, subject: str, context: Mapping[str, str] | None = None
+) -> DatabaseStatus:
     if examination.status is None or not examination.is_intact:
         first = examination.errors[0] if examination.errors else None
         details = (
             f"{first.code} at {first.location}: {first.detail}" if first else "the file could not be read completely"
         )
-        raise _unusable_source_error(f"the database is damaged: {details}", subject=subject)
+        raise _unusable_source_error(f"the database is damaged: {details}", subject=subject, context=context)
     return examination.status
 
 
-def _unusable_source_error(message: str, *, subject: str) -> SnapshotDamaged:
+def _unusable_source_error(message: str, *, subject: str, context: Mapping[str, str] | None = None) -> SnapshotDamaged:
     next_step = hint(
         "This data cannot be used for the recovery. Abort the recovery, then create a plan with another source:",
         ShellCommand("etcd-dr recover abort"),
         ShellCommand("etcd-dr recover plan"),
     )
-    return SnapshotDamaged(message, subject=subject, next_step=next_step)
+    return SnapshotDamaged(message, subject=subject, next_step=next_step, context=context)
 
 
 def _fetched_facts(

@@ -34,7 +34,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationName, VerificationResult
 from etcd_dr.domain.stored_membership import MisrecordedMember
 from etcd_dr.domain.usage import StoredUsage
-from etcd_dr.errors import Busy, Cancelled, StoreError, StoreFull
+from etcd_dr.errors import Busy, Cancelled, ManifestInvalid, ObjectMissing, StoreError, StoreFull
 from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows import ensure_configured
@@ -137,6 +137,19 @@ def record_verifications(
     except StoreError as error:
         return error
     return None
+
+
+def record_with_snapshot(store: Archive, manifest: Manifest, verification: Verification) -> None:
+    """Write a verification result to one store. Raises ObjectMissing if that store does not hold the snapshot."""
+    key = store.layout.manifest(manifest.snapshot_id)
+    try:
+        is_same = store.read(Manifest, key).record.stored_digest == manifest.stored_digest
+    except ManifestInvalid:
+        is_same = False
+    if not is_same:
+        raise ObjectMissing("the manifest is invalid or describes different data", subject=store.store.url(key))
+    if (error := record_verifications(store, manifest.snapshot_id, [verification])) is not None:
+        raise error
 
 
 def discard_folder(archive: Archive, snapshot_id: SnapshotId) -> None:

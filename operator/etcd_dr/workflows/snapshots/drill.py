@@ -37,7 +37,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import format_log_excerpt
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.versions import server_version
-from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
+from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
     DrillCheck,
@@ -54,7 +54,6 @@ from etcd_dr.domain.snapshots.verification import (
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import (
     EtcdError,
-    ManifestInvalid,
     MemberUnreachable,
     ObjectMissing,
     RevisionUnavailable,
@@ -75,7 +74,7 @@ from etcd_dr.workflows.changes.build import (
 from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS
 from etcd_dr.workflows.fallback import call_store
 from etcd_dr.workflows.snapshots.bump_revision import SingleMemberRestoreDependencies, restore_single_member
-from etcd_dr.workflows.snapshots.commit import record_verifications
+from etcd_dr.workflows.snapshots.commit import record_verifications, record_with_snapshot
 from etcd_dr.workflows.snapshots.database import PlainFile, verify_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import KeyFileDependencies, try_stored_key_files
@@ -246,7 +245,7 @@ class _Drill:
         errors = []
         for store in sorted(archive.per_store, key=lambda store: store.name in self.damaged_stores):
             try:
-                call_store(store, lambda store: _record_with_snapshot(store, self.snapshot.manifest, verification))
+                call_store(store, lambda store: record_with_snapshot(store, self.snapshot.manifest, verification))
             except StoreError as error:
                 errors.append(error)
             else:
@@ -258,7 +257,7 @@ class _Drill:
         if not (self.has_copies and self.records_results):
             return
         try:
-            _record_with_snapshot(store, self.snapshot.manifest, result.to_verification(at=store.context.clock.now()))
+            record_with_snapshot(store, self.snapshot.manifest, result.to_verification(at=store.context.clock.now()))
         except ObjectMissing:
             pass  # The store has not received the snapshot yet, or has pruned it.
         except StoreError as error:
@@ -465,19 +464,6 @@ class _Drill:
             duration_seconds=round(outcome.duration_seconds, 3),
             **{f"{name}_seconds": seconds for name, seconds in outcome.record.phases.items()},
         )
-
-
-def _record_with_snapshot(store: Archive, manifest: Manifest, verification: Verification) -> None:
-    """Write a verification result to one store. Raises ObjectMissing if that store does not hold the snapshot."""
-    key = store.layout.manifest(manifest.snapshot_id)
-    try:
-        is_same = store.read(Manifest, key).record.stored_digest == manifest.stored_digest
-    except ManifestInvalid:
-        is_same = False
-    if not is_same:
-        raise ObjectMissing("the manifest is invalid or describes different data", subject=store.store.url(key))
-    if (error := record_verifications(store, manifest.snapshot_id, [verification])) is not None:
-        raise error
 
 
 def _compare_with_next(
