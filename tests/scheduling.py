@@ -10,6 +10,7 @@ All tests of a file run on one worker, so that they can share a cluster. Files t
 from __future__ import annotations
 
 import re
+import zlib
 from collections import defaultdict
 from functools import cache
 from pathlib import Path
@@ -24,6 +25,7 @@ _GROUP_PATTERNS = {
     "nodes": r"\b(kubeadm_assets|kubeadm_cluster|make_site|protected_cluster|three_nodes|bench_kubeadm)\b",
     "api-server": r"kube_(apiserver|cluster|namespace|programs)|real\.(chart_namespace|helm_cluster|shop|lost_objects)",
 }
+_MODEL_GROUPS = 16
 
 
 @cache
@@ -37,6 +39,8 @@ def _group_of(file: Path) -> str | None:
 class GroupScheduling(LoadFileScheduling):
     def _split_scope(self, nodeid: str) -> str:
         file = super()._split_scope(nodeid)
+        if Path(file).parent.name == "model":  # These tests share nothing, and are too many for one worker.
+            return f"{file}:{zlib.crc32(nodeid.encode()) % _MODEL_GROUPS}"
         return _group_of(self.config.rootpath / file) or file
 
 

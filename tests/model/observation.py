@@ -1,0 +1,98 @@
+"""Shows a model cluster to the planner through the fakes. The planner gets only what it could observe."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from datetime import timedelta
+
+from builders.planning import CLUSTER_ID, LogLine, PlanningHarness
+from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
+from etcd_dr.domain.recovery.journal import JournalEntry
+from etcd_dr.domain.recovery.plan import Plan
+from fakes.control_plane import FakeData
+from model.truth import END_OF_TIME, ORIGINAL, OTHER_CLUSTER, Backup, Damage, Data, Machine, Process, World
+
+_OTHER_CLUSTER_ID = 0xABC
+
+Journal = tuple[Plan, Sequence[JournalEntry]]
+
+
+class ModelHarness(PlanningHarness):
+    """A planning harness in the state of a model cluster. `backups` has the model's snapshots by their IDs."""
+
+    def __init__(self, world: World, *, lost: Collection[str] = (), journals: Sequence[Journal] = ()) -> None:
+        super().__init__()
+        self.set_members(*world.machines)
+        for name, machine in world.machines.items():
+            self.member(name).is_learner = machine.is_learner
+        self.backups = {self._store_backup(backup): backup for backup in world.backups}
+        if world.has_foreign_store:
+            self.register_cluster_ids(_OTHER_CLUSTER_ID)
+        learners = [name for name in world.machines if name not in world.voters]
+        for name, machine in world.machines.items():
+            self.store_member_list(name, voters=list(world.voters), learners=learners)
+            self._set_disk(name, machine)
+            self._set_process(name, machine)
+        running = (name for name, machine in world.voters.items() if machine.process is Process.RUNNING)
+        self.cluster.leader = next(running, None)
+        self.declare_lost(*lost)
+        for plan, entries in journals:
+            self.add_journal(plan, entries)
+
+    def _store_backup(self, backup: Backup) -> str:
+        data = backup.data
+        is_foreign = data.branch is OTHER_CLUSTER
+        for member in self.cluster.members:
+            member.peer_urls = (f"https://{member.name}.elsewhere:2380",) if is_foreign else ()
+        records = dict(map(_fake_data(data).record, range(2, data.revision + 1)))
+        snapshot_id = self.save_snapshot(
+            hours_ago=(END_OF_TIME - data.written_at - 1) / 3600,
+            revision=data.revision,
+            entries=data.revision,
+            cluster_id=_OTHER_CLUSTER_ID if is_foreign else CLUSTER_ID,
+            content=ClusterFingerprint.of((), records, cluster="prod"),
+        )
+        for member in self.cluster.members:
+            member.peer_urls = ()
+        return snapshot_id
+
+    def _set_disk(self, name: str, machine: Machine) -> None:
+        node = self.node(name)
+        if not machine.is_accessible:
+            node.drop_connection(times=1_000_000)
+        if machine.log is None:
+            node.wipe()
+            return
+        node.data = replace(
+            _fake_data(machine.log),
+            member_id=self.member(name).id,
+            revision=machine.log.revision - machine.unflushed,
+            wal_revision=machine.log.revision,
+            written_at=self.clock.now() - timedelta(seconds=END_OF_TIME - machine.log.written_at),
+            damage="cannot read the database" if machine.damage is Damage.DATABASE else "",
+        )
+        if machine.damage is Damage.WAL:
+            self.update_data(name, wal_revision=5)
+            self.append_log(name, line=LogLine.WAL_CRC_MISMATCH)
+
+    def _set_process(self, name: str, machine: Machine) -> None:
+        member = self.member(name)
+        self.node(name).is_running = machine.responds
+        member.refuses = not machine.responds
+        member.is_partitioned = machine.process is Process.PARTITIONED
+        member.raft_term = 1  # Terms give no hint about a member's history.
+        if machine.log is not None:
+            member.revision = member.raft_index = member.raft_applied_index = machine.log.revision
+            member.hash_flaw = data_hash(name, machine)
+
+
+def data_hash(name: str, machine: Machine) -> int:
+    """Return a number that is equal for members whose hashes agree. No two members have the same damage."""
+    assert machine.log is not None
+    return machine.log.branch.started_at + (int(name.removeprefix("cp")) if machine.damage is Damage.VALUE else 0)
+
+
+def _fake_data(data: Data) -> FakeData:
+    forks = () if data.branch is ORIGINAL else ((data.branch.first_revision, data.branch.name),)
+    return FakeData(cluster_id=CLUSTER_ID, revision=data.revision, forks=forks)
