@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -21,14 +21,18 @@ from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.control_plane import open_api_server
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.errors import ApiUnreachable, ResourceConflict
-from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
+from etcd_dr.ports.kubernetes import ApiAccess, ApiServer, PodTrial
 from fakes.kubernetes import FakeKubernetes
 from fakes.loopback import closed_port
 from real.peers.kube_apiserver import KubeApiserver
 
 TIMEOUT_SECONDS = 30.0
 NODE = "cp1"
+HOST = "127.0.0.1"
+"""The address of the API server under test."""
+OTHER_HOST = "10.0.0.2"
 _SYSTEM = "/api/v1/namespaces/kube-system"
+_NODE_LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 _REQUESTS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 
 
@@ -45,23 +49,33 @@ class SimulatedComponents:
     def __init__(self, api: KubernetesApi) -> None:
         self._api = api
         self._request_names: list[str] = []
-        self._create_if_missing(f"{_SYSTEM}/pods", _mirror_pod())
-        self._api.merge(f"{_SYSTEM}/pods/kube-apiserver-{NODE}/status", {"status": {"hostIP": "10.0.0.1"}})
-        self._create_if_missing("/api/v1/nodes", {"metadata": {"name": NODE}})
-        self._api.merge(
-            f"/api/v1/nodes/{NODE}/status", {"status": {"conditions": [{"type": "Ready", "status": "True"}]}}
-        )
         self._create_if_missing("/api/v1/namespaces", {"metadata": {"name": "kube-node-lease"}})
-        self.create_node_lease(NODE)
-        subset = {"addresses": [{"ip": "10.0.0.1"}], "ports": [{"name": "https", "port": 6443}]}
+        # Endpoints cannot have a loopback address.
+        subset = {"addresses": [{"ip": OTHER_HOST}], "ports": [{"name": "https", "port": 6443}]}
         self._create_if_missing(
             "/api/v1/namespaces/default/endpoints", {"metadata": {"name": "kubernetes"}, "subsets": [subset]}
         )
+        self.nodes: list[str] = []
+        self._trial_pod = ""
 
-    def create_node_lease(self, node: str) -> None:
-        self._create_if_missing(
-            "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases", {"metadata": {"name": node}}
+    def register_node(self, node: str, address: str, *, flags: Sequence[str] | None = None) -> None:
+        """Register a ready node. Unless `flags` is set, its API server advertises `address`, as with kubeadm."""
+        self.nodes.append(node)
+        self._api.create(
+            f"{_SYSTEM}/pods", _mirror_pod(node, [f"--advertise-address={address}"] if flags is None else flags)
         )
+        self._api.create("/api/v1/nodes", {"metadata": {"name": node}})
+        status = {
+            "conditions": [{"type": "Ready", "status": "True"}],
+            "addresses": [{"type": "InternalIP", "address": address}],
+        }
+        self._api.merge(f"/api/v1/nodes/{node}/status", {"status": status})
+        self._api.create(_NODE_LEASES, {"metadata": {"name": node}})
+
+    def delete_node(self, node: str) -> None:
+        self.nodes.remove(node)
+        for path in (f"{_SYSTEM}/pods/kube-apiserver-{node}", f"/api/v1/nodes/{node}", f"{_NODE_LEASES}/{node}"):
+            self._api.delete(path)
 
     def elect_leader(self, component: str) -> None:
         path = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases"
@@ -73,15 +87,16 @@ class SimulatedComponents:
         self._create_if_missing(f"/api/v1/namespaces/{name}/serviceaccounts", {"metadata": {"name": "default"}})
 
     def bind_pod(self, name: str, node: str) -> None:
+        pods = self._api.get(f"/api/v1/namespaces/{name}/pods")["items"]
+        [pod_name] = [pod["metadata"]["name"] for pod in pods if _allowed_nodes(pod) == [node]]
+        self._trial_pod = f"/api/v1/namespaces/{name}/pods/{pod_name}"
         target = {"apiVersion": "v1", "kind": "Binding", "target": {"kind": "Node", "name": node}}
-        self._create_if_missing(
-            f"/api/v1/namespaces/{name}/pods/trial/binding", {"metadata": {"name": "trial"}, **target}
-        )
+        self._api.create(f"{self._trial_pod}/binding", {"metadata": {"name": pod_name}, **target})
 
     def run_pod(self, name: str) -> None:
         """Write a kubelet's first status update, in which the container has exited but the phase is still Pending."""
         terminated = {"name": "trial", "image": "any", "imageID": "", "state": {"terminated": {"exitCode": 0}}}
-        self._api.merge(f"/api/v1/namespaces/{name}/pods/trial/status", {"status": {"containerStatuses": [terminated]}})
+        self._api.merge(f"{self._trial_pod}/status", {"status": {"containerStatuses": [terminated]}})
 
     def request_certificate(self, node: str) -> None:
         """Request a serving certificate for the node, as its kubelet would."""
@@ -113,25 +128,32 @@ class SimulatedComponents:
             return
 
 
-def _mirror_pod() -> dict[str, Any]:
-    container = {"name": "kube-apiserver", "image": "registry.invalid/kube-apiserver:v1", "command": ["kube-apiserver"]}
+def _mirror_pod(node: str, flags: Sequence[str]) -> dict[str, Any]:
+    command = ["kube-apiserver", *flags]
+    container = {"name": "kube-apiserver", "image": "registry.invalid/kube-apiserver:v1", "command": command}
     labels = {"component": "kube-apiserver", "tier": "control-plane"}
     return {
-        "metadata": {"name": f"kube-apiserver-{NODE}", "labels": labels},
-        "spec": {"nodeName": NODE, "containers": [container]},
+        "metadata": {"name": f"kube-apiserver-{node}", "labels": labels},
+        "spec": {"nodeName": node, "containers": [container], "terminationGracePeriodSeconds": 0},
     }
+
+
+def _allowed_nodes(pod: dict[str, Any]) -> list[str]:
+    selector = pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    return [node for term in selector["nodeSelectorTerms"] for node in term["matchFields"][0]["values"]]
 
 
 @pytest.fixture(params=[pytest.param("fake"), pytest.param("kubernetes", marks=pytest.mark.slow)])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     if request.param == "fake":
-        fake = FakeKubernetes({NODE: True}, runs_pods=False)
-        yield Cluster(fake.open(ApiAccess("https://10.0.0.1:6443", b"")), fake, fake.restored_revision)
+        fake = FakeKubernetes({NODE: True}, addresses={NODE: HOST}, missing_endpoints={HOST}, runs_pods=False)
+        yield Cluster(fake.open(ApiAccess(f"https://{HOST}:6443", b"")), fake, fake.restored_revision)
         return
     running: KubeApiserver = request.getfixturevalue("kube_apiserver")
     admin = open_api(kubeconfig=running.admin_kubeconfig)
     components = SimulatedComponents(admin)
     since = components.revision()
+    components.register_node(NODE, HOST)
     for component in ("kube-scheduler", "kube-controller-manager"):
         components.elect_leader(component)
     # The kubeconfig points to a closed port, to check that the URL in `ApiAccess` takes precedence.
@@ -140,6 +162,8 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
         server = open_api_server(ApiAccess(running.url, kubeconfig.encode()))
         yield Cluster(server, components, since)
     server.close()
+    for node in list(components.nodes):
+        components.delete_node(node)
     admin.close()
 
 
@@ -166,6 +190,35 @@ def test_pod_trial_reports_the_component_that_must_act_next(cluster: Cluster) ->
     cluster.server.delete_trial(name, deadline=TIMEOUT_SECONDS)
 
 
+def test_pod_trial_does_not_use_the_node_of_another_machine(cluster: Cluster) -> None:
+    """The data shows the other node as ready, but its machine may be lost."""
+    name = f"trial-{uuid.uuid4().hex[:12]}"
+    cluster.components.delete_node(NODE)
+    cluster.components.register_node("lost", OTHER_HOST)
+    cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
+    cluster.components.create_service_account(name)
+
+    trial = cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
+
+    assert f"register the kube-apiserver pod for {HOST}" in trial.missing
+
+
+def test_pod_trial_moves_to_a_new_node_at_the_same_address(cluster: Cluster) -> None:
+    """Until the new machine registers, the data lists only the lost machine at this address."""
+    name = f"trial-{uuid.uuid4().hex[:12]}"
+    cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
+    cluster.components.create_service_account(name)
+    cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
+    cluster.components.bind_pod(name, NODE)
+
+    cluster.components.register_node("new1", HOST)
+    cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
+    cluster.components.bind_pod(name, "new1")
+    cluster.components.run_pod(name)
+
+    assert cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS) == PodTrial("", node="new1")
+
+
 def test_releases_a_leader_lease_only_if_it_is_unchanged(cluster: Cluster) -> None:
     """This protects a concurrent recovery, and a leader that is still running."""
     lease = cluster.server.leader_lease("kube-scheduler", deadline=TIMEOUT_SECONDS)
@@ -183,12 +236,43 @@ def test_ignores_node_heartbeats_from_before_the_restore(cluster: Cluster) -> No
     """Restored data shows a node as ready even if the node has failed since the snapshot."""
     later = cluster.since + 1_000_000_000
 
-    assert cluster.server.control_plane_problems(since=0, deadline=TIMEOUT_SECONDS) == ()
-    assert cluster.server.unresponsive_nodes(since=0, deadline=TIMEOUT_SECONDS) == ()
+    assert cluster.server.unresponsive_nodes(since=cluster.since, deadline=TIMEOUT_SECONDS) == ()
     assert cluster.server.unresponsive_nodes(since=later, deadline=TIMEOUT_SECONDS) == (NODE,)
-    assert cluster.server.control_plane_problems(since=later, deadline=TIMEOUT_SECONDS) == (
-        f"node {NODE} is not ready",
-    )
+
+
+def test_lists_api_server_pods_with_the_state_of_their_nodes(cluster: Cluster) -> None:
+    cluster.components.register_node("cp2", OTHER_HOST)
+
+    first, second = cluster.server.api_server_pods(deadline=TIMEOUT_SECONDS)
+
+    assert (first.node, first.advertised_address, first.is_endpoint) == (NODE, HOST, False)
+    assert (second.node, second.advertised_address, second.is_endpoint) == ("cp2", OTHER_HOST, True)
+    assert second.node_addresses == {"cp2", OTHER_HOST}
+    assert second.is_node_ready
+    assert cluster.since < first.heartbeat_revision < second.heartbeat_revision
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cluster", ["kubernetes"], indirect=True)
+@pytest.mark.parametrize(
+    ("node_address", "flags", "advertised"),
+    [
+        pytest.param("192.168.0.2", [f"--advertise-address={OTHER_HOST}"], OTHER_HOST, id="second-interface"),
+        pytest.param("192.168.0.2", ["--advertise-address", OTHER_HOST], OTHER_HOST, id="separate-argument"),
+        pytest.param(OTHER_HOST, ["--advertise-address=0.0.0.0"], "", id="wildcard"),
+        pytest.param(OTHER_HOST, [], "", id="no-flag"),
+    ],
+)
+def test_endpoint_is_the_advertised_address_or_else_the_node_address(
+    cluster: Cluster, node_address: str, flags: list[str], advertised: str
+) -> None:
+    assert isinstance(cluster.components, SimulatedComponents)
+    cluster.components.register_node("cp2", node_address, flags=flags)
+
+    _, pod = cluster.server.api_server_pods(deadline=TIMEOUT_SECONDS)
+
+    assert pod.advertised_address == advertised
+    assert pod.is_endpoint
 
 
 def test_lists_nodes_and_pending_certificate_requests(cluster: Cluster) -> None:

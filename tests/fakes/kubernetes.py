@@ -1,7 +1,7 @@
 """An in-memory Kubernetes API of a recovered control plane.
 
-It can simulate unready API servers, unresponsive nodes and stale leader leases. Each write gets a new revision after
-`restored_revision`. The initial leader leases are part of the restored data, and have revision 1.
+It can simulate unready API servers, unresponsive nodes, lost machines and stale leader leases. Each write gets a new
+revision after `restored_revision`. The initial leader leases are part of the restored data, and have revision 1.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
+from etcd_dr.domain.nodes.api_servers import ApiServerPod, match_api_server_pods
 from etcd_dr.domain.stale_state import BlockingWebhook
 from etcd_dr.errors import ApiUnreachable, KubernetesError
 from etcd_dr.ports.kubernetes import ApiAccess, LeaderLease, PodTrial
@@ -19,7 +20,8 @@ class FakeTrial:
     """The state of a test namespace, with its service account and its pod."""
 
     has_account: bool = False
-    has_pod: bool = False
+    target: str = ""
+    """The node that the pod requires. Empty if there is no pod."""
     node: str = ""
     ran: bool = False
 
@@ -29,7 +31,11 @@ class FakeKubernetes:
     """The state that all API servers of a cluster share."""
 
     nodes: dict[str, bool]
-    """Readiness by node name."""
+    """The readiness of the control-plane nodes, by Node name."""
+    addresses: dict[str, str] = field(default_factory=dict)
+    """The advertised address of each node's API server. Defaults to `NODE.example`."""
+    missing_endpoints: set[str] = field(default_factory=set)
+    """The addresses that the `kubernetes` Service does not list."""
     restored_revision: int = 1_000_000_000
     runs_pods: bool = True
     """Whether test pods start automatically. If False, call `create_service_account`, `bind_pod` and `run_pod`."""
@@ -55,6 +61,7 @@ class FakeKubernetes:
             self.leader_leases.setdefault(component, LeaderLease(component, f"{component}-previous", 1))
         for node in self.nodes:
             self.heartbeat_revisions.setdefault(node, self.write())
+            self.addresses.setdefault(node, f"{node}.example")
 
     def write(self) -> int:
         self.revision += 1
@@ -62,9 +69,24 @@ class FakeKubernetes:
 
     def open(self, access: ApiAccess) -> FakeApiServer:
         """Return a client for one API server. Pass this method as `RecoveryPorts.kubernetes`."""
-        return FakeApiServer(self, access.url)
+        return FakeApiServer(self, access)
 
     # Actions of the other Kubernetes components.
+
+    def register_node(self, node: str, address: str) -> None:
+        """Register a ready control-plane node and its kube-apiserver pod, and send a heartbeat."""
+        self.nodes[node] = True
+        self.addresses[node] = address
+        self.heartbeat_revisions[node] = self.write()
+
+    def add_lost_node(self, node: str, address: str) -> None:
+        """Add a control-plane node that exists only in the restored data, where it is still ready."""
+        self.register_node(node, address)
+        self.heartbeat_revisions[node] = 1
+
+    def delete_node(self, node: str) -> None:
+        """Delete a node, its lease and its kube-apiserver pod."""
+        del self.nodes[node], self.addresses[node], self.heartbeat_revisions[node]
 
     def request_certificate(self, node: str) -> None:
         self.requests.append(SigningRequest("csr-1", "kubernetes.io/kubelet-serving", f"system:node:{node}"))
@@ -76,6 +98,7 @@ class FakeKubernetes:
         self.trials[name].has_account = True
 
     def bind_pod(self, name: str, node: str) -> None:
+        assert self.trials[name].target == node, f"no test pod can be scheduled on {node}"
         self.trials[name].node = node
 
     def run_pod(self, name: str) -> None:
@@ -85,9 +108,10 @@ class FakeKubernetes:
 class FakeApiServer:
     """Implements ports.kubernetes.ApiServer."""
 
-    def __init__(self, cluster: FakeKubernetes, url: str) -> None:
+    def __init__(self, cluster: FakeKubernetes, access: ApiAccess) -> None:
         self._cluster = cluster
-        self._url = url
+        self._url = access.url
+        self._host = access.host
 
     def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]:
         return self._record_call("failing_ready_checks") or ()
@@ -105,11 +129,9 @@ class FakeApiServer:
         self._cluster.leader_leases[lead.component] = replace(lead, holder="", revision=self._cluster.write())
         return True
 
-    def control_plane_problems(self, *, since: int, deadline: float) -> tuple[str, ...]:
-        self._require_ready("control_plane_problems")
-        unresponsive = self._nodes_without_heartbeat(since)
-        nodes = self._cluster.nodes
-        return tuple(f"node {node} is not ready" for node in nodes if not nodes[node] or node in unresponsive)
+    def api_server_pods(self, *, deadline: float) -> tuple[ApiServerPod, ...]:
+        self._require_ready("api_server_pods")
+        return self._api_server_pods()
 
     def unresponsive_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
         self._require_ready("unresponsive_nodes")
@@ -136,6 +158,20 @@ class FakeApiServer:
     def close(self) -> None:
         pass
 
+    def _api_server_pods(self) -> tuple[ApiServerPod, ...]:
+        cluster = self._cluster
+        return tuple(
+            ApiServerPod(
+                node=node,
+                advertised_address=address,
+                node_addresses=frozenset({node, address}),
+                is_node_ready=cluster.nodes[node],
+                heartbeat_revision=cluster.heartbeat_revisions[node],
+                is_endpoint=address not in cluster.missing_endpoints,
+            )
+            for node, address in cluster.addresses.items()
+        )
+
     def _nodes_without_heartbeat(self, since: int) -> tuple[str, ...]:
         return tuple(node for node, revision in self._cluster.heartbeat_revisions.items() if revision <= since)
 
@@ -143,19 +179,23 @@ class FakeApiServer:
         if self._cluster.create_rejection:
             raise KubernetesError(self._cluster.create_rejection, subject=self._url)
         trial = self._cluster.trials.setdefault(name, FakeTrial())
-        if not trial.has_pod:
-            if not trial.has_account:
-                trial.has_account = self._cluster.runs_pods
-                return PodTrial(
-                    "waiting for kube-controller-manager to create the default service account in the test namespace"
-                )
+        if not trial.has_account:
+            trial.has_account = self._cluster.runs_pods
+            return PodTrial(
+                "waiting for kube-controller-manager to create the default service account in the test namespace"
+            )
+        server = match_api_server_pods(self._api_server_pods(), {self._host: self._host}).get(self._host)
+        if server is None:
+            return PodTrial(f"waiting for the kubelet to register the kube-apiserver pod for {self._host}")
+        if trial.target != server.node:
             if self._cluster.pod_rejection:
                 return PodTrial("", rejection=self._cluster.pod_rejection)
-            trial.has_pod = True
-        if self._cluster.runs_pods and not trial.ran:
-            trial.node = trial.node or next(iter(self._cluster.nodes))
-            trial.ran = True
+            self._cluster.trials[name] = trial = FakeTrial(has_account=True, target=server.node)
+        if self._cluster.runs_pods and not trial.node:
+            trial.node = trial.target
             return PodTrial("waiting for kube-scheduler to schedule the test pod")
+        if self._cluster.runs_pods:
+            trial.ran = server.heartbeat_revision > self._cluster.restored_revision
         if trial.ran:
             return PodTrial("", node=trial.node)
         return PodTrial(

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
+from builders.planning import PlanningHarness
 from builders.recovery import NODES, RecoveryHarness
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind
 from etcd_dr.domain.stale_state import BlockingWebhook
 from etcd_dr.errors import ApiDenied, ApiUnreachable
 from etcd_dr.ports.kubernetes import LeaderLease
 from fakes.etcd_database import EtcdDatabase
+from fakes.kubernetes import FakeKubernetes
 
 WEBHOOK = BlockingWebhook(
     kind="ValidatingWebhookConfiguration", configuration="policy", place=2, service="policy/webhook", is_missing=True
@@ -71,6 +76,91 @@ def test_report_has_fixes_for_an_unresponsive_kubelet_and_a_broken_webhook(recov
     [line] = [line for line in report.afterwards if "policy/webhook" in line]
     assert PATCH in line
     assert "/webhooks/2/failurePolicy" in line
+
+
+@pytest.mark.parametrize("method", ["restore_plan", "rebuild_plan"])
+def test_does_not_wait_for_control_plane_nodes_outside_the_recovery(recovery: RecoveryHarness, method: str) -> None:
+    """The data shows one lost node as ready, with a stale endpoint. The other lost node has neither."""
+    recovery.kubernetes.add_lost_node("lost1", "10.0.0.8")
+    recovery.kubernetes.add_lost_node("lost2", "10.0.0.9")
+    recovery.kubernetes.nodes["lost2"] = False
+    recovery.kubernetes.missing_endpoints.add("10.0.0.9")
+
+    report = recovery.run(getattr(recovery, method)()).report
+
+    assert report.kubernetes["pod_ran_on"] == "cp1"
+    assert report.kubernetes["silent_nodes"] == "lost1, lost2"
+
+
+@pytest.mark.parametrize("old_domain", ["old.example", "example"], ids=["new-addresses", "reused-addresses"])
+def test_finds_new_machines_whose_configured_names_are_the_old_node_names(
+    recovery: RecoveryHarness, old_domain: str
+) -> None:
+    for node in NODES:
+        recovery.kubernetes.add_lost_node(node, f"{node}.{old_domain}")
+        recovery.kubernetes.register_node(f"new-{node}", f"{node}.example")
+
+    report = recovery.run().report
+
+    assert report.kubernetes["pod_ran_on"] == "new-cp1"
+    assert report.kubernetes["silent_nodes"] == "cp1, cp2, cp3"
+
+
+@pytest.mark.parametrize(
+    ("fault", "problem"),
+    [
+        (lambda kubernetes: kubernetes.nodes.update(cp2=False), "node cp2 is not ready"),
+        (lambda kubernetes: kubernetes.heartbeat_revisions.update(cp2=1), "node cp2 is not ready"),
+        (lambda kubernetes: kubernetes.missing_endpoints.add("cp2.example"), "node cp2 is not an endpoint"),
+        (lambda kubernetes: kubernetes.delete_node("cp2"), "the kubelet on cp2 has not registered"),
+    ],
+    ids=["not-ready", "no-heartbeat", "no-endpoint", "not-registered"],
+)
+def test_waits_for_every_recovered_node(
+    recovery: RecoveryHarness, fault: Callable[[FakeKubernetes], None], problem: str
+) -> None:
+    """A healthy node outside the recovery does not count in place of a recovered node."""
+    recovery.kubernetes.register_node("other", "10.0.0.7")
+    fault(recovery.kubernetes)
+
+    error = recovery.run_expecting_failure()
+
+    assert "await-nodes" in error.message
+    assert problem in error.message
+
+
+def test_reports_a_node_without_an_admin_kubeconfig_as_not_checked(recovery: RecoveryHarness) -> None:
+    recovery.control_plane.node("cp3").api = None
+
+    assert str(recovery.run().report.kubernetes["not_asked"]).startswith("cp3: ")
+
+
+def test_advice_for_lost_machines_is_to_delete_and_replace_them(planning: PlanningHarness) -> None:
+    planning.power_off("cp2", "cp3")
+    planning.declare_lost("cp2", "cp3")
+
+    plan = planning.plan()
+
+    advice = "\n".join(plan.afterwards)
+    assert plan.method is RecoveryMethod.REBUILD
+    assert "cp2, cp3 (declared permanently lost)" in advice
+    assert (
+        advice.index("Never start etcd with its old data") < advice.index("delete node") < advice.index("kubeadm join")
+    )
+    assert "reachable again" not in advice
+    assert "restore point" not in advice
+
+
+def test_advice_for_lost_machines_without_kubernetes_does_not_mention_it(planning: PlanningHarness) -> None:
+    planning.plane.platform = "systemd"
+    planning.power_off("cp2", "cp3")
+    planning.declare_lost("cp2", "cp3")
+
+    advice = "\n".join(planning.plan().afterwards)
+
+    assert "add a replacement" in advice
+    assert "delete node" not in advice
+    assert "kubeadm join" not in advice
 
 
 def test_error_has_a_fix_for_a_webhook_that_blocks_new_objects(recovery: RecoveryHarness) -> None:

@@ -8,8 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
+from urllib.parse import urlsplit
 
 from etcd_dr.domain.members.observation import KubernetesStatus
+from etcd_dr.domain.nodes.api_servers import ApiServerPod
 from etcd_dr.domain.objects.resources import ApiResource, ApiResources
 from etcd_dr.domain.stale_state import BlockingWebhook
 
@@ -25,6 +27,10 @@ class ApiAccess:
 
     url: str
     kubeconfig: bytes = field(repr=False)
+
+    @property
+    def host(self) -> str:
+        return urlsplit(self.url).hostname or ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,11 +75,8 @@ class ApiServer(Protocol):
         Returns False if the lease changed after it was read, which means that its holder is alive.
         """
 
-    def control_plane_problems(self, *, since: int, deadline: float) -> tuple[str, ...]:
-        """Describe the control-plane nodes that are not ready or are missing from the `kubernetes` Service.
-
-        A node is ready only if its kubelet sent a heartbeat after revision `since`.
-        """
+    def api_server_pods(self, *, deadline: float) -> tuple[ApiServerPod, ...]:
+        """Return all kube-apiserver pods in the cluster's data, including those of machines that no longer exist."""
 
     def unresponsive_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
         """Return the nodes with no kubelet heartbeat after revision `since`."""
@@ -88,8 +91,9 @@ class ApiServer(Protocol):
         """Perform the next step of a test that runs a pod in a new namespace, and return the test's status.
 
         The test exercises kube-controller-manager (which creates the service account), kube-scheduler and a kubelet.
-        The pod is scheduled on this API server's node if possible, because the kubelets on other nodes may still be
-        reconnecting. The pod uses an image that the control-plane nodes already have.
+        The pod runs only on this API server's node (`match_api_server_pods`), because other nodes may be lost or still
+        reconnecting. If the data shows a different Node for this API server later, the test continues on that Node. The
+        pod uses an image that the node already has.
         """
 
     def delete_trial(self, name: str, *, deadline: float) -> None:

@@ -11,14 +11,17 @@ pod requests no resources, so it can be scheduled on a full node. It meets the r
 
 from __future__ import annotations
 
+import hashlib
+import ipaddress
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
-from urllib.parse import urlsplit
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.fields import parse_time
 from etcd_dr.adapters.kubernetes.login import open_server
 from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
+from etcd_dr.domain.nodes.api_servers import ApiServerPod, match_api_server_pods
 from etcd_dr.domain.stale_state import WEBHOOK_KINDS, BlockingWebhook
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import ApiDenied, ResourceConflict, ResourceInvalid, ResourceMissing
@@ -28,8 +31,8 @@ _CSR_PATH = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 _MAX_REASON_LENGTH = 300
 _WEBHOOKS_PATH = "/apis/admissionregistration.k8s.io/v1"
 _LEASES_PATH = "/apis/coordination.k8s.io/v1/namespaces/{}/leases"
-_TEST_POD_NAME = "trial"
-_NO_API_SERVER_PODS = "the kube-apiserver pods are not registered yet"
+_TEST_CONTAINER_NAME = "trial"
+_ADVERTISE_ADDRESS_FLAG = re.compile(r"--advertise-address[= ](\S+)")
 _STARTED_PHASES = ("Running", "Succeeded")
 
 
@@ -65,24 +68,8 @@ class KubeApiServer:
             return False
         return True
 
-    def control_plane_problems(self, *, since: int, deadline: float) -> tuple[str, ...]:
-        servers = self._list_api_server_pods(deadline)
-        if not servers:
-            return (_NO_API_SERVER_PODS,)
-        unresponsive_nodes = self.unresponsive_nodes(since=since, deadline=deadline)
-        endpoints = self._api.get("/api/v1/namespaces/default/endpoints/kubernetes", seconds=deadline)
-        endpoint_ips = {
-            endpoint["ip"] for subset in endpoints.get("subsets") or () for endpoint in subset.get("addresses") or ()
-        }
-        problems = []
-        for server in servers:
-            node = str(server["spec"].get("nodeName") or "")
-            address = (server.get("status") or {}).get("hostIP")
-            if node in unresponsive_nodes or not self._is_node_ready(node, deadline):
-                problems.append(f"node {node} is not ready")
-            elif address not in endpoint_ips:
-                problems.append(f"node {node} is not an endpoint of the kubernetes Service")
-        return tuple(problems)
+    def api_server_pods(self, *, deadline: float) -> tuple[ApiServerPod, ...]:
+        return tuple(self._read_api_server_pods(deadline))
 
     def unresponsive_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
         listing = self._api.get(_LEASES_PATH.format("kube-node-lease"), seconds=deadline)
@@ -123,31 +110,27 @@ class KubeApiServer:
         return True, any(subset.get("addresses") for subset in endpoints.get("subsets") or ())
 
     def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
+        if not self._get_if_exists(f"/api/v1/namespaces/{name}/serviceaccounts/default", deadline):
+            self._create_if_missing("/api/v1/namespaces", {"metadata": {"name": name}}, deadline)
+            return PodTrial(
+                "waiting for kube-controller-manager to create the default service account in the test namespace"
+            )
+        servers = self._read_api_server_pods(deadline)
+        server = match_api_server_pods(servers, {self._host: self._host}).get(self._host)
+        if server is None:
+            return PodTrial(f"waiting for the kubelet to register the kube-apiserver pod for {self._host}")
+
         pods = f"/api/v1/namespaces/{name}/pods"
+        test_pod = _build_test_pod(servers[server])
+        if existing := self._get_if_exists(f"{pods}/{test_pod['metadata']['name']}", deadline):
+            return self._test_pod_progress(existing, name, deadline)
         try:
-            pod = self._api.get(f"{pods}/{_TEST_POD_NAME}", seconds=deadline)
-        except ResourceMissing:
-            try:
-                self._api.get(f"/api/v1/namespaces/{name}/serviceaccounts/default", seconds=deadline)
-            except ResourceMissing:
-                self._create_if_missing("/api/v1/namespaces", {"metadata": {"name": name}}, deadline)
-                return PodTrial(
-                    "waiting for kube-controller-manager to create the default service account in the test namespace"
-                )
-            servers = self._list_api_server_pods(deadline)
-            if not servers:
-                return PodTrial(_NO_API_SERVER_PODS)
-            try:
-                on_same_host = [
-                    server for server in servers if (server.get("status") or {}).get("hostIP") == self._host
-                ]
-                self._create_if_missing(pods, _build_test_pod(on_same_host or servers), deadline)
-            except (ApiDenied, ResourceInvalid) as error:
-                if "is being terminated" in error.message:
-                    return PodTrial("the namespace of a previous test pod is still terminating")
-                return PodTrial("", rejection=error.message)
-            return PodTrial("waiting for kube-scheduler to schedule the test pod")
-        return self._test_pod_progress(pod, name, deadline)
+            self._create_if_missing(pods, test_pod, deadline)
+        except (ApiDenied, ResourceInvalid) as error:
+            if "is being terminated" in error.message:
+                return PodTrial("the namespace of a previous test pod is still terminating")
+            return PodTrial("", rejection=error.message)
+        return PodTrial("waiting for kube-scheduler to schedule the test pod")
 
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
         nodes = self._api.get("/api/v1/nodes", seconds=deadline)
@@ -173,7 +156,7 @@ class KubeApiServer:
         states = [
             container.get("state") or {}
             for container in status.get("containerStatuses") or ()
-            if container["name"] == _TEST_POD_NAME
+            if container["name"] == _TEST_CONTAINER_NAME
         ]
         if status.get("phase") in _STARTED_PHASES or any(
             state.get("terminated", {}).get("exitCode") == 0 for state in states
@@ -191,17 +174,38 @@ class KubeApiServer:
             _append_last_reason(f"waiting for the kubelet on {node} to start the test pod", warnings), node=node
         )
 
-    def _list_api_server_pods(self, deadline: float) -> list[KubernetesObject]:
+    def _read_api_server_pods(self, deadline: float) -> dict[ApiServerPod, KubernetesObject]:
+        """Return the state of each kube-apiserver pod, mapped to the pod's object."""
         selector = "component=kube-apiserver,tier=control-plane"
         listing = self._api.get("/api/v1/namespaces/kube-system/pods", labelSelector=selector, seconds=deadline)
-        return list(listing.get("items") or ())
+        endpoints = self._get_if_exists("/api/v1/namespaces/default/endpoints/kubernetes", deadline)
+        endpoint_ips = {
+            endpoint["ip"] for subset in endpoints.get("subsets") or () for endpoint in subset.get("addresses") or ()
+        }
+        pods = [pod for pod in listing.get("items") or () if pod["spec"].get("nodeName")]
+        return {self._describe_api_server_pod(pod, endpoint_ips, deadline): pod for pod in pods}
 
-    def _is_node_ready(self, node: str, deadline: float) -> bool:
+    def _describe_api_server_pod(self, pod: KubernetesObject, endpoint_ips: set[str], deadline: float) -> ApiServerPod:
+        name = str(pod["spec"]["nodeName"])
+        node = self._get_if_exists(f"/api/v1/nodes/{name}", deadline)
+        lease = self._get_if_exists(f"{_LEASES_PATH.format('kube-node-lease')}/{name}", deadline)
+        advertised = _advertised_address(pod)
+        addresses = {name, *(entry["address"] for entry in (node.get("status") or {}).get("addresses") or ())}
+        return ApiServerPod(
+            node=name,
+            advertised_address=advertised,
+            node_addresses=frozenset(addresses),
+            is_node_ready=bool(node) and _readiness(node).is_ready,
+            heartbeat_revision=_revision(lease) if lease else 0,
+            is_endpoint=not endpoint_ips.isdisjoint({advertised} if advertised else addresses),
+        )
+
+    def _get_if_exists(self, path: str, deadline: float) -> KubernetesObject:
+        """Return the object, or an empty dictionary if it does not exist."""
         try:
-            document = self._api.get(f"/api/v1/nodes/{node}", seconds=deadline)
+            return self._api.get(path, seconds=deadline)
         except ResourceMissing:
-            return False
-        return _readiness(document).is_ready
+            return {}
 
     def _create_if_missing(self, path: str, body: Mapping[str, Any], deadline: float) -> None:
         try:
@@ -211,7 +215,18 @@ class KubeApiServer:
 
 
 def open_api_server(access: ApiAccess) -> KubeApiServer:
-    return KubeApiServer(open_server(access.url, access.kubeconfig), host=urlsplit(access.url).hostname or "")
+    return KubeApiServer(open_server(access.url, access.kubeconfig), host=access.host)
+
+
+def _advertised_address(pod: KubernetesObject) -> str:
+    container = pod["spec"]["containers"][0]
+    command_line = " ".join([*(container.get("command") or ()), *(container.get("args") or ())])
+    values = _ADVERTISE_ADDRESS_FLAG.findall(command_line)
+    try:
+        address = ipaddress.ip_address(values[-1] if values else "")
+    except ValueError:
+        return ""
+    return "" if address.is_unspecified else str(address)
 
 
 def _append_last_reason(message: str, reasons: list[str]) -> str:
@@ -259,14 +274,17 @@ def _revision(document: KubernetesObject) -> int:
     return int(document["metadata"]["resourceVersion"])
 
 
-def _build_test_pod(servers: list[KubernetesObject]) -> KubernetesObject:
-    container = servers[0]["spec"]["containers"][0]
+def _build_test_pod(server: KubernetesObject) -> KubernetesObject:
+    """Return a test pod for the node of this kube-apiserver pod.
+
+    The pod's name depends on the node, so that a pod that is stuck on a lost node does not block the test.
+    """
+    container = server["spec"]["containers"][0]
     program = next(iter(container.get("command") or ()), "kube-apiserver")
-    nodes = sorted({str(server["spec"]["nodeName"]) for server in servers if server["spec"].get("nodeName")})
-    # The terms are ORed, and each field selector accepts only one value (NodeSelectorTerm).
-    terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]} for node in nodes]
+    node = str(server["spec"]["nodeName"])
+    terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]
     return {
-        "metadata": {"name": _TEST_POD_NAME},
+        "metadata": {"name": f"trial-{hashlib.sha256(node.encode()).hexdigest()[:10]}"},
         "spec": {
             "restartPolicy": "Never",
             "terminationGracePeriodSeconds": 0,
@@ -282,7 +300,7 @@ def _build_test_pod(servers: list[KubernetesObject]) -> KubernetesObject:
             },
             "containers": [
                 {
-                    "name": _TEST_POD_NAME,
+                    "name": _TEST_CONTAINER_NAME,
                     "image": container["image"],
                     "command": [program, "--version"],
                     "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},

@@ -8,7 +8,7 @@ and must be restarted. Otherwise, API servers serve stale objects from their wat
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
@@ -20,8 +20,8 @@ from etcd_dr.domain.recovery.talos import fallback_wipe_labels
 from etcd_dr.hints import ShellCommand, hint
 
 _ORPHANED_PODS = (
-    "Until the kubelet restarts, pods created after the restore point keep running but do not appear in the API "
-    "(kubernetes/kubernetes#131115)."
+    "Until the kubelet restarts, any pods that are missing from the recovered data keep running but do not appear in "
+    "the API (kubernetes/kubernetes#131115)."
 )
 _RESTART_KUBELET = hint(
     ShellCommand("timeout 60 systemctl restart kubelet"),
@@ -84,6 +84,7 @@ _EXCLUDED_NODE_HINT = hint(
     "When the node is reachable again, run this command to move that data aside and add the node to the new cluster:",
     ShellCommand("etcd-dr recover run"),
 )
+_LOST_NODE_HINT = "Never start etcd with its old data on a lost machine, because that data belongs to the old cluster."
 _UNCONFIGURED_MEMBER_HINT = hint(
     "If an excluded member still serves another cluster, such as the cluster that the snapshot came from, do not "
     "change that member.",
@@ -185,19 +186,8 @@ def _new_cluster_tasks(assessment: Assessment, new_cluster: NewClusterSpec) -> l
             "Restart every etcd client. The revision was not bumped (--no-bump), so clients may see the same "
             "revision numbers again.",
         )
+    tasks += _excluded_member_tasks(assessment, new_cluster)
     lost = ", ".join(m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST)
-    # A member without a name never started, so there is no process to keep stopped. Its address may be a typo.
-    nameless = {m.name for m in assessment.members if m.id is not None and m.name == format_etcd_id(m.id)}
-    without_node = {m.name for m in assessment.members if not m.node}
-    excluded_groups: dict[tuple[str, str], list[str]] = {}
-    for name, reason in new_cluster.membership.excluded.items():
-        if name not in nameless:
-            advice = _UNCONFIGURED_MEMBER_HINT if name in without_node else _EXCLUDED_NODE_HINT
-            excluded_groups.setdefault((reason, "" if is_talos else advice), []).append(name)
-    tasks += [
-        hint(f"Excluded from the new cluster: {', '.join(names)} ({reason}).", advice)
-        for (reason, advice), names in excluded_groups.items()
-    ]
     if is_talos:
         if lost:
             tasks.append(
@@ -215,3 +205,67 @@ def _new_cluster_tasks(assessment: Assessment, new_cluster: NewClusterSpec) -> l
             "you no longer need it."
         )
     return tasks
+
+
+def _excluded_member_tasks(assessment: Assessment, new_cluster: NewClusterSpec) -> Iterator[str]:
+    """Yield advice about the members that are not part of the new cluster, and about replacing lost machines."""
+    lost = {m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST}
+    # A member without a name never started, so there is no process to keep stopped. Its address may be a typo.
+    nameless = {m.name for m in assessment.members if m.id is not None and m.name == format_etcd_id(m.id)}
+    without_node = {m.name for m in assessment.members if not m.node}
+    excluded = {name: reason for name, reason in new_cluster.membership.excluded.items() if name not in nameless}
+
+    groups: dict[tuple[str, str], list[str]] = {}
+    for name, reason in excluded.items():
+        if assessment.is_talos:
+            advice = ""
+        elif name in without_node:
+            advice = _UNCONFIGURED_MEMBER_HINT
+        elif name in lost:
+            advice = _LOST_NODE_HINT
+        else:
+            advice = _EXCLUDED_NODE_HINT
+        groups.setdefault(("declared permanently lost" if name in lost else reason, advice), []).append(name)
+    for (reason, advice), names in groups.items():
+        yield hint(f"Excluded from the new cluster: {', '.join(names)} ({reason}).", advice)
+
+    omitted_lost = lost & excluded.keys()
+    if not omitted_lost:
+        return
+    if assessment.is_talos or api_server_nodes(assessment, new_cluster.membership.nodes):
+        yield _delete_lost_nodes_task(assessment)
+    # After a restore to new machines, the lost machines already have replacements.
+    old_size = sum(member.id is not None for member in assessment.voters)
+    if omitted_lost - without_node or len(new_cluster.membership.members) < old_size:
+        yield _replace_lost_machines_task(assessment)
+
+
+def _delete_lost_nodes_task(assessment: Assessment) -> str:
+    """Return the task that deletes the Node objects. It has no names, because Node names and member names can differ."""
+    return hint(
+        "Delete the Node object of each lost machine, so that Kubernetes reschedules its pods and a replacement can "
+        "reuse its name. Find the Node names by their addresses, then delete the Nodes:",
+        ShellCommand("kubectl --kubeconfig FILE get nodes -o wide"),
+        ShellCommand("kubectl --kubeconfig FILE delete node NAME"),
+        "Replace FILE with an admin kubeconfig of the recovered cluster"
+        + ("." if assessment.is_talos else ", such as /etc/kubernetes/admin.conf on one of its nodes."),
+    )
+
+
+def _replace_lost_machines_task(assessment: Assessment) -> str:
+    platform = get_platform(assessment.platform)
+    task = "To restore fault tolerance, add a replacement for each lost member, one at a time."
+    update = "If a replacement has a new address, update the nodes and etcd endpoints in the etcd-dr configuration."
+    if platform.recreates_members:
+        return hint(task, platform.rejoin_hint())
+    if assessment.is_talos:
+        return hint(task, platform.add_member_hint(), update)
+    if platform.has_kubelet:
+        return hint(task, platform.rejoin_hint(), update)
+    return hint(
+        task,
+        "Install and configure etcd on the new machine, but do not start it.",
+        update,
+        "Then run this command to add the member:",
+        ShellCommand("etcd-dr recover run"),
+    )

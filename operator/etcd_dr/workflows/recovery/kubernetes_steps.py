@@ -3,12 +3,13 @@
 - Each node's kube-apiserver is queried directly, using that node's admin kubeconfig.
 - If an API server is inaccessible, for example because of a firewall, the check is recorded as skipped. The step does
   not fail, because etcd has already been verified.
+- The steps wait only for the nodes that they list. The data may contain other control-plane nodes that are lost.
 - Revisions are used to distinguish restored objects from objects written after the restore.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -16,6 +17,7 @@ from typing import TypeVar
 
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.health.log_causes import format_log_excerpt
+from etcd_dr.domain.nodes.api_servers import control_plane_problems
 from etcd_dr.domain.nodes.environment import unavailable_webhooks_difference
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
@@ -34,6 +36,7 @@ _KUBELET_FAST_RETRY_SECONDS = 8.0
 
 After this period, the kubelet waits 6 to 60 seconds between attempts.
 """
+_NO_API_ACCESS = "the node has no kube-apiserver or no admin kubeconfig"
 _ETCD_IS_HEALTHY_HINT = "The problem is not in etcd, which has been verified and is serving requests."
 ResultT = TypeVar("ResultT")
 
@@ -113,7 +116,7 @@ def _open_api_server(
 ) -> Iterator[_ApiServerPoller]:
     access = execution.node(node).api_access(deadline=execution.limits.node_deadline)
     if access is None or execution.ports.kubernetes is None:
-        raise _ApiServerInaccessible(f"{node}: the node has no kube-apiserver or no admin kubeconfig")
+        raise _ApiServerInaccessible(f"{node}: {_NO_API_ACCESS}")
     try:
         connection = execution.ports.kubernetes(access)
     except ConfigError as error:
@@ -231,23 +234,27 @@ def _run_test_pod(poller: _ApiServerPoller) -> StepFacts:
 
 
 def await_nodes(step: steps.AwaitNodes, execution: RecoveryExecution) -> StepFacts:
-    """Wait until the control-plane nodes are ready and listed in the `kubernetes` Service endpoints.
+    """Wait until the step's nodes are ready and listed in the `kubernetes` Service endpoints.
 
-    The result lists nodes with no kubelet heartbeat since the restore.
+    The result lists all nodes with no kubelet heartbeat since the restore, including workers and lost machines.
     """
     restored_revision = _restored_revision(execution)
-    deadline = execution.limits.call_deadline
+    limits = execution.limits
 
-    def check(server: ApiServer) -> StepFacts:
-        problems = server.control_plane_problems(since=restored_revision, deadline=deadline)
-        if problems:
+    def check(server: ApiServer, hosts: Mapping[str, str]) -> StepFacts:
+        pods = server.api_server_pods(deadline=limits.call_deadline)
+        if problems := control_plane_problems(pods, hosts, since=restored_revision):
             raise ConditionNotMet("; ".join(problems))
-        return {
-            "silent_nodes": ", ".join(server.unresponsive_nodes(since=restored_revision, deadline=deadline)) or None
-        }
+        unresponsive = server.unresponsive_nodes(since=restored_revision, deadline=limits.call_deadline)
+        return {"silent_nodes": ", ".join(unresponsive) or None}
 
     def query(poller: _ApiServerPoller) -> StepFacts:
-        return poller.poll(check) | _check_webhooks(poller)
+        accesses = {node: execution.node(node).api_access(deadline=limits.node_deadline) for node in step.nodes}
+        hosts = {node: access.host for node, access in accesses.items() if access is not None}
+        facts = poller.poll(partial(check, hosts=hosts)) | _check_webhooks(poller)
+        if unchecked := [f"{node}: {_NO_API_ACCESS}" for node in step.nodes if node not in hosts]:
+            return facts | {"not_asked": "; ".join(unchecked)}
+        return facts
 
     return _query_any_api_server(step, execution, query)
 
