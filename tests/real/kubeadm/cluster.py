@@ -14,6 +14,7 @@ from __future__ import annotations
 import base64
 import json
 import secrets
+import shutil
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
@@ -89,6 +90,7 @@ class KubeadmCluster:
             "networking": {"podSubnet": "10.244.0.0/16"},
             "etcd": {"local": {"imageTag": self._etcd.version}},
             "dns": {"imageTag": COREDNS_TAG},
+            "proxy": {"disabled": True},  # kube-proxy runs as a systemd unit, and has no image.
         }
         kubelet = {
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -134,9 +136,17 @@ class KubeadmCluster:
         for machine in self.machines.values():
             machine.boot()
 
+    def destroy(self, *names: str) -> None:
+        """Power off these machines and delete their disks. Their addresses no longer respond."""
+        machines = [self.machines.pop(name) for name in names]
+        for machine in machines:
+            machine.power_off()
+        for machine in machines:
+            shutil.rmtree(machine.disk)
+
     def replace(self, name: str) -> None:
         """Replace a machine with a new machine that has not joined the cluster."""
-        self.machines.pop(name).power_off()
+        self.destroy(name)
         self.machine(name)
 
     def delete_node(self, name: str) -> None:

@@ -43,6 +43,19 @@ class Site:
     def user(self, machine: Machine, name: str) -> User:
         return User(machine, name, store_endpoint=self.store.endpoint)
 
+    def install(self, machine: Machine) -> User:
+        """Install etcd-dr on a machine, and return its root user."""
+        root = self.user(machine, "root")
+        root.install(self._archive, {"zstd": self._zstd})
+        return root
+
+    def install_and_save_snapshot(self) -> User:
+        """Create a key and save a snapshot on the first machine, and return its root user."""
+        root = self.install(self.machines[0])
+        recipient = "$(etcd-dr keygen --to etcd-dr.key)"
+        root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod --recipient {recipient}")
+        return root
+
     def take_key(self, user: User):
         """Move the key from the machine that created it to a user, and delete the rest of that machine's files."""
         root = self.user(self.machines[0], "root")
@@ -204,12 +217,6 @@ class SystemdSite(Site):
 
     def wait_until_it_serves(self):
         wait_for("etcd", lambda: self.etcdctl("endpoint health --cluster").returncode == 0, seconds=120)
-
-    def install_and_save_snapshot(self):
-        root = self.user(self.machines[0], "root")
-        root.install(self._archive, {"zstd": self._zstd})
-        recipient = "$(etcd-dr keygen --to etcd-dr.key)"
-        root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod --recipient {recipient}")
 
     def destroy_etcd_data(self, *machines: Machine):
         for machine in machines or self.machines:

@@ -1,0 +1,118 @@
+"""Recoveries after kubeadm machines are destroyed. The recovered data still lists their Nodes, pods and endpoints."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+import yaml
+
+from real.kubeadm.machines import Machine, wait_for
+from real.kubeadm.sites import CREDENTIALS, KubeadmSite
+from real.kubeadm.user import User
+
+pytestmark = pytest.mark.timeout(1800)
+
+_PKI = "/etc/kubernetes/pki/etcd"
+
+
+def configure(user: User, nodes: dict[str, Machine]) -> None:
+    """Write the configuration of "Restore to new machines", with these names for the machines."""
+    cluster = {
+        "name": "prod",
+        "store": "backups",
+        "etcd": {
+            "endpoints": [f"https://{machine.address}:2379" for machine in nodes.values()],
+            "cacert": f"{_PKI}/ca.crt",
+            "cert": f"{_PKI}/healthcheck-client.crt",
+            "key": f"{_PKI}/healthcheck-client.key",
+        },
+        "control_plane": {
+            "platform": "static-pod",
+            "nodes": [{"name": name, "address": machine.address} for name, machine in nodes.items()],
+        },
+    }
+    config = {
+        "stores": [{"name": "backups", "s3": {"bucket": "company-backups", "region": "eu-central-1"}}],
+        "encryption": {"identity_files": ["etcd-dr.key"]},
+        "clusters": [cluster],
+    }
+    (user.home / "etcd-dr.yaml").write_text(yaml.safe_dump(config))
+
+
+def recover(user: User, flags: str) -> dict[str, Any]:
+    """Plan and run a recovery, assert that both commands exit with status 0, and return the report."""
+    user.succeed(f"{CREDENTIALS}\netcd-dr recover plan {flags} -o json > plan.json")
+    result = user.succeed(f"{CREDENTIALS}\netcd-dr recover run --plan plan.json --yes -o json")
+    report: dict[str, Any] = json.loads(result.stdout)["report"]
+    return report
+
+
+def test_rebuilds_from_the_survivor_after_two_of_three_machines_are_destroyed(
+    make_site: Callable[..., KubeadmSite],
+) -> None:
+    """The configured names differ from the Node names, and only the survivor has the last write."""
+    site = make_site(KubeadmSite, 3)
+    cluster = site.cluster
+    survivor, *lost = site.machines
+    root = site.install_and_save_snapshot()
+    root.allow_ssh_to(lost, site.network)
+    configure(root, {f"machine{machine.number}": machine for machine in site.machines})
+    cluster.kubectl("create", "configmap", "survived", "--from-literal=word=last")
+    cluster.destroy("cp2", "cp3")
+
+    report = recover(root, "--lost cp2 --lost cp3")
+
+    assert report["way"] == "rebuild"
+    assert report["kubernetes"]["pod_ran_on"] == "cp1"
+    assert report["kubernetes"]["silent_nodes"] == "cp2, cp3"
+    assert "not_asked" not in report["kubernetes"]
+    assert cluster.get_json("configmap", "survived")["data"] == {"word": "last"}
+    cluster.wait_until_pods_run()
+
+    def has_only_the_survivor() -> bool:
+        subsets = cluster.get_json("endpoints", "kubernetes").get("subsets", ())
+        return [address["ip"] for subset in subsets for address in subset["addresses"]] == [survivor.address]
+
+    wait_for("the lost machines to leave the kubernetes Service", has_only_the_survivor, seconds=300, every=1)
+
+    # Follow the report's advice for one of the lost machines.
+    cluster.kubectl("delete", "node", "cp2", "cp3")
+    cluster.join("cp2")
+    assert cluster.get_json("configmap", "survived", node="cp2")["data"] == {"word": "last"}
+
+
+@pytest.mark.matrix
+def test_restores_to_a_new_machine_that_is_configured_with_the_old_node_name(
+    make_site: Callable[..., KubeadmSite],
+) -> None:
+    site = make_site(KubeadmSite, 1)
+    cluster = site.cluster
+    cluster.kubectl("create", "configmap", "kept", "--from-literal=word=before")
+    key = (site.install_and_save_snapshot().home / "etcd-dr.key").read_text()
+    cluster.destroy("cp1")
+    cluster.init("cp2")
+    root = site.install(cluster.machines["cp2"])
+    (root.home / "etcd-dr.key").write_text(key)
+    configure(root, {"cp1": cluster.machines["cp2"]})
+
+    report = recover(root, "--roll-back")
+
+    assert report["way"] == "restore"
+    assert report["kubernetes"]["pod_ran_on"] == "cp2"
+    assert report["kubernetes"]["silent_nodes"] == "cp1"
+    assert cluster.get_json("configmap", "kept", node="cp2")["data"] == {"word": "before"}
+    cluster.wait_until_pods_run()
+
+    # Follow the remaining steps of the manual.
+    cluster.kubectl("delete", "node", "cp1", node="cp2")
+    root.succeed("kubeadm init phase upload-config kubeadm --config /etc/kubeadm.yaml")
+    root.succeed("kubeadm init phase bootstrap-token --config /etc/kubeadm.yaml")
+    root.succeed("kubeadm init phase mark-control-plane --node-name cp2")
+    node = cluster.get_json("node", "cp2", node="cp2")
+    assert "node-role.kubernetes.io/control-plane" in node["metadata"]["labels"]
+    root.succeed("kubeadm init phase upload-certs --upload-certs --config /etc/kubeadm.yaml")
+    cluster.join("cp3", through="cp2")
+    assert cluster.get_json("configmap", "kept", node="cp3")["data"] == {"word": "before"}
