@@ -768,14 +768,14 @@ class VerifyKubernetes(PlanStep):
 
 
 class AwaitNodes(PlanStep):
-    """Wait until all control-plane nodes are ready, using the first reachable API server on `nodes`."""
+    """Wait until `nodes` are ready, using the first reachable API server on them. Other nodes are ignored."""
 
     kind: Literal["await-nodes"] = "await-nodes"
-    title: str = "wait for the control-plane nodes to become ready"
+    title: str = "wait for the recovered control-plane nodes to become ready"
     why: str = "the restored data may show a node as Ready even though the node is now down"
     check: str = (
-        "every kubelet has reported its status since the recovery, and the kubernetes Service has an endpoint for "
-        "every control-plane node"
+        "on {nodes}, the kubelet has reported its status since the recovery, and kube-apiserver is an endpoint of the "
+        "kubernetes Service"
     )
     nodes: tuple[str, ...]
     deadline_seconds: float
