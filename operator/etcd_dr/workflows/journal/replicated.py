@@ -1,7 +1,7 @@
 """Keeps a recovery's journal in several stores.
 
 - A record counts as stored if at least one store has it.
-- A store that missed records receives them from the local journal, so each store has a journal without gaps.
+- A store that missed records receives them from the local journal, in order and after a comparison of the two.
 - A store that fails is skipped for a few minutes, unless all stores fail. It is also tried again when the report is
   written. A store that could not be read when the journal was opened is not written to.
 - A journal is not started in a store of another cluster. If it was started before that was known, it is completed.
@@ -24,12 +24,12 @@ from etcd_dr.domain.recovery.journal import (
     journal_damaged_error,
 )
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.errors import Busy, EtcdDrError, Failure, JournalDamaged, StoreError
+from etcd_dr.errors import EtcdDrError, Failure, JournalDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.fallback import read_all_stores, report_skipped
-from etcd_dr.workflows.journal.store import StoreJournal, require_plan
+from etcd_dr.workflows.journal.store import StoreJournal, other_run_error, read_remote_entries, require_plan
 from etcd_dr.workflows.store_writes import STORE_FAILURES, all_writes_failed_error, retry_store
 
 _RETRY_AFTER_SECONDS = 300.0
@@ -98,6 +98,8 @@ class ReplicatedJournal:
         return plans[source]
 
     def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
+        for replica in self._replicas.values():  # The caller may append entries that a store turns out to have lost.
+            replica.lengths.pop(recovery_id, None)
         journals = self._read(lambda journal: journal.entries(recovery_id))
         if not journals:
             return ()
@@ -107,6 +109,11 @@ class ReplicatedJournal:
         source = max(journals, key=lambda journal: (_progress_rank(journals[journal]), journal.is_trusted(recovery_id)))
         self._entry_sources[recovery_id] = source
         return journals[source]
+
+    def unvalidated_entries(self, recovery_id: str) -> Sequence[JournalEntry]:
+        """Return the entries of the store that has the highest entry number."""
+        journals = self._read(lambda journal: journal.unvalidated_entries(recovery_id))
+        return max(journals.values(), key=lambda entries: max(entry.number for entry in entries), default=())
 
     def recovery_ids(self) -> Sequence[str]:
         return sorted(set[str]().union(*self._read(StoreJournal.recovery_ids).values()))
@@ -194,17 +201,12 @@ class ReplicatedJournal:
         journal = replica.journal
         if journal.plan(recovery_id) is None:
             journal.create(require_plan(recovery_id, self._local))
-        stored = journal.entries(recovery_id)
+        stored = read_remote_entries(journal, recovery_id, local=local)
         if common_prefix_length(local, stored) < len(stored):
             if _progress_rank(stored) < _progress_rank(local):
                 # The recovery was taken over while this store was down. Its last entries are obsolete.
                 raise journal_damaged_error("the journal ends with entries of an earlier run", subject=journal.location)
-            raise Busy(
-                f"this recovery was also run by {stored[-1].by or 'another user'}, and store {replica.archive.name} "
-                "already contains different journal entries",
-                subject=journal.location,
-                next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
-            )
+            raise other_run_error(stored[-1], store=f"store {replica.archive.name}", subject=journal.location)
         for entry in local[len(stored) :]:
             journal.append(entry)
         replica.lengths[recovery_id] = len(local)

@@ -2,11 +2,13 @@
 
 The copy in the store allows any machine to resume a recovery.
 
-- An entry is committed once it is stored locally. Entries are mirrored in order. After a store error, mirroring is
-  retried with exponential backoff, so that an outage does not delay every recovery step.
+- An entry is committed once it is stored locally. After a store error, mirroring is retried with exponential backoff,
+  so that an outage does not delay every recovery step.
+- The journal in the store is always a prefix of the local journal: an entry is written to the store only after this
+  process has read or written all earlier entries there.
 - The recovery plan must be saved in both locations, because a recovery cannot be resumed from the store without it.
 - The two copies are synchronized when a journal is opened. If they have diverged, JournalDamaged is raised, and they
-  are not merged.
+  are not merged. A gap in the store is filled if the local journal contains every entry that the store has.
 - Plans and entries are written with put-if-absent. If an identical record already exists, the write counts as
   successful, because the response to an earlier attempt may have been lost. If the store does not support conditional
   writes, a concurrent writer can go undetected (docs/how-to/resume-a-recovery.md).
@@ -21,7 +23,7 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from etcd_dr.domain.recovery.journal import (
     MAX_ENTRY_BYTES,
@@ -45,6 +47,7 @@ from etcd_dr.domain.recovery.steps import Step
 from etcd_dr.domain.signatures import SignatureCheck, SignedRecord
 from etcd_dr.errors import (
     Busy,
+    EtcdDrError,
     JournalDamaged,
     ObjectExists,
     ObjectMissing,
@@ -67,6 +70,29 @@ RequireTrusted = Callable[[str, Sequence[int]], None]
 OnEntry = Callable[[JournalEntry], object]
 
 
+class RemoteJournal(JournalStore, Protocol):
+    def unvalidated_entries(self, recovery_id: str) -> Sequence[JournalEntry]:
+        """Return the stored entries even if some are missing. Raises JournalDamaged if an entry cannot be parsed."""
+
+
+def read_remote_entries(
+    remote: RemoteJournal, recovery_id: str, *, local: Sequence[JournalEntry]
+) -> tuple[JournalEntry, ...]:
+    """Return the remote entries, or the entries before the first gap if `local` can fill the gaps.
+
+    That is safe only if `local` contains every remote entry. Otherwise, the missing entries may describe steps of
+    another run, and JournalDamaged is raised.
+    """
+    try:
+        return remote.entries(recovery_id)
+    except JournalDamaged:
+        stored = sorted(remote.unvalidated_entries(recovery_id), key=lambda entry: entry.number)
+        numbers = {entry.number for entry in stored}
+        if not stored or stored != [entry for entry in local if entry.number in numbers]:
+            raise
+        return tuple(stored[: common_prefix_length(local, stored)])
+
+
 class MirroredJournal:
     """A JournalStore that writes to a local journal and mirrors it to a remote journal.
 
@@ -78,7 +104,7 @@ class MirroredJournal:
     def __init__(
         self,
         local: JournalStore,
-        mirror: JournalStore,
+        mirror: RemoteJournal,
         context: Context,
         *,
         read_only: bool = False,
@@ -90,7 +116,10 @@ class MirroredJournal:
         self._mirror = mirror
         self._context = context
         self._mutex = threading.RLock()
-        self._unmirrored: list[JournalEntry] = []
+        self._mirrored_counts: dict[str, int] = {}
+        """The number of leading local entries that the mirror is known to have, by recovery ID."""
+        self._mirrored_plans: set[str] = set()
+        self._lag = 0
         self._backoff_seconds = _INITIAL_BACKOFF_SECONDS
         self._retry_at: float | None = None
 
@@ -100,11 +129,13 @@ class MirroredJournal:
 
     @property
     def lag(self) -> int:
-        return len(self._unmirrored)
+        """The number of entries that the mirror is not known to have, for the recovery that was last accessed."""
+        return self._lag
 
     def create(self, plan: Plan) -> None:
         self._mirror.create(plan)
         self._local.create(plan)
+        self._mirrored_plans.add(plan.recovery_id)
 
     def append(self, entry: JournalEntry) -> None:
         """Append an entry to the local journal, and try to copy it to the remote journal.
@@ -113,23 +144,9 @@ class MirroredJournal:
         """
         with self._mutex:
             self._local.append(entry)
-            self._unmirrored.append(entry)
+            self._update_lag(entry.recovery_id, entry.number)
             if self._retry_at is None or self._context.clock.monotonic() >= self._retry_at:
-                self.catch_up()
-
-    def catch_up(self) -> int:
-        """Copy pending entries to the store, and return how many remain. Raises Busy on a conflict."""
-        with self._mutex:
-            try:
-                while self._unmirrored:
-                    self._mirror.append(self._unmirrored[0])
-                    self._unmirrored.pop(0)
-            except StoreError as error:
-                self._back_off(error)
-            else:
-                self._retry_at = None
-                self._backoff_seconds = _INITIAL_BACKOFF_SECONDS
-            return len(self._unmirrored)
+                self._catch_up(entry.recovery_id, appended=entry)
 
     def plan(self, recovery_id: str) -> Plan | None:
         plan = self._local.plan(recovery_id)
@@ -143,14 +160,17 @@ class MirroredJournal:
     def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
         with self._mutex:
             local = self._local.entries(recovery_id)
+            self._update_lag(recovery_id, len(local))
             try:
-                remote = self._mirror.entries(recovery_id)
+                remote = read_remote_entries(self._mirror, recovery_id, local=local)
             except StoreError as error:
                 if not local:
                     raise
-                self._back_off(error)
+                self._warn(error)
                 return local
             shared_count = common_prefix_length(local, remote)
+            self._mirrored_counts[recovery_id] = shared_count
+            self._update_lag(recovery_id, len(local))
             if shared_count < min(len(local), len(remote)):
                 raise _diverged_error(
                     recovery_id,
@@ -158,12 +178,13 @@ class MirroredJournal:
                     remote_entry=remote[shared_count],
                     number=shared_count + 1,
                 )
-            self._unmirrored = list(local[shared_count:])
             if not self._read_only:
                 self._require_trusted(recovery_id, [entry.number for entry in remote[shared_count:]])
                 for entry in remote[shared_count:]:
                     self._local.append(entry)
-                self.catch_up()
+                    self._mirrored_counts[recovery_id] = entry.number
+                if local:
+                    self._catch_up(recovery_id)
             return local if len(local) >= len(remote) else remote
 
     def recovery_ids(self) -> Sequence[str]:
@@ -171,28 +192,79 @@ class MirroredJournal:
         try:
             ids |= set(self._mirror.recovery_ids())
         except StoreError as error:
-            self._back_off(error)
+            self._warn(error)
             if not ids:
                 raise
         return sorted(ids)
 
     def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
-        self._local.put_report(recovery_id, name, body)
-        try:
-            self._mirror.put_report(recovery_id, name, body)
-        except StoreError as error:
-            self._back_off(error)
+        """Store a report. This also retries the missing entries at once, because no more entries will follow."""
+        with self._mutex:
+            self._local.put_report(recovery_id, name, body)
+            if not self._catch_up(recovery_id):
+                return
+            try:
+                self._mirror.put_report(recovery_id, name, body)
+            except StoreError as error:
+                self._warn(error)
 
-    def _back_off(self, error: StoreError) -> None:
-        self._retry_at = self._context.clock.monotonic() + self._backoff_seconds
-        self._backoff_seconds = min(2 * self._backoff_seconds, _MAX_BACKOFF_SECONDS)
+    def _catch_up(self, recovery_id: str, *, appended: JournalEntry | None = None) -> bool:
+        """Copy the missing records to the mirror, and return whether that succeeded. Raises Busy on a conflict."""
+        try:
+            if appended is not None and self._mirrored_counts.get(recovery_id) == appended.number - 1:
+                missing: Sequence[JournalEntry] = [appended]
+            else:
+                missing = self._find_missing_entries(recovery_id)
+            self._copy_plan(recovery_id)
+            for entry in missing:
+                self._mirror.append(entry)
+                self._mirrored_counts[recovery_id] = entry.number
+                self._update_lag(recovery_id, missing[-1].number)
+        except (StoreError, JournalDamaged) as error:
+            self._retry_at = self._context.clock.monotonic() + self._backoff_seconds
+            self._backoff_seconds = min(2 * self._backoff_seconds, _MAX_BACKOFF_SECONDS)
+            self._warn(error)
+            return False
+        self._retry_at = None
+        self._backoff_seconds = _INITIAL_BACKOFF_SECONDS
+        return True
+
+    def _find_missing_entries(self, recovery_id: str) -> Sequence[JournalEntry]:
+        local = self._local.entries(recovery_id)
+        self._update_lag(recovery_id, len(local))
+        if recovery_id not in self._mirrored_counts:
+            remote = read_remote_entries(self._mirror, recovery_id, local=local)
+            if common_prefix_length(local, remote) < len(remote):
+                raise other_run_error(remote[-1], store="the store", subject=self._mirror.location)
+            self._mirrored_counts[recovery_id] = len(remote)
+            self._update_lag(recovery_id, len(local))
+        return local[self._mirrored_counts[recovery_id] :]
+
+    def _copy_plan(self, recovery_id: str) -> None:
+        """Copy the plan of a recovery that was started without the store."""
+        if recovery_id in self._mirrored_plans:
+            return
+        plan = self._local.plan(recovery_id)
+        if plan is not None and self._mirror.plan(recovery_id) is None:
+            self._mirror.create(plan)
+        self._mirrored_plans.add(recovery_id)
+
+    def _update_lag(self, recovery_id: str, local_count: int) -> None:
+        self._lag = max(local_count - self._mirrored_counts.get(recovery_id, 0), 0)
+
+    def _warn(self, error: EtcdDrError) -> None:
         self._context.events.emit(
-            "journal.mirror_lags",
-            level="warning",
-            entries=len(self._unmirrored),
-            error_code=error.code,
-            reason=error.message,
+            "journal.mirror_lags", level="warning", entries=self._lag, error_code=error.code, reason=error.message
         )
+
+
+def other_run_error(remote_entry: JournalEntry, *, store: str, subject: str) -> Busy:
+    return Busy(
+        f"this recovery was also run by {remote_entry.by or 'another user'}, and {store} already contains different "
+        "journal entries",
+        subject=subject,
+        next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
+    )
 
 
 def _diverged_error(recovery_id: str, *, local_path: str, remote_entry: JournalEntry, number: int) -> JournalDamaged:
@@ -258,6 +330,10 @@ class StoreJournal:
         return plan
 
     def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
+        subject = self._store.url(f"{self._folder(recovery_id)}journal/")
+        return validate_entries(self.unvalidated_entries(recovery_id), recovery_id=recovery_id, subject=subject)
+
+    def unvalidated_entries(self, recovery_id: str) -> Sequence[JournalEntry]:
         folder = f"{self._folder(recovery_id)}journal/"
         listing = self._store.list(folder)
         numbered = [stored for stored in listing if entry_number(stored.key.removeprefix(folder)) is not None]
@@ -267,8 +343,7 @@ class StoreJournal:
                 subject=self._store.url(folder),
             )
         with ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="journal") as pool:
-            entries = list(pool.map(partial(self._read_entry, recovery_id), numbered))
-        return validate_entries(entries, recovery_id=recovery_id, subject=self._store.url(folder))
+            return list(pool.map(partial(self._read_entry, recovery_id), numbered))
 
     def recovery_ids(self) -> Sequence[str]:
         names = self._store.list_folders(self._layout.recoveries)

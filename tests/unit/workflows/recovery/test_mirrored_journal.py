@@ -126,6 +126,115 @@ def test_unreachable_mirror_is_an_error_without_local_entries(env: FakeEnvironme
         journal.entries(ID)
 
 
+@pytest.mark.parametrize("is_new", [True, False])
+def test_an_append_only_writes_if_the_mirror_is_up_to_date(
+    env: FakeEnvironment, mirror: StoreJournal, is_new: bool
+) -> None:
+    disk = FakeEnvironment()
+    journal = MirroredJournal(StoreJournal(disk.archive), mirror, env.context)
+    assert journal.lag == 0
+    if is_new:
+        journal.create(make_empty_plan())
+        journal.entries(ID)
+    else:
+        journal.append(entry(1))
+    for store in (disk.store, env.store):
+        store.calls.clear()
+
+    journal.append(entry(1 if is_new else 2))
+
+    assert [operation for operation, _ in disk.store.calls + env.store.calls] == ["put", "put"]
+
+
+def test_warns_if_the_report_cannot_be_mirrored(env: FakeEnvironment, journal: MirroredJournal) -> None:
+    env.store.fail("put", StoreUnreachable("timed out"))
+
+    journal.put_report(ID, "report.md", b"report")
+
+    assert [event.fields["reason"] for event in env.events.named("journal.mirror_lags")] == ["timed out"]
+
+
+def store_entries(journal: StoreJournal, *numbers: int) -> None:
+    for number in numbers:
+        journal.append(entry(number))
+
+
+def test_copies_the_missing_entries_first_if_the_mirror_could_not_be_read(
+    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
+) -> None:
+    store_entries(local, 1, 2, 3, 4)
+    store_entries(mirror, 1, 2)
+    env.store.fail("list", StoreUnreachable("timed out"))
+    journal.entries(ID)
+
+    journal.append(entry(5))
+
+    assert mirror.entries(ID) == local.entries(ID)
+    assert journal.lag == 0
+
+
+def test_does_not_extend_the_journal_of_another_run_if_the_mirror_could_not_be_read(
+    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
+) -> None:
+    store_entries(local, 1, 2, 3)
+    store_entries(mirror, 1, 2)
+    mirror.append(entry(3, by="bob"))
+    env.store.fail("list", StoreUnreachable("timed out"))
+    journal.entries(ID)
+
+    with pytest.raises(Busy, match="also run by bob"):
+        journal.append(entry(4))
+
+    assert mirror.entries(ID) == (entry(1), entry(2), entry(3, by="bob"))
+
+
+@pytest.mark.parametrize(("stored", "lag"), [((1, 2, 5), 3), ((2, 4), 5)])
+def test_fills_the_gaps_in_the_mirror_unless_the_journal_is_read_only(
+    env: FakeEnvironment,
+    journal: MirroredJournal,
+    local: StoreJournal,
+    mirror: StoreJournal,
+    stored: tuple[int, ...],
+    lag: int,
+) -> None:
+    store_entries(local, 1, 2, 3, 4, 5)
+    store_entries(mirror, *stored)
+    read_only = MirroredJournal(local, mirror, env.context, read_only=True)
+
+    assert read_only.entries(ID) == local.entries(ID)
+    assert read_only.lag == lag
+    assert len(mirror.unvalidated_entries(ID)) == len(stored)
+
+    assert journal.entries(ID) == local.entries(ID)
+    assert mirror.entries(ID) == local.entries(ID)
+    assert journal.lag == 0
+
+
+def test_a_gap_that_cannot_be_filled_yet_does_not_block_the_local_journal(
+    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
+) -> None:
+    store_entries(local, 1, 2, 3)
+    store_entries(mirror, 1, 3)
+    env.store.fail("put", StoreUnreachable("timed out"))
+
+    assert journal.entries(ID) == local.entries(ID)
+    assert journal.lag == 2
+
+
+@pytest.mark.parametrize("last", [entry(3, by="bob"), entry(4)], ids=["different entry", "unknown entry"])
+def test_does_not_fill_a_gap_before_an_entry_that_the_local_journal_lacks(
+    journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal, last: JournalEntry
+) -> None:
+    store_entries(local, 1, 2, 3)
+    store_entries(mirror, 1)
+    mirror.append(last)
+
+    with pytest.raises(JournalDamaged, match="entry 2 is missing"):
+        journal.entries(ID)
+
+    assert mirror.unvalidated_entries(ID) == [entry(1), last]
+
+
 def verifying_journal(
     env: FakeEnvironment, local: StoreJournal, *, trust_unsigned: Collection[str] = ()
 ) -> MirroredJournal:

@@ -13,7 +13,7 @@ from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.errors import Busy, JournalDamaged, RecoveryNotVouched, StoreError, StoreUnreachable
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.replicated import ReplicatedJournal
-from etcd_dr.workflows.journal.store import StoreJournal
+from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 from etcd_dr.workflows.store_writes import with_more_stores
 from fakes.clock import START_TIME
 from fakes.object_store import FakeObjectStore
@@ -111,6 +111,50 @@ def test_reports_damage_if_no_store_has_an_intact_journal(journal: ReplicatedJou
 
     with pytest.raises(JournalDamaged, match="entry 2 is missing"):
         journal.entries(ID)
+
+
+@pytest.mark.parametrize("offsite_numbers", [(), (1,), (2,), (1, 2, 3)])
+def test_a_resumed_recovery_fills_the_gaps_in_every_store(
+    env: FakeEnvironment,
+    journal: ReplicatedJournal,
+    local: StoreJournal,
+    main: Archive,
+    offsite: Archive,
+    offsite_numbers: tuple[int, ...],
+) -> None:
+    store_entries(env.archive, entry(1), entry(2), entry(3))
+    store_entries(main, entry(1), entry(3))
+    store_entries(offsite, *map(entry, offsite_numbers))
+    mirrored = MirroredJournal(local, journal, env.context)
+
+    assert mirrored.entries(ID) == local.entries(ID)
+    mirrored.append(entry(4))
+
+    assert StoreJournal(main).entries(ID) == StoreJournal(offsite).entries(ID) == local.entries(ID)
+
+
+def test_a_gap_blocks_a_local_journal_that_is_behind_any_store(
+    env: FakeEnvironment, journal: ReplicatedJournal, local: StoreJournal, main: Archive, offsite: Archive
+) -> None:
+    store_entries(env.archive, entry(1), entry(2), entry(3))
+    store_entries(main, entry(2))
+    store_entries(offsite, entry(1), entry(4))
+
+    with pytest.raises(JournalDamaged, match="is missing"):
+        MirroredJournal(local, journal, env.context).entries(ID)
+
+
+def test_a_read_refills_stores_that_lost_their_entries(
+    env: FakeEnvironment, journal: ReplicatedJournal, local: StoreJournal, main: Archive, offsite: Archive
+) -> None:
+    mirrored = MirroredJournal(local, journal, env.context)
+    mirrored.append(BEGUN)
+    for archive in (main, offsite):
+        archive.store.lose(f"{FOLDER}journal/000001.json")
+
+    mirrored.entries(ID)
+
+    assert StoreJournal(main).entries(ID) == StoreJournal(offsite).entries(ID) == (BEGUN,)
 
 
 def test_continues_an_existing_journal_in_a_store_of_another_cluster(
