@@ -11,6 +11,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from contract.buckets import RealBucket
+from contract.recovery_lock import check_lock_changes_hands, check_one_contender_wins
 from etcd_dr.errors import ObjectExists, ObjectLocked, StoreMisconfigured
 from etcd_dr.ports.object_store import ObjectStore
 from fakes.clock import FakeClock
@@ -118,6 +119,10 @@ class ObjectLockContract:
             store.delete(KEY)
 
         assert store.get(KEY, limit_bytes=100) == b"original"
+
+    def test_recovery_lock_changes_hands_and_admits_one_holder(self, store: ObjectStore) -> None:
+        check_lock_changes_hands(store, is_atomic=True)
+        check_one_contender_wins(store)
 
     def test_deletion_removes_all_unlocked_versions(self, store: ObjectStore) -> None:
         store.put(KEY, b"replacement", if_absent=False)

@@ -20,6 +20,7 @@ from pathlib import Path
 
 import pytest
 
+from contract.recovery_lock import check_lock_changes_hands, check_one_contender_wins
 from etcd_dr.adapters.context import SystemClock, SystemTokens
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.config.stores import DirectorySection, StoreSection
@@ -415,3 +416,9 @@ def test_store_is_thread_safe(store: ObjectStore) -> None:
         assert all(threads.map(work, range(8)))
 
     assert len(keys(store)) == 16
+
+
+def test_recovery_lock_changes_hands_and_admits_one_holder(backend: Backend) -> None:
+    check_lock_changes_hands(backend.store, is_atomic=backend.traits.put_if_absent)
+    if backend.traits.put_if_absent:
+        check_one_contender_wins(backend.store)

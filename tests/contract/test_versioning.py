@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from contract.buckets import Bucket, MockBucket, RealBucket
+from contract.recovery_lock import check_lock_changes_hands
 from etcd_dr.adapters.stores.s3 import S3ObjectStore
 from etcd_dr.errors import ObjectMissing, StoreError
 
@@ -136,3 +137,7 @@ def test_undelete_keeps_an_object_that_was_written_after_the_listing(store: S3Ob
     store.remove_delete_markers(hidden)
 
     assert store.get(KEY, limit_bytes=10) == b"second"
+
+
+def test_recovery_lock_changes_hands_after_a_delete_marker(store: S3ObjectStore) -> None:
+    check_lock_changes_hands(store, is_atomic=True)

@@ -3,8 +3,10 @@
 If the cluster has several stores, a recovery takes the lock in every store that it can reach. A store that is down when
 the recovery finishes keeps its lock. That lock is ignored if the journal in any store shows that the recovery is over.
 
-An immutable store can neither delete nor overwrite the lock record. There, a record is superseded by a new record whose
-name is derived from the old one, and readers follow this chain to its end.
+In each store, the lock is a chain of records that starts at `lock.json`. Records are written only with put-if-absent,
+under a name that is derived from all earlier records. Of the writers that have read the same chain, only one succeeds.
+
+A release deletes the chain. A deletion is not conditional, so it applies to whichever lock exists when it arrives.
 """
 
 from __future__ import annotations
@@ -36,12 +38,15 @@ from etcd_dr.errors import (
     RecoveryLocked,
     StoreDenied,
     StoreError,
+    StoreUnreachable,
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.fallback import StoreReadResult, call_store, read_all_stores
 from etcd_dr.workflows.journal.store import StoreJournal
 from etcd_dr.workflows.store_writes import STORE_FAILURES, all_writes_failed_error, retry_store
+
+_WRITE_ATTEMPTS = 2  # The conflicting record may have been deleted, or its write may have failed.
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,43 +120,55 @@ def _finished_recoveries(archive: Archive, locks: Sequence[RecoveryLock]) -> set
 
 
 @dataclass(frozen=True, slots=True)
-class _StoredLock:
-    lock: RecoveryLock
-    key: str
-    successor_key: str
+class _LockChain:
+    """The lock records in one store by key, oldest first, and the key for the next record."""
+
+    records: dict[str, RecoveryLock]
+    next_key: str
 
     @property
-    def is_held(self) -> bool:
-        return self.lock.released_at is None
+    def holder(self) -> RecoveryLock | None:
+        last = next(reversed(self.records.values()), None)
+        return last if last is not None and last.released_at is None else None
 
 
-def _read_last_record(archive: Archive) -> _StoredLock | None:
-    store = archive.store
+def _read_chain(archive: Archive) -> _LockChain:
     key = lock_key(archive.layout)
     digest = hashlib.sha256()
-    last = None
+    records: dict[str, RecoveryLock] = {}
     while True:
         try:
-            body = store.get(key, limit_bytes=MAX_LOCK_BYTES)
+            body = archive.store.get(key, limit_bytes=MAX_LOCK_BYTES)
         except ObjectMissing:
-            return last
+            return _LockChain(records, key)
+        records[key] = parse_recovery_record(RecoveryLock, body, subject=archive.store.url(key))
         digest.update(body)
-        successor_key = f"{archive.layout.recoveries}lock-{digest.hexdigest()[:16]}.json"
-        last = _StoredLock(parse_recovery_record(RecoveryLock, body, subject=store.url(key)), key, successor_key)
-        key = successor_key
+        key = f"{archive.layout.recoveries}lock-{digest.hexdigest()[:16]}.json"
 
 
 def _read_store_lock(archive: Archive) -> RecoveryLock | None:
-    stored = _read_last_record(archive)
-    return stored.lock if stored is not None and stored.is_held else None
+    return _read_chain(archive).holder
 
 
-def _replace_record(archive: Archive, stored: _StoredLock, lock: RecoveryLock) -> None:
-    """Overwrite or supersede a lock record. Raises ObjectExists if it has already been superseded."""
-    try:
-        archive.store.put(stored.key, canonical_json(lock), if_absent=False)
-    except ObjectLocked:
-        archive.store.put(stored.successor_key, canonical_json(lock), if_absent=True)
+def _append_record(archive: Archive, chain: _LockChain, record: RecoveryLock) -> bool:
+    """Append a record, or return False if a different record has been appended since `chain` was read."""
+    body = canonical_json(record)
+    for _ in range(_WRITE_ATTEMPTS):
+        try:
+            archive.store.put(chain.next_key, body, if_absent=True)
+        except (ObjectExists, ObjectLocked, StoreDenied) as error:  # Create-only credentials get StoreDenied.
+            with suppress(ObjectMissing):
+                # The record may be ours, because the response to an earlier attempt may have been lost.
+                return archive.store.get(chain.next_key, limit_bytes=MAX_LOCK_BYTES) == body
+            if isinstance(error, StoreDenied):
+                raise
+        else:
+            return True
+    raise StoreError(
+        "cannot write the recovery lock: the store reports that the object already exists, but does not return it",
+        subject=archive.store.url(chain.next_key),
+        next_step="Try again. If the error persists, check whether the store rejects conditional writes to deleted keys.",
+    )
 
 
 def acquire_lock(
@@ -169,17 +186,25 @@ def acquire_lock(
     if archive.copies:
         return _acquire_in_all_stores(archive, requested, take_over=take_over, is_abort=is_abort)
     is_atomic = archive.store.guarantees().put_if_absent
-    stored = _read_last_record(archive)
-    if stored is None or not stored.is_held:
-        _create_lock(archive, requested)
-        return AcquiredRecoveryLock(requested, is_atomic, is_new=True)
-    current = stored.lock
-    if _has_same_holder(current, requested):
-        return AcquiredRecoveryLock(current, is_atomic)
-    if current.recovery_id != requested.recovery_id or not take_over:
+    chain = _read_chain(archive)
+    previous = chain.holder
+    if previous is not None:
+        if _has_same_holder(previous, requested):
+            return AcquiredRecoveryLock(previous, is_atomic)
+        if previous.recovery_id != requested.recovery_id or not take_over:
+            raise _locked_error(archive, previous, requested)
+
+    _append_record(archive, chain, requested)
+    current = _read_store_lock(archive)  # The write also succeeds if the chain has been deleted in the meantime.
+    if current is None:
+        raise RecoveryLocked(
+            "cannot acquire the recovery lock because it was deleted concurrently",
+            subject=archive.store.url(lock_key(archive.layout)),
+            next_step="Try again.",
+        )
+    if current != requested:
         raise _locked_error(archive, current, requested)
-    _replace_record(archive, stored, requested)
-    return AcquiredRecoveryLock(requested, is_atomic, taken_from=current)
+    return AcquiredRecoveryLock(requested, is_atomic, taken_from=previous, is_new=previous is None)
 
 
 def _has_same_holder(first: RecoveryLock, second: RecoveryLock) -> bool:
@@ -229,7 +254,7 @@ def _acquire_in_all_stores(
                 skipped.append((store, error))
                 continue
             if acquired[-1].is_new:
-                rollback.callback(release_all_locks, store, requested.recovery_id)
+                rollback.callback(_withdraw, store, requested)
         rollback.pop_all()
     if not acquired:
         raise all_writes_failed_error(skipped, "the recovery lock")
@@ -240,6 +265,13 @@ def _acquire_in_all_stores(
         is_new=all(lock.is_new for lock in acquired),
         skipped=tuple(skipped),
     )
+
+
+def _withdraw(store: Archive, lock: RecoveryLock) -> None:
+    """Try to release `lock`, unless it has been taken over."""
+    with suppress(*STORE_FAILURES):
+        if retry_store(store, _read_store_lock) == lock:
+            release_lock(store, lock.recovery_id)
 
 
 def release_all_locks(archive: Archive, recovery_id: str) -> list[tuple[Archive, EtcdDrError]]:
@@ -257,43 +289,27 @@ def release_all_locks(archive: Archive, recovery_id: str) -> list[tuple[Archive,
 def release_lock(archive: Archive, recovery_id: str) -> bool:
     """Release the recovery lock if the given recovery holds it, and return whether the lock was released.
 
-    The lock record is normally deleted. If S3 Object Lock or a missing permission prevents the deletion, the record is
-    marked as released instead. Raises StoreError on other store failures.
+    The lock's records are normally deleted. If S3 Object Lock or a missing permission prevents the deletion, a release
+    record is appended instead. Raises StoreError on other store failures.
     """
     archive.require_single_store()
-    stored = _read_last_record(archive)
-    if stored is None or not stored.is_held or stored.lock.recovery_id != recovery_id:
+    chain = _read_chain(archive)
+    holder = chain.holder
+    if holder is None or holder.recovery_id != recovery_id:
         return False
+    first_key, *later_keys = chain.records
     try:
-        archive.store.delete(lock_key(archive.layout))  # This also makes any later records unreachable.
+        archive.store.delete(first_key)  # This also makes the later records unreachable.
     except (ObjectLocked, StoreDenied):
-        _replace_record(archive, stored, stored.lock.model_copy(update={"released_at": archive.context.clock.now()}))
+        return _append_record(archive, chain, holder.model_copy(update={"released_at": archive.context.clock.now()}))
+    except StoreUnreachable:
+        # If only the response was lost, a second deletion could remove the lock of the next recovery.
+        if _read_chain(archive).records.get(first_key) == chain.records[first_key]:
+            raise
+    with suppress(*STORE_FAILURES):
+        for key in later_keys:
+            archive.store.delete(key)
     return True
-
-
-def _create_lock(archive: Archive, requested: RecoveryLock) -> None:
-    store = archive.store
-    key = lock_key(archive.layout)
-    body = canonical_json(requested)
-    try:
-        store.put(key, body, if_absent=True)
-    except (ObjectExists, ObjectLocked):
-        # If the lock is held, it may still be ours, because the response to an earlier attempt may have been lost.
-        stored = _read_last_record(archive)
-        with suppress(ObjectExists):
-            if stored is None:
-                store.put(key, body, if_absent=False)
-            elif not stored.is_held:
-                _replace_record(archive, stored, requested)
-    current = _read_store_lock(archive)
-    if current != requested:
-        if current is None:
-            raise RecoveryLocked(
-                "cannot acquire the recovery lock because it was deleted concurrently",
-                subject=store.url(key),
-                next_step="Try again.",
-            )
-        raise _locked_error(archive, current, requested)
 
 
 def _locked_error(

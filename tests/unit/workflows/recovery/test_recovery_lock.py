@@ -18,6 +18,7 @@ from etcd_dr.errors import (
     ObjectLocked,
     RecoveryLocked,
     StoreDenied,
+    StoreError,
     StoreUnreachable,
 )
 from etcd_dr.ports.object_store import StoreEntry
@@ -212,21 +213,100 @@ def test_releasing_a_single_lock_rejects_an_archive_with_copies(both: Archive) -
         release_lock(both, LOCK.recovery_id)
 
 
-def test_a_takeover_supersedes_an_immutable_lock_record(main: Archive) -> None:
+def test_a_takeover_appends_a_record(main: Archive) -> None:
     acquire_lock(main, LOCK)
-    main.store.fail_key(LOCK_KEY, ObjectLocked("the object is immutable"))
 
     acquire_lock(main, TAKEOVER_LOCK, take_over=True)
 
+    assert main.store.body(LOCK_KEY) == canonical_json(LOCK)
     assert main.store.body(successor_key(LOCK)) == canonical_json(TAKEOVER_LOCK)
     assert read_lock(main) == TAKEOVER_LOCK
 
 
-def test_only_one_recovery_supersedes_a_released_immutable_lock(main: Archive) -> None:
+def test_a_release_deletes_every_record(main: Archive) -> None:
+    acquire_lock(main, LOCK)
+    acquire_lock(main, TAKEOVER_LOCK, take_over=True)
+    main.store.fail("put", StoreError("the store is full"))
+
+    assert release_lock(main, LOCK.recovery_id)
+    assert main.store.keys == []
+
+
+def test_a_record_that_remains_after_a_release_does_not_affect_the_next_recovery(main: Archive) -> None:
+    acquire_lock(main, LOCK)
+    acquire_lock(main, TAKEOVER_LOCK, take_over=True)
+    main.store.fail_deletion(successor_key(LOCK), ObjectLocked("under retention"))
+
+    assert release_lock(main, LOCK.recovery_id)
+    assert main.store.keys == [successor_key(LOCK)]
+    assert acquire_lock(main, OTHER_LOCK).is_new
+
+
+@pytest.mark.parametrize("error", [ObjectLocked("under retention"), StoreDenied("access denied")])
+def test_a_release_appends_a_record_if_the_deletion_is_denied(main: Archive, error: StoreError) -> None:
+    acquire_lock(main, LOCK)
+    main.store.fail("delete", error)
+
+    assert release_lock(main, LOCK.recovery_id)
+    assert main.store.body(LOCK_KEY) == canonical_json(LOCK)
+    assert main.store.body(successor_key(LOCK)) == canonical_json(LOCK.model_copy(update={"released_at": START_TIME}))
+
+
+def test_the_next_release_deletes_the_records_of_a_denied_deletion(main: Archive) -> None:
+    acquire_lock(main, LOCK)
+    main.store.fail("delete", ObjectLocked("under retention"))
+    release_lock(main, LOCK.recovery_id)
+    acquire_lock(main, OTHER_LOCK)
+
+    assert release_lock(main, OTHER_LOCK.recovery_id)
+    assert main.store.keys == []
+
+
+def test_a_deletion_whose_response_is_lost_is_not_repeated(main: Archive) -> None:
+    class LosesResponse(FakeObjectStore):
+        def delete(self, key: str) -> None:
+            super().delete(key)
+            if key == LOCK_KEY:
+                acquire_lock(archive, OTHER_LOCK)
+                raise StoreUnreachable("timed out")
+
+    archive = replace(main, store=LosesResponse())
+    acquire_lock(archive, LOCK)
+    acquire_lock(archive, TAKEOVER_LOCK, take_over=True)
+
+    assert release_all_locks(archive, LOCK.recovery_id) == []
+    assert archive.store.keys == [LOCK_KEY]
+    assert read_lock(archive) == OTHER_LOCK
+
+
+def test_a_failed_attempt_does_not_release_a_lock_that_was_taken_over(env: FakeEnvironment, main: Archive) -> None:
+    offsite = Archive(RacingStore(), env.layout, env.context, name="offsite")
+
+    def take_over_in_both_stores() -> None:
+        for store in (main, offsite):
+            acquire_lock(store, TAKEOVER_LOCK, take_over=True)
+
+    offsite.store.before_put[LOCK_KEY] = take_over_in_both_stores
+
+    with pytest.raises(RecoveryLocked, match="held by bob"):
+        acquire_lock(with_more_stores(main, [offsite]), LOCK)
+
+    assert read_lock(main) == TAKEOVER_LOCK
+
+
+def test_releases_the_first_store_if_another_recovery_wins_the_second(env: FakeEnvironment, main: Archive) -> None:
+    offsite = Archive(RacingStore(), env.layout, env.context, name="offsite")
+    offsite.store.before_put[LOCK_KEY] = lambda: acquire_lock(offsite, OTHER_LOCK)
+
+    with pytest.raises(RecoveryLocked, match="held by carol"):
+        acquire_lock(with_more_stores(main, [offsite]), LOCK)
+
+    assert read_lock(main) is None
+
+
+def test_only_one_recovery_supersedes_a_released_lock(main: Archive) -> None:
     released = LOCK.model_copy(update={"released_at": START_TIME})
     main.store.add_object(LOCK_KEY, canonical_json(released))
-    # Both the conditional put and the overwrite of lock.json fail.
-    main.store.fail("put", ObjectLocked("the object is immutable"), times=2)
     key = successor_key(released)
     main.store.before_put[key] = lambda: main.store.add_object(key, canonical_json(OTHER_LOCK))
 
@@ -257,7 +337,7 @@ def test_acquires_the_lock_if_a_conflicting_lock_has_disappeared(main: Archive) 
     assert read_lock(main) == LOCK
 
 
-def test_acquires_the_lock_if_the_store_treats_a_deleted_key_as_taken(main: Archive) -> None:
+def test_reports_a_store_that_treats_a_deleted_key_as_taken(main: Archive) -> None:
     class RemembersDeletedKeys(FakeObjectStore):
         def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
             if if_absent and key in dict(self.deleted):
@@ -268,5 +348,7 @@ def test_acquires_the_lock_if_the_store_treats_a_deleted_key_as_taken(main: Arch
     acquire_lock(archive, OTHER_LOCK)
     release_lock(archive, OTHER_LOCK.recovery_id)
 
-    assert acquire_lock(archive, LOCK).is_new
-    assert read_lock(archive) == LOCK
+    with pytest.raises(StoreError, match=r"lock\.json: .* does not return it"):
+        acquire_lock(archive, LOCK)
+
+    assert archive.store.keys == []
