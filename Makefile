@@ -27,7 +27,7 @@ PYTEST := $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reor
 TOOLS := $(BIN)/python -m tools
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all mutate check docs format tools tools-quick tools-ci tools-all envtest kubeadm chart pages bench release lock stubs clean
+.PHONY: help demo test test-all robustness mutate check docs format tools tools-quick tools-ci tools-all envtest kubeadm chart pages bench release lock stubs clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -47,6 +47,14 @@ test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests 
 
 test-all: ## Run all tests against every available etcd version (over two hours)
 	@$(MAKE) test SUITE=all
+
+SEED ?= 1
+ROUNDS ?= 20
+ROUND ?=
+ROBUSTNESS_ARGS ?=
+
+robustness: $(VENV_STAMP) tools ## Recover real etcd from random disasters, with SEED=n ROUNDS=n (see tests/robustness/README.md)
+	@PYTHONPATH=tests:. $(BIN)/python -m robustness --seed $(SEED) --rounds $(ROUNDS) --jobs $(JOBS) $(if $(ROUND),--round $(ROUND)) $(ROBUSTNESS_ARGS)
 
 MUTATE_TESTS ?= tests/unit tests/scenarios tests/contract
 MUTATE_ARGS ?=

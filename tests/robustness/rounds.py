@@ -1,0 +1,87 @@
+"""Runs one round. Its choices depend only on the seed and the round number, so rounds are independent."""
+
+from __future__ import annotations
+
+import shutil
+import time
+import traceback
+from collections import Counter
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+
+from robustness.cluster import bootstrap
+from robustness.disaster import inject
+from robustness.environment import Environment, Settings, open_environment
+from robustness.properties import UndetectableDamage
+from robustness.scenario import Scenario, choose_scenario
+from robustness.transcript import Transcript, Violation
+from robustness.user import User
+
+
+@dataclass(frozen=True)
+class RoundResult:
+    """`failure` is empty if the round passed. Otherwise, it starts with the violation's code or `harness-error`."""
+
+    seed: int
+    number: int
+    summary: str
+    failure: str
+    transcript: Path
+    counts: Counter[tuple[str, str]]
+    seconds: float
+
+
+def scenario_of(seed: int, number: int) -> Scenario:
+    return choose_scenario(Random(f"{seed}/{number}"))
+
+
+def run_round(seed: int, number: int, parent: Path, settings: Settings) -> RoundResult:
+    started_at = time.monotonic()
+    directory = parent / f"seed-{seed}-round-{number}"
+    directory.mkdir()
+    transcript = Transcript(directory / "transcript.txt")
+    scenario = scenario_of(seed, number)
+    failure = ""
+    try:
+        with open_environment(scenario, directory, settings, transcript) as env:
+            _play(env, scenario, f"{seed}/{number}")
+    except UndetectableDamage:
+        transcript.count("exemptions", "damaged value without an intact copy")
+    except Violation as violation:
+        failure = str(violation)
+    except Exception as error:  # noqa: BLE001 - every other error is a fault of the test, and fails the run
+        failure = f"harness-error: {type(error).__name__}: {error}"
+        transcript.note(traceback.format_exc())
+    transcript.count("rounds", failure.partition(":")[0] or "passed", failure)
+    _delete_large_files(directory)
+    shapes = " and ".join(disaster.shape for disaster in scenario.disasters)
+    summary = f"{shapes}, cluster of {len(scenario.names)}"
+    return RoundResult(
+        seed, number, summary, failure, transcript.path, transcript.counts, time.monotonic() - started_at
+    )
+
+
+def _play(env: Environment, scenario: Scenario, seed: str) -> None:
+    env.transcript.count("setups", f"cluster of {len(scenario.names)}")
+    if len(scenario.stores) > 1:
+        env.transcript.count("setups", "second store")
+    if scenario.has_change_log:
+        env.transcript.count("setups", "change log")
+    bootstrap(env.cluster.members)
+    for index, disaster in enumerate(scenario.disasters):
+        if index:
+            env.transcript.count("setups", "second disaster")
+        inject(env, disaster, Random(f"{seed}/{index}/faults"))
+        outcome = User(env, Random(f"{seed}/{index}/user")).recover(asks_for_rollback=disaster.asks_for_rollback)
+        env.transcript.count("outcomes", outcome)
+        # The next disaster starts with backups, which need the complete cluster and its own stores.
+        if outcome != "healthy" or any(fault in ("foreign-store", "lose-store") for _, fault in disaster.stores):
+            return
+
+
+def _delete_large_files(directory: Path) -> None:
+    """Delete the data directories and their copies, but keep the logs, the plans and the stores."""
+    for pattern in ("**/nodes/*/data*", "saved-disk-*", "state/*/recoveries/*/work"):
+        for path in list(directory.glob(pattern)):
+            shutil.rmtree(path, ignore_errors=True)

@@ -1,0 +1,164 @@
+"""Chooses the cluster and the disasters of a round. The choices depend only on the random generator.
+
+Independent faults rarely produce the most dangerous situations, such as a majority with old data. Each disaster
+therefore starts from a shape that makes one kind of situation likely, and fills in the details at random.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from random import Random
+
+DAMAGE = ("flip-value", "damage-database", "truncate-database", "damage-wal", "truncate-wal")
+SNAPSHOT_FAULTS = ("flip-snapshot", "truncate-snapshot", "delete-snapshot", "delete-snapshot-data")
+
+
+@dataclass
+class Disaster:
+    """The faults of one disaster. `members` maps each name to its faults, and `stores` has (store, fault) pairs."""
+
+    shape: str
+    members: dict[str, list[str]]
+    stores: list[tuple[str, str]] = field(default_factory=list)
+    snapshots: int = 1
+    compacts: bool = False
+    writes_until_crash: bool = False
+    new_cluster_size_ratio: float = 0.0
+    """The revision that the members with the fault `bootstrap` reach, relative to the old cluster's revision."""
+    asks_for_rollback: bool = False
+
+    def members_with(self, *faults: str) -> list[str]:
+        return [name for name, own in self.members.items() if set(own).intersection(faults)]
+
+
+@dataclass(frozen=True)
+class Scenario:
+    names: list[str]
+    stores: list[str]
+    has_change_log: bool
+    disasters: list[Disaster]
+
+
+def _any_fault(random: Random) -> list[str]:
+    damage = random.choice(DAMAGE)
+    choices = [
+        ["kill"],
+        ["kill"],
+        ["freeze"],
+        ["kill", "wipe"],
+        ["kill", "wipe"],
+        ["kill", "destroy"],
+        ["inaccessible"],
+        ["kill", "inaccessible"],
+        ["kill", "roll-back"],
+        ["kill", "fall-behind"],
+        ["kill", damage],
+        ["kill", damage, "restart"],
+    ]
+    return random.choice(choices)
+
+
+def _independent(disaster: Disaster, names: list[str], random: Random) -> None:
+    for name in names[: random.randint(1, len(names))]:
+        disaster.members[name] = _any_fault(random)
+
+
+def _outage(disaster: Disaster, names: list[str], random: Random) -> None:
+    for name in names:
+        disaster.members[name] = ["kill"]
+    disaster.members[names[0]] = random.choice([["kill", "flip-value"], _any_fault(random)])
+
+
+def _lost_majority(disaster: Disaster, names: list[str], random: Random) -> None:
+    for name in names:
+        disaster.members[name] = random.choice([[], ["kill"], _any_fault(random)])
+    for name in _majority(names):
+        disaster.members[name] = ["kill", random.choice(["wipe", "wipe", "destroy", *DAMAGE[1:3]])]
+
+
+def _stale_majority(disaster: Disaster, names: list[str], random: Random) -> None:
+    for name in names:
+        disaster.members[name] = random.choice([["kill", "damage-wal", "restart"], ["kill", *_any_fault(random)]])
+    for name in _majority(names):
+        disaster.members[name] = ["kill", random.choice(["fall-behind", "roll-back"])]
+
+
+def _bootstrapped_again(disaster: Disaster, names: list[str], random: Random) -> None:
+    last_state = random.choice([["stop-again"], ["stop-again"], []])
+    for name in names:
+        disaster.members[name] = ["kill"]
+    for name in random.choice([_majority(names), _majority(names), names]):
+        disaster.members[name] = ["kill", "wipe", "bootstrap", *last_state]
+    disaster.new_cluster_size_ratio = random.choice([0.2, 0.7, 0.9, 1.0, 1.4])
+
+
+def _total_loss(disaster: Disaster, names: list[str], random: Random) -> None:
+    for name in names:
+        disaster.members[name] = ["kill", random.choice(["wipe"] * 5 + ["destroy", "truncate-database"])]
+    disaster.snapshots = 2
+    if random.random() < 0.6:
+        disaster.stores.append(("main", random.choice(SNAPSHOT_FAULTS)))
+
+
+def _inaccessible_majority(disaster: Disaster, names: list[str], random: Random) -> None:
+    faults = random.choice([["inaccessible"], ["inaccessible"], ["kill", "inaccessible"], ["freeze", "inaccessible"]])
+    disaster.members[names[-1]] = random.choice([[], [], ["kill"], ["kill", "wipe"]])
+    for name in _majority(names):
+        disaster.members[name] = list(faults)
+    disaster.asks_for_rollback = random.random() < 0.7
+
+
+def _mistaken_rollback(disaster: Disaster, names: list[str], random: Random) -> None:
+    disaster.asks_for_rollback = True
+    if random.random() < 0.6:
+        disaster.stores.append(("main", "foreign-store"))
+
+
+def _majority(names: list[str]) -> list[str]:
+    return names[: len(names) // 2 + 1]
+
+
+_SHAPES: dict[Callable[[Disaster, list[str], Random], None], int] = {
+    _independent: 24,
+    _outage: 12,
+    _lost_majority: 14,
+    _stale_majority: 10,
+    _bootstrapped_again: 12,
+    _total_loss: 14,
+    _inaccessible_majority: 7,
+    _mistaken_rollback: 7,
+}
+
+
+def _choose_disaster(names: list[str], stores: list[str], has_change_log: bool, random: Random) -> Disaster:
+    [shape] = random.choices(list(_SHAPES), list(_SHAPES.values()))
+    disaster = Disaster(
+        shape=shape.__name__.strip("_").replace("_", "-"),
+        members={name: [] for name in names},
+        snapshots=random.choice([1, 1, 2]),
+        compacts=random.random() < 0.25,
+        writes_until_crash=random.random() < 0.3,
+        asks_for_rollback=random.random() < 0.08,
+    )
+    shape(disaster, random.sample(names, len(names)), random)
+    store_faults = [*SNAPSHOT_FAULTS, "lose-store", "lose-store", "foreign-store"]
+    if has_change_log:
+        store_faults += ["damage-segment"] * 5
+    for store in stores:
+        if random.random() < 0.3:
+            disaster.stores.append((store, random.choice(store_faults)))
+    # Only a minority can miss writes. The other members get the same old data from a copy of their disks.
+    for name in disaster.members_with("fall-behind")[len(names) // 2 :]:
+        disaster.members[name] = [fault.replace("fall-behind", "roll-back") for fault in disaster.members[name]]
+    return disaster
+
+
+def choose_scenario(random: Random) -> Scenario:
+    [size] = random.choices([1, 3, 5], [12, 78, 10])
+    names = [f"m{number}" for number in range(1, size + 1)]
+    stores = ["main", "second"] if random.random() < 0.4 else ["main"]
+    has_change_log = random.random() < 0.3
+    count = 2 if random.random() < 0.2 else 1
+    disasters = [_choose_disaster(names, stores, has_change_log, random) for _ in range(count)]
+    return Scenario(names, stores, has_change_log, disasters)
