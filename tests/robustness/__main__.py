@@ -45,8 +45,8 @@ def print_summary(results: list[RoundResult]) -> None:
     counts = sum((result.counts for result in results), Counter())
     print()
     for category in sorted({category for category, _ in counts}):
-        entries = [f"{name} {count}" for (own, name), count in counts.most_common() if own == category]
-        print(f"{category}: {'; '.join(entries)}")
+        entries = [f"{name} ({count})" for (own, name), count in counts.most_common() if own == category]
+        print(f"{category}: {', '.join(entries)}")
     failed = sorted((result for result in results if result.failure), key=lambda result: result.failure)
     for result in failed:
         print(f"\n{format_failure(result)}")

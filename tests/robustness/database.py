@@ -43,7 +43,7 @@ def read_database(content: bytes) -> Contents | None:
             fields = dict(_protobuf_fields(record))
             if record_key[17:] == b"t":
                 data.pop(fields[1], None)
-            elif fields[1].startswith(PREFIX):
+            elif fields.get(1, b"").startswith(PREFIX):  # A revision bump leaves a record without a key.
                 data[fields[1]] = fields[5]
     except (ValueError, LookupError, struct.error, RecursionError):
         return None

@@ -91,6 +91,11 @@ class Ledger:
         acknowledged = (write for write in self._writes if write.acknowledged_at and not write.is_foreign)
         return [write for write in acknowledged if write not in excluded]
 
+    def branch_heads(self) -> list[Write]:
+        """Return the last write of each history."""
+        parents = {write.parent for write in self._writes}
+        return [write for write in self._writes if write not in parents]
+
     def accept_loss(self, head: Write | None) -> None:
         """Record that a recovery has accounted for the writes that `head` lacks."""
         self._accounted_for.update(self.missing_from(head))

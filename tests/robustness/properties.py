@@ -78,26 +78,39 @@ def check_values(env: Environment, served: Response, before: Evidence) -> Write 
 def check_loss(env: Environment, claims: dict[str, Document], head: Write | None, before: Evidence) -> None:
     """Check that each stated loss is unknown or at least the true loss. `claims` maps a source to its loss."""
     missing = env.ledger.missing_from(head)
-    lost = [write for write in missing if not before.is_unknowable(write)]
     env.transcript.note(f"the cluster is at {describe(head)}, and lacks {len(missing)} acknowledged writes")
-    if len(lost) < len(missing):
-        env.transcript.count("exemptions", "lost writes without evidence", str(len(missing) - len(lost)))
+    if exempt := sum(map(before.is_unknowable, missing)):
+        env.transcript.count("exemptions", "lost writes without evidence", f"({exempt} writes)")
+    for source, loss in claims.items():
+        if problem := _find_understatement(loss, missing, before):
+            raise Violation("2-loss-understated", f"{source} {problem}")
+
+
+def check_loss_is_attainable(env: Environment, chosen: Document, before: Evidence) -> None:
+    """Check a plan before it runs. If there are several histories, even the best result loses all but one."""
+    losses = sorted(map(env.ledger.missing_from, env.ledger.branch_heads()), key=len)
+    problems = [_find_understatement(chosen["loss"], missing, before) for missing in losses]
+    if all(problems):
+        raise Violation("2-loss-unattainable", f"even in the best case, the plan to {chosen['summary']} {problems[0]}")
+
+
+def _find_understatement(loss: Document, missing: list[Write], before: Evidence) -> str:
+    lost = [write for write in missing if not before.is_unknowable(write)]
     if not lost:
-        return
+        return ""
     true_loss = {
         "revisions": len(lost),
         "keys": len({write.key for write in lost}),
         "seconds": max(lost[-1].sent_at - lost[0].acknowledged_at, 0.001),
     }
-    for source, loss in claims.items():
-        for unit, amount in true_loss.items():
-            if loss.get(unit) is not None and loss[unit] < amount:
-                trace = next((before.traces[write] for write in lost[::-1] if write in before.traces), "missing disks")
-                raise Violation(
-                    "2-loss-understated",
-                    f"{source} states a loss of {loss[unit]} {unit}, but the true loss is {amount:g} "
-                    f"(writes {lost[0].number} to {lost[-1].number}; evidence: {trace})",
-                )
+    trace = next((before.traces[write] for write in lost[::-1] if write in before.traces), "missing disks")
+    for unit, amount in true_loss.items():
+        if loss.get(unit) is not None and loss[unit] < amount:
+            return (
+                f"states a loss of {loss[unit]} {unit}, but the true loss is {amount:g} "
+                f"(writes {lost[0].number} to {lost[-1].number}; evidence: {trace})"
+            )
+    return ""
 
 
 def check_source(env: Environment, plan: Document, args: list[str], head: Write | None, before: Evidence) -> None:

@@ -14,7 +14,7 @@ from robustness.program import Interruption, Result
 from robustness.properties import NEW_CLUSTER_METHODS, Document, OldDirectories
 from robustness.transcript import Violation
 
-_MAX_COMMANDS = 8
+_MAX_COMMANDS = 12
 
 
 @dataclass(frozen=True)
@@ -40,6 +40,7 @@ class Recovery:
     def run(self, *, may_interrupt: bool) -> Attempt:
         env = self._env
         env.transcript.count("methods", self._plan["chosen"]["way"], self._plan["chosen"]["summary"])
+        properties.check_loss_is_attainable(env, self._plan["chosen"], self._before)
         served_before = env.cluster.read_all()
         with OldDirectories(env) as old_directories:
             outcome = self._run_to_end(may_interrupt)
@@ -68,6 +69,8 @@ class Recovery:
             may_interrupt = result.was_interrupted
             if result.was_interrupted:
                 args = self._continue_after_interruption(result, is_aborting=args[1] == "abort")
+            elif result.error.get("code") == "recovery.hands_needed":
+                args = self._perform_manual_step(result)
             elif number == 0 and not env.count_journal_entries(self._id) and not result.find_advice("abort"):
                 self._failure = result
                 env.transcript.count("errors", result.error.get("code", "none"))
@@ -97,7 +100,26 @@ class Recovery:
                 action = "resume" if status.document["state"] == "finished" else "abort"
             args = ["recover", action, self._id]
         cause = "SIGKILL" if result.status == -signal.SIGKILL else "SIGINT"
-        self._env.transcript.count("interruptions", f"{cause}, then {action}")
+        self._env.transcript.count("interruptions", f"{action} after {cause}")
+        return args
+
+    def _perform_manual_step(self, result: Result) -> list[str]:
+        """Start or stop etcd at the machine's console. The user cannot perform other steps, and aborts instead."""
+        env = self._env
+        title = result.error["message"].partition(": ")[2]
+        member = next((member for member in env.cluster.members if member.name == result.error["subject"]), None)
+        if member is None or member.is_destroyed or not title.startswith(("Start etcd", "Stop etcd")):
+            env.transcript.count("user", "cannot perform a manual step", title)
+            self._failure = result
+            return result.find_advice("abort") or ["recover", "abort", self._id]
+        env.transcript.count("user", "performs a manual step", title)
+        member.kill()
+        member.is_fenced = title.startswith("Stop etcd")
+        if not member.is_fenced:
+            member.start()
+        args = result.find_advice("resume")
+        if args is None:
+            raise Violation("5-no-advice", f"the error has no command to resume the recovery: {result.summary}")
         return args
 
     def _continue_after_failure(self, result: Result, failed_args: list[str]) -> list[str]:
@@ -107,8 +129,7 @@ class Recovery:
             return args
         if failed_args[1] == "abort":
             raise Violation("5-advice-fails", f"the abort fails: {result.summary}")
-        # Resuming would declare a manual step as done, and the simulated user performs no manual steps.
-        tries_again = self._failure is None and code != "recovery.hands_needed" and self._random.random() < 0.2
+        tries_again = self._failure is None and self._random.random() < 0.2
         self._failure = result
         args = (tries_again and result.find_advice("resume")) or result.find_advice("abort")
         if not args:

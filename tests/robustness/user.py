@@ -38,6 +38,7 @@ class User:
         self._assessment: Document = {}
         self._has_created_cluster = False
         self._has_aborted = False
+        self._has_just_finished = False
 
     def recover(self, *, asks_for_rollback: bool) -> str:
         """Follow the advice, and return the outcome. Nodes that are only inaccessible come back in the end."""
@@ -81,6 +82,7 @@ class User:
         recovery = Recovery(self._env, choice.plan, choice.args, before, Random(self._random.random()))
         attempt = recovery.run(may_interrupt=not self._has_aborted)
         self._has_aborted |= not attempt.is_finished
+        self._has_just_finished = attempt.is_finished
         if attempt.is_finished:
             self._failures.clear()
         elif attempt.failure and attempt.failure.error.get("code") != "recovery.plan_stale":
@@ -93,7 +95,11 @@ class User:
 
     def _choose_plan(self, before: Evidence) -> Choice | None:
         """Return the recommended plan, or else the plan of the first offered command that the user can accept."""
-        rejection = None
+        if not self._has_just_finished:  # The plan includes an assessment, so this order saves a command.
+            result = self._run_with_lost(_PLAN)
+            if result.status == 0 and result.document["chosen"]["way"] != "nothing":
+                self._check_is_new(result.document["chosen"])
+                return Choice(_PLAN, result.document)
         for _ in range(3):  # An election between two commands can change the advice.
             result = self._run_with_lost(["recover", "assess"])
             if result.status != 0:
@@ -116,18 +122,23 @@ class User:
         candidates = self._assessment["candidates"]
         recommended = next((candidate for candidate in candidates if candidate["is_recommended"]), None)
         if recommended is not None:
-            if failure := self._failures.get(_identity(recommended)):
-                message = f"'{recommended['summary']}' is recommended again after it failed with {failure.summary}"
-                raise Violation("5-same-plan", message)
+            self._check_is_new(recommended)
             return recommended if recommended["command"] else None
         destroyed = {member.name for member in self._env.cluster.members if member.is_destroyed}
         for candidate in candidates:
             if candidate["way"] == "nothing" and not candidate["obstacle"]:
                 return None
-            is_truthful = destroyed.issuperset(_values_of("--lost", shlex.split(candidate["command"])))
+            args = shlex.split(candidate["command"])
+            is_truthful = destroyed.issuperset(_values_of("--lost", args))
+            is_truthful &= destroyed.isdisjoint(_values_of("--intact", args))
             if candidate["command"] and is_truthful and _identity(candidate) not in self._failures:
                 return candidate
         return None
+
+    def _check_is_new(self, recommended: Document) -> None:
+        if failure := self._failures.get(_identity(recommended)):
+            message = f"'{recommended['summary']}' is recommended again after it failed with {failure.summary}"
+            raise Violation("5-same-plan", message)
 
     def _check_end(self, before: Evidence) -> str:
         """Check the cluster after the last advice, and return the outcome."""
@@ -135,23 +146,25 @@ class User:
         idle = next((candidate for candidate in self._assessment["candidates"] if candidate["way"] == "nothing"), None)
         if idle is None or idle["obstacle"]:
             if env.cluster.read_all():
-                return "serving, with no further method"
-            if self._failures and before.usable_copies and any(c["command"] for c in self._assessment["candidates"]):
-                failure = list(self._failures.values())[-1]
+                return "serving with no further method"
+            offered = [_identity(candidate) for candidate in self._assessment["candidates"] if candidate["command"]]
+            if before.usable_copies and offered and set(offered).issubset(self._failures):
+                failure = self._failures[offered[-1]]
                 raise Violation("5-no-end", f"every offered method has failed, the last one with {failure.summary}")
-            return "refused, although a usable copy exists" if before.usable_copies else "refused, with no usable copy"
+            return "refused although a usable copy exists" if before.usable_copies else "refused with no usable copy"
         healthy = [env.cluster[m["name"]] for m in self._assessment["members"] if m["verdict"] == "healthy"]
         head = properties.check_values(env, properties.read_agreed_data(env, healthy), before)
         if idle["is_recommended"]:
             properties.check_loss(env, {"the advice to do nothing": idle["loss"]}, head, before)
         env.ledger.accept_loss(head)
-        return "healthy" if len(healthy) == len(env.cluster.members) else "healthy, with fewer members"
+        return "healthy" if len(healthy) == len(env.cluster.members) else "healthy with fewer members"
 
     def _start_old_members(self) -> None:
         """Bring back every member that was not declared lost, as the end of a power failure or a partition would."""
         env = self._env
         serving = env.cluster.read_all()
         returning = [member for member in env.cluster.members if member not in serving and member.wal_files]
+        returning = [member for member in returning if not member.is_fenced]
         if not serving or not returning:
             return
         env.transcript.count("user", "old members come back", ", ".join(member.name for member in returning))
