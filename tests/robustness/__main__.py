@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import shutil
+import signal
 import sys
 import tempfile
 import threading
@@ -14,6 +15,7 @@ from pathlib import Path
 
 from real.peers.local_cluster import preferred_etcd_binaries
 from robustness.environment import Settings
+from robustness.program import cancellation
 from robustness.rounds import RoundResult, run_round
 
 
@@ -57,6 +59,7 @@ def main() -> int:
     arguments = parse_arguments()
     settings = Settings(preferred_etcd_binaries(os.environ).etcd, arguments.timeout)
     directory = Path(tempfile.mkdtemp(prefix="etcd-dr-robustness-"))
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     should_stop = threading.Event()
     results = []
 
@@ -79,8 +82,10 @@ def main() -> int:
         try:
             for future in as_completed([pool.submit(run, number) for number in numbers]):
                 future.result()
-        finally:
-            should_stop.set()  # After Ctrl-C, the running rounds finish and stop their members.
+        except BaseException:
+            should_stop.set()
+            cancellation.set()
+            raise
     print_summary(results)
     if any(directory.iterdir()):
         print(f"The transcripts are in {directory}")

@@ -19,13 +19,16 @@ from pathlib import Path
 from typing import Any
 
 from etcd_dr.cli import main
-from robustness.transcript import Transcript, Violation
+from robustness.transcript import HarnessError, Transcript, Violation
 
 _CONTEXT = multiprocessing.get_context("forkserver")
 _CONTEXT.set_forkserver_preload(["robustness.preload", __name__])
 # Starting a process also polls all other processes, and two threads must not read the same exit status.
 _PROCESS_LOCK = threading.Lock()
 _UNEXPECTED_ERROR_STATUS = 70
+
+cancellation = threading.Event()
+"""Set this event to end all running rounds at their next command, so that they stop their processes."""
 
 
 @dataclass(frozen=True)
@@ -108,7 +111,9 @@ class Command:
         """Wait for the command. Raises Violation if it hangs or crashes."""
         deadline = time.monotonic() + timeout
         is_hung = False
-        while (status := self._wait(0.005 if interruption else 0.5)) is None:
+        while (status := self._wait(0.01 if interruption else 0.1)) is None:
+            if cancellation.is_set():
+                raise HarnessError("the run was interrupted")
             if interruption and interruption.is_due():
                 self._transcript.note(f"sending {interruption.signal.name}")
                 self.send_signal(interruption.signal)

@@ -38,7 +38,7 @@ class User:
         self._assessment: Document = {}
         self._has_created_cluster = False
         self._has_aborted = False
-        self._has_just_finished = False
+        self._has_finished = False
 
     def recover(self, *, asks_for_rollback: bool) -> str:
         """Follow the advice, and return the outcome. Nodes that are only inaccessible come back in the end."""
@@ -82,7 +82,7 @@ class User:
         recovery = Recovery(self._env, choice.plan, choice.args, before, Random(self._random.random()))
         attempt = recovery.run(may_interrupt=not self._has_aborted)
         self._has_aborted |= not attempt.is_finished
-        self._has_just_finished = attempt.is_finished
+        self._has_finished |= attempt.is_finished
         if attempt.is_finished:
             self._failures.clear()
         elif attempt.failure and attempt.failure.error.get("code") != "recovery.plan_stale":
@@ -95,7 +95,7 @@ class User:
 
     def _choose_plan(self, before: Evidence) -> Choice | None:
         """Return the recommended plan, or else the plan of the first offered command that the user can accept."""
-        if not self._has_just_finished:  # The plan includes an assessment, so this order saves a command.
+        if not self._has_finished:  # The plan includes an assessment, so this order saves a command.
             result = self._run_with_lost(_PLAN)
             if result.status == 0 and result.document["chosen"]["way"] != "nothing":
                 self._check_is_new(result.document["chosen"])
@@ -125,9 +125,12 @@ class User:
             self._check_is_new(recommended)
             return recommended if recommended["command"] else None
         destroyed = {member.name for member in self._env.cluster.members if member.is_destroyed}
+        is_recovered = self._has_finished and self._assessment["standing"] == "held"
         for candidate in candidates:
             if candidate["way"] == "nothing" and not candidate["obstacle"]:
                 return None
+            if is_recovered and candidate["way"] in NEW_CLUSTER_METHODS:
+                continue  # A rollback is always on offer, and nobody repeats it on the cluster that was just recovered.
             args = shlex.split(candidate["command"])
             is_truthful = destroyed.issuperset(_values_of("--lost", args))
             is_truthful &= destroyed.isdisjoint(_values_of("--intact", args))
@@ -143,21 +146,21 @@ class User:
     def _check_end(self, before: Evidence) -> str:
         """Check the cluster after the last advice, and return the outcome."""
         env = self._env
-        idle = next((candidate for candidate in self._assessment["candidates"] if candidate["way"] == "nothing"), None)
-        if idle is None or idle["obstacle"]:
-            if env.cluster.read_all():
-                return "serving with no further method"
+        healthy = [env.cluster[m["name"]] for m in self._assessment["members"] if m["verdict"] == "healthy"]
+        if not healthy:
             offered = [_identity(candidate) for candidate in self._assessment["candidates"] if candidate["command"]]
             if before.usable_copies and offered and set(offered).issubset(self._failures):
                 failure = self._failures[offered[-1]]
                 raise Violation("5-no-end", f"every offered method has failed, the last one with {failure.summary}")
             return "refused although a usable copy exists" if before.usable_copies else "refused with no usable copy"
-        healthy = [env.cluster[m["name"]] for m in self._assessment["members"] if m["verdict"] == "healthy"]
         head = properties.check_values(env, properties.read_agreed_data(env, healthy), before)
-        if idle["is_recommended"]:
-            properties.check_loss(env, {"the advice to do nothing": idle["loss"]}, head, before)
+        for candidate in self._assessment["candidates"]:
+            if candidate["is_recommended"]:
+                properties.check_loss(env, {f"the advice to {candidate['summary']}": candidate["loss"]}, head, before)
+        if len(healthy) < len(env.cluster.members):
+            return "healthy with fewer members"
         env.ledger.accept_loss(head)
-        return "healthy" if len(healthy) == len(env.cluster.members) else "healthy with fewer members"
+        return "healthy"
 
     def _start_old_members(self) -> None:
         """Bring back every member that was not declared lost, as the end of a power failure or a partition would."""
