@@ -25,6 +25,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=20, help="run the rounds from 1 to this number")
     parser.add_argument("--round", type=int, nargs="+", help="run only the rounds with these numbers")
     parser.add_argument("--jobs", type=int, default=2, help="the number of parallel rounds")
+    parser.add_argument("--etcd", type=Path, help="the etcd program (default: the newest installed 3.5)")
     parser.add_argument("--keep-going", action="store_true", help="continue after a failed round")
     parser.add_argument("--keep-transcripts", action="store_true", help="also keep the transcripts of passed rounds")
     # The default is above the longest timeout of a step that waits for a member to start.
@@ -57,7 +58,7 @@ def print_summary(results: list[RoundResult]) -> None:
 
 def main() -> int:
     arguments = parse_arguments()
-    settings = Settings(preferred_etcd_binaries(os.environ).etcd, arguments.timeout)
+    settings = Settings(arguments.etcd or preferred_etcd_binaries(os.environ).etcd, arguments.timeout)
     directory = Path(tempfile.mkdtemp(prefix="etcd-dr-robustness-"))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     should_stop = threading.Event()

@@ -63,7 +63,6 @@ class Member:
         self.command: list[str] = []
         self.is_accessible = True
         self.is_destroyed = False
-        self.is_fenced = False
         self._child: subprocess.Popen[bytes] | None = None
         self.directory.mkdir(parents=True)
 

@@ -104,19 +104,17 @@ class Recovery:
         return args
 
     def _perform_manual_step(self, result: Result) -> list[str]:
-        """Start or stop etcd at the machine's console. The user cannot perform other steps, and aborts instead."""
+        """Start etcd at the machine's console. The user cannot perform other steps, and aborts instead."""
         env = self._env
         title = result.error["message"].partition(": ")[2]
         member = next((member for member in env.cluster.members if member.name == result.error["subject"]), None)
-        if member is None or member.is_destroyed or not title.startswith(("Start etcd", "Stop etcd")):
+        if member is None or member.is_destroyed or not title.startswith("Start etcd"):
             env.transcript.count("user", "cannot perform a manual step", title)
             self._failure = result
             return result.find_advice("abort") or ["recover", "abort", self._id]
         env.transcript.count("user", "performs a manual step", title)
         member.kill()
-        member.is_fenced = title.startswith("Stop etcd")
-        if not member.is_fenced:
-            member.start()
+        member.start()
         args = result.find_advice("resume")
         if args is None:
             raise Violation("5-no-advice", f"the error has no command to resume the recovery: {result.summary}")

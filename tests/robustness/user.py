@@ -63,8 +63,12 @@ class User:
         args = [*_PLAN, "--method", "restore", "--roll-back"]
         result = self._run_with_lost(args)
         self._env.transcript.count("user", f"rollback {'planned' if result.status == 0 else 'refused'}")
-        if result.status == 0:
-            self._execute(Choice(args, result.document), before)
+        if result.status != 0:
+            return
+        was_aborted_before = self._has_aborted
+        self._execute(Choice(args, result.document), before)
+        if not (self._has_finished or self._failures or was_aborted_before):
+            self._roll_back()  # The user aborted after an interruption, and still wants the rollback.
 
     def _follow_advice(self) -> str:
         limit = len(self._env.cluster.members) + 6
@@ -167,7 +171,6 @@ class User:
         env = self._env
         serving = env.cluster.read_all()
         returning = [member for member in env.cluster.members if member not in serving and member.wal_files]
-        returning = [member for member in returning if not member.is_fenced]
         if not serving or not returning:
             return
         env.transcript.count("user", "old members come back", ", ".join(member.name for member in returning))
