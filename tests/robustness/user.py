@@ -129,6 +129,7 @@ class User:
             self._check_is_new(recommended)
             return recommended if recommended["command"] else None
         destroyed = {member.name for member in self._env.cluster.members if member.is_destroyed}
+        remaining = {member.name for member in self._env.cluster.members} - destroyed
         is_recovered = self._has_finished and self._assessment["standing"] == "held"
         for candidate in candidates:
             if candidate["way"] == "nothing" and not candidate["obstacle"]:
@@ -137,7 +138,7 @@ class User:
                 continue  # A rollback is always on offer, and nobody repeats it on the cluster that was just recovered.
             args = shlex.split(candidate["command"])
             is_truthful = destroyed.issuperset(_values_of("--lost", args))
-            is_truthful &= destroyed.isdisjoint(_values_of("--intact", args))
+            is_truthful &= remaining.issuperset(_values_of("--intact", args))
             if candidate["command"] and is_truthful and _identity(candidate) not in self._failures:
                 return candidate
         return None
