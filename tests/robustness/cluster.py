@@ -17,6 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
 from robustness.database import Contents, read_database, read_used_part
 from robustness.ledger import PREFIX
@@ -64,6 +66,7 @@ class Member:
         self.is_accessible = True
         self.is_destroyed = False
         self._child: subprocess.Popen[bytes] | None = None
+        self._frozen: psutil.Process | None = None
         self.directory.mkdir(parents=True)
 
     def set_accessible(self, is_accessible: bool) -> None:
@@ -82,12 +85,21 @@ class Member:
     def is_running(self) -> bool:
         return self.send_signal(None)
 
+    @property
+    def is_frozen(self) -> bool:
+        try:
+            return self._frozen is not None and self._frozen.status() == psutil.STATUS_STOPPED
+        except psutil.NoSuchProcess:
+            return False
+
     def send_signal(self, number: signal.Signals | None) -> bool:
         """Signal the member's process, and return whether it exists. After SIGKILL, wait for its exit."""
         process = find_process(etcd_data_dir_matcher(self.data_dir))
         if process is None:
             return False
         with process:
+            if number is signal.SIGSTOP:
+                self._frozen = psutil.Process(process.pid)
             if number is not None:
                 process.send_signal(number)
             if number is signal.SIGKILL and not process.wait(WAIT_SECONDS):
@@ -109,6 +121,8 @@ class Member:
 
     def call(self, path: str, request: dict[str, Any], *, timeout: float = 2.0) -> dict[str, Any] | None:
         """Call etcd's JSON gateway. Return None after an error or a timeout, even if the request was applied."""
+        if self.is_frozen:
+            return None
         with contextlib.closing(http.client.HTTPConnection(self.address, self.port, timeout=timeout)) as connection:
             try:
                 # With this header, a member without a leader fails immediately instead of waiting for an election.

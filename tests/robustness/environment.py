@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -35,8 +36,14 @@ class Environment:
     has_change_log: bool
 
     def count_journal_entries(self, recovery_id: str) -> int:
+        return len(self._journal_files(recovery_id))
+
+    def read_journal(self, recovery_id: str) -> list[dict[str, Any]]:
+        return [json.loads(path.read_text()) for path in self._journal_files(recovery_id)]
+
+    def _journal_files(self, recovery_id: str) -> list[Path]:
         journal = self.directory / "state" / CLUSTER_NAME / "recoveries" / recovery_id / "journal"
-        return len(list(journal.glob("*.json")))
+        return sorted(journal.glob("[0-9]*.json"))
 
 
 def create_config(directory: Path, cluster: Cluster, stores: list[Store], settings: Settings) -> dict[str, Any]:

@@ -54,6 +54,10 @@ class Evidence:
     def highest_revision(self) -> int:
         return max((copy.revision for copy in self.copies if not copy.is_foreign), default=0)
 
+    @property
+    def shows_own_cluster(self) -> bool:
+        return any(not write.is_foreign for write in self.traces)
+
     def is_unknowable(self, write: Write) -> bool:
         """Return whether the situation looks exactly as if this acknowledged write had never been made.
 
@@ -63,6 +67,8 @@ class Evidence:
         """
         if write in self.traces:
             return False
+        if self.traces and not self.shows_own_cluster:
+            return True  # Another cluster's snapshots look like the backups of this cluster.
         first_write = history(write)[0]
         members = [copy for copy in self.copies if copy.kind == "member"]
         if first_write in self.traces:

@@ -27,6 +27,8 @@ _CONTEXT.set_forkserver_preload(["robustness.preload", __name__])
 _PROCESS_LOCK = threading.Lock()
 _UNEXPECTED_ERROR_STATUS = 70
 
+OnWait = Callable[[], None] | None
+
 cancellation = threading.Event()
 """Set this event to end all running rounds at their next command, so that they stop their processes."""
 
@@ -107,13 +109,15 @@ class Command:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self._process.pid, number)
 
-    def finish(self, timeout: float, interruption: Interruption | None = None) -> Result:
-        """Wait for the command. Raises Violation if it hangs or crashes."""
+    def finish(self, timeout: float, interruption: Interruption | None = None, on_wait: OnWait = None) -> Result:
+        """Wait for the command, and call `on_wait` repeatedly meanwhile. Raises Violation if it hangs or crashes."""
         deadline = time.monotonic() + timeout
         is_hung = False
         while (status := self._wait(0.01 if interruption else 0.1)) is None:
             if cancellation.is_set():
                 raise HarnessError("the run was interrupted")
+            if on_wait:
+                on_wait()
             if interruption and interruption.is_due():
                 self._transcript.note(f"sending {interruption.signal.name}")
                 self.send_signal(interruption.signal)
@@ -158,10 +162,10 @@ class Program:
         self._commands.append(Command(args, self._config, output, self._transcript))
         return self._commands[-1]
 
-    def run(self, *args: str, interruption: Interruption | None = None) -> Result:
+    def run(self, *args: str, interruption: Interruption | None = None, on_wait: OnWait = None) -> Result:
         if not {"-o", "--output"}.intersection(args):
             args = (*args, "-o", "json")
-        return self.start(*args).finish(self.timeout, interruption)
+        return self.start(*args).finish(self.timeout, interruption, on_wait)
 
     def kill(self) -> None:
         for command in self._commands:

@@ -62,7 +62,8 @@ class Recovery:
         args = ["recover", "run", "--plan", str(path), "--yes"]
         for number in range(_MAX_COMMANDS):
             is_interrupted = may_interrupt and number < 2 and self._random.random() < 0.45
-            result = env.program.run(*args, interruption=self._choose_interruption() if is_interrupted else None)
+            interruption = self._choose_interruption() if is_interrupted else None
+            result = env.program.run(*args, interruption=interruption, on_wait=self._restart_hung_members)
             if result.status == 0:
                 return result.document
             properties.check_one_cluster(env)
@@ -80,6 +81,17 @@ class Recovery:
             if args[1] == "abort" and "--yes" not in args:
                 args.append("--yes")
         raise Violation("5-no-end", f"the recovery is unfinished after {_MAX_COMMANDS} commands: {result.summary}")
+
+    def _restart_hung_members(self) -> None:
+        """Restart a frozen member if the plan advises that, and the recovery has reached the wait for the members."""
+        env = self._env
+        for effect in self._plan["chosen"]["effects"]:
+            if "restart it manually" in effect["effect"] and (member := env.cluster[effect["node"]]).is_frozen:
+                steps = [entry["step"] for entry in env.read_journal(self._id)]
+                if steps and steps[-1].endswith("await-cluster"):
+                    env.transcript.count("user", "restarts a hung member", member.name)
+                    member.kill()
+                    member.start()
 
     def _choose_interruption(self) -> Interruption:
         """Choose a journal entry at which to interrupt. Each step has an entry for its start and one for its end."""
