@@ -26,6 +26,7 @@ _CONTEXT.set_forkserver_preload(["robustness.preload", __name__])
 # Starting a process also polls all other processes, and two threads must not read the same exit status.
 _PROCESS_LOCK = threading.Lock()
 _UNEXPECTED_ERROR_STATUS = 70
+_LOST_FORK_SERVER_STATUS = 255  # Reported by multiprocessing, and never used by etcd-dr.
 
 OnWait = Callable[[], None] | None
 
@@ -125,6 +126,8 @@ class Command:
             if time.monotonic() > deadline:
                 is_hung = True
                 self.send_signal(signal.SIGKILL)
+        if status == _LOST_FORK_SERVER_STATUS:
+            raise HarnessError(f"the fork server exited during `{self._line}`")
         out, err = (self._output.with_suffix(suffix) for suffix in (".out", ".err"))
         result = Result(status, out.read_text(), err.read_text(), self._was_interrupted and status != 0)
         self._transcript.note(f"exit {status} from {self._line}\n{result.err}{_on_one_line(result.out)}")
