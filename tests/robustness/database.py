@@ -50,6 +50,14 @@ def read_database(content: bytes) -> Contents | None:
     return Contents(revision, data)
 
 
+def read_compaction(content: bytes) -> bytes | None:
+    """Return the encoded revision of the last compaction, or None if there was none or the file is unreadable."""
+    try:
+        return dict(_read_buckets(content)[b"meta"]).get(b"scheduledCompactRev")
+    except (ValueError, LookupError, struct.error, RecursionError):
+        return None
+
+
 def root_page_offset(content: bytes) -> int:
     page_size, root, _ = _read_meta(content)
     return root * page_size

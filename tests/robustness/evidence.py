@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from robustness.cluster import Member, Response
-from robustness.database import Contents, read_database, read_used_part
+from robustness.database import Contents, read_compaction, read_database, read_used_part
 from robustness.environment import Environment
 from robustness.ledger import Ledger, Write, describe, expected_data, history
 from robustness.stores import Store
@@ -28,6 +28,7 @@ class Copy:
     head: Write | None
     revision: int
     is_usable: bool
+    compaction: bytes | None = None
 
     @property
     def is_foreign(self) -> bool:
@@ -57,6 +58,15 @@ class Evidence:
     @property
     def shows_own_cluster(self) -> bool:
         return any(not write.is_foreign for write in self.traces)
+
+    def find_witness(self, key: bytes, head: Write | None) -> Copy | None:
+        """Return the newest snapshot if comparing its hash with the members' hash reveals a changed value of `key`."""
+        snapshots = [copy for copy in self.copies if copy.kind == "snapshot" and copy.is_usable]
+        newest = max(snapshots, key=lambda copy: (copy.name[:16], copy.revision), default=None)
+        if newest is None or newest.head not in history(head):
+            return None
+        is_comparable = all(copy.compaction == newest.compaction for copy in self.copies if copy.kind == "member")
+        return newest if is_comparable and expected_data(newest.head).get(key) == expected_data(head).get(key) else None
 
     def is_unknowable(self, write: Write) -> bool:
         """Return whether the situation looks exactly as if this acknowledged write had never been made.
@@ -108,7 +118,9 @@ def _member_copy(ledger: Ledger, member: Member, response: Response | None) -> I
     if contents is not None:
         head = ledger.head_of(contents.data)
         is_usable = member.is_accessible and contents.data == expected_data(head)
-        yield Copy("member", member.name, head, contents.revision, is_usable)
+        yield Copy(
+            "member", member.name, head, contents.revision, is_usable, read_compaction(read_used_part(member.database))
+        )
 
 
 def _store_copies(ledger: Ledger, store: Store) -> Iterator[Copy]:
@@ -120,7 +132,9 @@ def _store_copies(ledger: Ledger, store: Store) -> Iterator[Copy]:
             raise HarnessError(f"cannot read the snapshot {path}")
         head = ledger.head_of(contents.data)
         is_usable = not store.is_damaged(path) and contents.data == expected_data(head)
-        yield Copy("snapshot", path.parent.name, head, contents.revision, is_usable)
+        yield Copy(
+            "snapshot", path.parent.name, head, contents.revision, is_usable, read_compaction(store.read_original(path))
+        )
 
         # A recording continues a snapshot only if its revisions do. A restore leaves a gap in the revisions.
         revision = contents.revision

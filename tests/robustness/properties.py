@@ -20,7 +20,7 @@ _SERVE_SECONDS = 30.0
 
 
 class UndetectableDamage(Exception):
-    """The cluster serves a damaged value that no tool could have noticed, so later checks would be meaningless."""
+    """The cluster serves a damaged value that no hash reveals, so later checks would be meaningless."""
 
 
 def check_one_cluster(env: Environment, *, always_write: bool = False) -> None:
@@ -59,17 +59,20 @@ def planned_members(env: Environment, plan: Document) -> list[Member]:
     return members
 
 
-def check_values(env: Environment, served: Response, before: Evidence) -> Write | None:
-    """Check that the data is exactly the result of one history, and return the last write of that history."""
+def check_values(env: Environment, served: Response, before: Evidence, *, was_verified: bool) -> Write | None:
+    """Check that the data is exactly the result of one history, and return the last write of that history.
+
+    `was_verified` is true if the data is the result of a recommended recovery.
+    """
     head = env.ledger.head_of(served.data)
     expected = expected_data(head)
     wrong = {key for key in {*expected, *served.data} if expected.get(key) != served.data.get(key)}
     for key in sorted(wrong):
         is_flipped = key in expected and served.data.get(key) == expected[key][:-1] + b"y"
-        witnesses = [copy for copy in before.usable_copies if expected_data(copy.head).get(key) == expected.get(key)]
-        if witnesses or not is_flipped:
-            witness = f", although {witnesses[0]} has the correct value" if witnesses else ""
-            raise Violation("3-damaged-value", f"the value of {key.decode()} is wrong at {describe(head)}{witness}")
+        witness = before.find_witness(key, head) if was_verified else None
+        if witness or not is_flipped:
+            proof = f", although {witness} has the correct value" if witness else ""
+            raise Violation("3-damaged-value", f"the value of {key.decode()} is wrong at {describe(head)}{proof}")
     if wrong:
         raise UndetectableDamage
     return head

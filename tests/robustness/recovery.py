@@ -151,7 +151,7 @@ class Recovery:
         plan = self._plan
         chosen = plan["chosen"]
         served = properties.read_agreed_data(env, properties.planned_members(env, plan))
-        head = properties.check_values(env, served, self._before)
+        head = properties.check_values(env, served, self._before, was_verified=chosen["is_recommended"])
         if chosen["way"] in NEW_CLUSTER_METHODS:
             properties.check_source(env, plan, self._args, head, self._before)
         claims = {

@@ -158,7 +158,7 @@ class User:
                 failure = self._failures[offered[-1]]
                 raise Violation("5-no-end", f"every offered method has failed, the last one with {failure.summary}")
             return "refused although a usable copy exists" if before.usable_copies else "refused with no usable copy"
-        head = properties.check_values(env, properties.read_agreed_data(env, healthy), before)
+        head = properties.check_values(env, properties.read_agreed_data(env, healthy), before, was_verified=False)
         for candidate in self._assessment["candidates"]:
             if candidate["is_recommended"]:
                 properties.check_loss(env, {f"the advice to {candidate['summary']}": candidate["loss"]}, head, before)
