@@ -413,14 +413,13 @@ def test_permission_error_is_not_reported_as_missing_data(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("script", "hides_flags"),
     [
-        pytest.param("exec docker run --env-file /etc/etcd.env etcd", True, id="wrapper drops the flags"),
-        pytest.param('exec /usr/bin/etcd "$@"', False, id="wrapper forwards the flags"),
+        pytest.param("exec /opt/etcd --initial-cluster-state=new --force-new-cluster", True, id="drops the flags"),
+        pytest.param('exec /opt/etcd "$@"', False, id="forwards the flags"),
     ],
 )
 def test_reports_agree_on_a_systemd_unit_with_a_wrapper_script(script: str, hides_flags: bool, tmp_path: Path) -> None:
     node = StoppedNode(tmp_path)
-    wrapper = f'if [ "$1" = --version ]; then echo "etcd Version: 3.5.30"; exit; fi\n{script}'
-    node.stub_program("etcd", wrapper)
+    node.stub_program("etcd", f"touch {tmp_path}/started\n{script}")
     variables = tmp_path / "etcd.env"
     variables.write_text(f"ETCD_DATA_DIR={node.data}\nETCD_NAME=m1\n")
     command = f"{node.bin}/etcd --wal-dir=member/wal --force-new-cluster"
@@ -448,7 +447,7 @@ def test_reports_agree_on_a_systemd_unit_with_a_wrapper_script(script: str, hide
     assert doctor_report.data is not None
     assert doctor_report.data.is_complete is True
     assert doctor_report.data.damage == ""
-    # Running a wrapper that drops --version would start etcd.
-    assert doctor_report.etcd_version == (None if hides_flags else "3.5.30")
-    assert doctor_report.etcd.forces_new_cluster == "/etc/systemd/system/etcd.service, line 2"
-    assert bool(doctor_report.etcd.uncertainty) is hides_flags
+    assert not (tmp_path / "started").exists(), "running a wrapper that drops --version would start etcd"
+    expected_location = f"{node.bin}/etcd, line 3" if hides_flags else "/etc/systemd/system/etcd.service, line 2"
+    assert doctor_report.etcd.forces_new_cluster == expected_location
+    assert bool(doctor_report.etcd.problem) is hides_flags

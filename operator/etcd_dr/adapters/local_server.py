@@ -6,28 +6,43 @@ never starts a program.
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator
+from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer, server_from_command, with_settings
-from etcd_dr.domain.nodes.platforms import ETCD_UNITS
+from etcd_dr.domain.nodes.units import MENTIONS_ETCD, UNIT_DIRECTORIES
 
-_UNIT_DIRECTORIES = (
-    "etc/systemd/system",
-    "usr/local/lib/systemd/system",
-    "usr/lib/systemd/system",
-    "lib/systemd/system",
-)
+_HEAD_BYTES = 65536
 
 
 def may_run_etcd(root: Path = Path("/")) -> bool:
-    """Return whether this machine has a kubelet or a systemd unit for etcd.
+    """Return whether this machine has a kubelet, or a systemd unit that may run etcd.
 
     This quick check determines whether the full etcd detection is worth running.
     """
-    units = [root / directory / unit for directory in _UNIT_DIRECTORIES for unit in ETCD_UNITS]
-    return any(map(_may_exist, (root / "etc/kubernetes/manifests", root / "var/lib/kubelet/config.yaml", *units)))
+    if any(map(_may_exist, (root / "etc/kubernetes/manifests", root / "var/lib/kubelet/config.yaml"))):
+        return True
+    for directory in UNIT_DIRECTORIES:
+        for unit in (*(root / directory).glob("*.service"), *(root / directory).glob("*.service.d/*.conf")):
+            settings = " ".join(re.findall(r"(?m)^(?:ExecStart|Environment|X-EtcdFlags|[ \t-]).*", _read_head(unit)))
+            files = (root / path for path in re.findall(r"/([\w./+@-]+)", settings))
+            if any(map(MENTIONS_ETCD.search, chain((unit.name, settings), map(_read_head, files)))):
+                return True
+    return False
+
+
+def _read_head(path: Path) -> str:
+    """Return the beginning of a text file, or an empty string for anything else."""
+    with suppress(OSError):
+        if path.is_file() and path.stat().st_size:
+            with path.open("rb") as file:
+                head = file.read(_HEAD_BYTES)
+            return "" if b"\0" in head else head.decode(errors="replace")
+    return ""
 
 
 def find_server(root: Path = Path("/")) -> DistributionServer | None:
@@ -37,16 +52,16 @@ def find_server(root: Path = Path("/")) -> DistributionServer | None:
     """
     for default_server in map(DistributionServer, DISTRIBUTIONS):
         distribution = default_server.distribution
-        units = [root / directory / distribution.unit for directory in _UNIT_DIRECTORIES]
+        units = [root / directory / distribution.unit for directory in UNIT_DIRECTORIES]
         if not any(
             map(_may_exist, (root / distribution.root.lstrip("/"), root / distribution.config_file.lstrip("/"), *units))
         ):
             continue
         from etcd_dr.adapters.etcd_settings import parse_distribution_config  # noqa: PLC0415 - loads yaml
-        from etcd_dr.adapters.platforms.systemd import raw_exec_start  # noqa: PLC0415 - loads yaml
+        from etcd_dr.adapters.platforms.systemd_unit import raw_exec_start  # noqa: PLC0415 - loads pydantic
 
         unit_text = next(filter(None, map(_read_text_or_empty, units)), "")
-        unit_server = server_from_command(_split_command(raw_exec_start(unit_text, exclude="# /")))
+        unit_server = server_from_command(_split_command(raw_exec_start(unit_text)))
         files = [
             root / distribution.config_file.lstrip("/"),
             *_drop_in_files(root / f"{distribution.config_file.lstrip('/')}.d"),

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
 from typing import Protocol
 
+from etcd_dr.adapters.platforms.this_host import is_own_address
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, NodeSetup
@@ -57,6 +58,8 @@ def detect_cluster(invocation: DetectionInvocation, target: Target) -> Target | 
     else:
         discovery = discover_from_this_host(detector, endpoints=_configured_endpoints(target))
     if not discovery.nodes:
+        if not target.describes_cluster:
+            _raise_if_this_host_is_uncertain(detector)
         return None
     return _report_discovery(invocation, discovery, detector.target_for(discovery, adds_endpoints=False))
 
@@ -67,19 +70,29 @@ def detect_for_recovery(
     context: Context,
     *,
     stored: Sequence[MemberListEntry],
+    stored_urls: Callable[[], Collection[str]],
     confirm: ConfirmNodes,
 ) -> tuple[Target, NodeDiscoveryResult]:
     """Detect all cluster nodes, and return the updated target and the discovery result.
 
-    `stored` is the newest snapshot's member list. Raises NodeError, ConfigError or NothingPossible on failure.
+    `stored` is the newest snapshot's member list, and `stored_urls` returns its URLs even if the user specified the
+    nodes. Raises NodeError, ConfigError or NothingPossible on failure.
     """
-    detector = _create_detector(invocation, target, context)
+    detector = _create_detector(invocation, target, context, stored_urls)
+
+    def confirm_other_nodes(nodes: Sequence[DiscoveredNode], from_store: Sequence[DiscoveredNode]) -> None:
+        if detector.uncertain_local_node is not None and any(is_own_address(node.address) for node in from_store):
+            _raise_if_this_host_is_uncertain(detector)
+        confirm(nodes, from_store)
+
     if target.ssh_nodes:
         discovery = inspect_specified_nodes(detector, _specified_nodes(target))
     else:
         discovery = discover_for_recovery(
-            detector, endpoints=_configured_endpoints(target), stored=stored, confirm=confirm
+            detector, endpoints=_configured_endpoints(target), stored=stored, confirm=confirm_other_nodes
         )
+    if not discovery.nodes:
+        _raise_if_this_host_is_uncertain(detector)
     _raise_if_unusable(discovery.nodes)
     if unreachable := detector.unreachable_endpoints(discovery.nodes):
         raise NodeUnreachable(
@@ -102,7 +115,9 @@ def combine_errors(nodes: Sequence[DiscoveredNode]) -> EtcdDrError:
         causes.append(f"{names}: {shared_cause if len(failures) > 1 else error.message}")
         errors.append(error)
     hints = [error.next_step for error in errors if error.next_step]
-    return type(errors[0])(f"cannot inspect {'; '.join(causes)}", next_step=hint(*hints, _SSH_OPTIONS_HINT))
+    if not all(node.is_uncertain for node in nodes):
+        hints.append(_SSH_OPTIONS_HINT)
+    return type(errors[0])(f"cannot inspect {'; '.join(causes)}", next_step=hint(*hints))
 
 
 def managed_cluster_error(server: DistributionServer) -> NothingPossible:
@@ -125,9 +140,23 @@ def managed_cluster_error(server: DistributionServer) -> NothingPossible:
     )
 
 
-def _create_detector(invocation: DetectionInvocation, target: Target, context: Context) -> ClusterDetector:
+def _raise_if_this_host_is_uncertain(detector: ClusterDetector) -> None:
+    if detector.uncertain_local_node is not None:
+        raise combine_errors([detector.uncertain_local_node])
+
+
+def _create_detector(
+    invocation: DetectionInvocation,
+    target: Target,
+    context: Context,
+    stored_urls: Callable[[], Collection[str]] | None = None,
+) -> ClusterDetector:
     detector = ClusterDetector(
-        target, context, with_endpoints=invocation.target_at, inspects_this_host=invocation.may_be_on_node
+        target,
+        context,
+        with_endpoints=invocation.target_at,
+        inspects_this_host=invocation.may_be_on_node,
+        stored_urls=stored_urls,
     )
     invocation.cleanup.callback(detector.close)
     return detector

@@ -14,6 +14,8 @@ from etcd_dr.config.durations import PositiveDuration
 from etcd_dr.config.fields import CorrectableValue, FilePath, Section
 from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
 
+_UNIT_NAME = r"^[A-Za-z0-9:_.@\\][A-Za-z0-9:_.@\\-]*$"
+
 
 def _split_list(value: object) -> object:
     if not isinstance(value, str) or not value.strip():
@@ -145,6 +147,8 @@ class NodeSection(Section):
     """Name of the node. On the `local` platform, this is the name of its directory."""
     address: str | None = None
     """Host name, IP address or `Host` from the ssh configuration. Defaults to the name."""
+    unit: str | None = Field(default=None, pattern=_UNIT_NAME)
+    """Name of the etcd unit on this node, if it differs from `systemd.unit`."""
 
     @field_validator("address")
     @classmethod
@@ -214,7 +218,7 @@ class StaticPodSection(Section):
 class SystemdSection(Section):
     """Settings for etcd as a systemd unit."""
 
-    unit: str = Field(default="etcd.service", pattern=r"^[A-Za-z0-9:_.@\\][A-Za-z0-9:_.@\\-]*$")
+    unit: str = Field(default="etcd.service", pattern=_UNIT_NAME)
     """Name of the etcd unit."""
     writers: tuple[str, ...] = ("kube-apiserver.service",)
     """Units that write to etcd, in the order in which to stop them. Units that do not exist on a node are skipped."""

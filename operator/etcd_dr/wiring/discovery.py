@@ -6,7 +6,7 @@ take precedence over detected values.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -52,10 +52,19 @@ class ClusterDetector:
 
     If `inspects_this_host` is false, this machine is never treated as a node. Keep the detector open as long as the
     target is in use, because the target's tunnels use the detector's SSH connections.
+
+    For a recovery, `stored_urls` returns the member URLs in the newest snapshot. They identify the cluster's unit on a
+    node that has several.
     """
 
     def __init__(
-        self, target: Target, context: Context, *, with_endpoints: WithEndpoints, inspects_this_host: bool
+        self,
+        target: Target,
+        context: Context,
+        *,
+        with_endpoints: WithEndpoints,
+        inspects_this_host: bool,
+        stored_urls: Callable[[], Collection[str]] | None = None,
     ) -> None:
         self._target = target
         self._context = context
@@ -66,6 +75,8 @@ class ClusterDetector:
         self._shells: dict[str, Shell] = {}
         self._is_tunneled: dict[str, bool] = {}
         self._tls: ClientTls | None = None
+        self._stored_urls = stored_urls
+        self.uncertain_local_node: DiscoveredNode | None = None
 
     def close(self) -> None:
         for shell in self._shells.values():
@@ -75,6 +86,8 @@ class ClusterDetector:
         if not self._inspects_this_host:
             return None
         node = self.inspect(DiscoveredNode("local", "localhost", is_local=True))
+        if node.is_uncertain:
+            self.uncertain_local_node = replace(node, name="this host")
         if node.setup is None or (node.setup.platform == "static-pod" and is_container()):
             return None
         launch = node.setup.launch
@@ -83,7 +96,11 @@ class ClusterDetector:
 
     def inspect(self, node: DiscoveredNode) -> DiscoveredNode:
         try:
-            setup = detect_setup(self._start_session(node))
+            setup = detect_setup(
+                self._start_session(node),
+                cluster_urls=lambda: self._configured_endpoints or (self._stored_urls or tuple)(),
+                is_for_recovery=self._stored_urls is not None,
+            )
         except NodeError as error:
             return replace(node, error=error)
         return node.with_setup(setup) if isinstance(setup, NodeSetup) else replace(node, server=setup)
@@ -218,7 +235,8 @@ class ClusterDetector:
 
     def _control_plane(self, nodes: Sequence[DiscoveredNode]) -> ControlPlaneSection:
         setups = {node.name: node.setup for node in nodes if node.setup is not None}
-        if len({setup.description for setup in setups.values()}) > 1:
+        # Unit names can differ, as with the instances of a template.
+        if len({"" if setup.platform == "systemd" else setup.location for setup in setups.values()}) > 1:
             differences = "; ".join(f"{name} runs etcd as {setup.description}" for name, setup in setups.items())
             raise ConfigError(
                 f"the nodes do not all run etcd in the same way: {differences}",
@@ -227,7 +245,12 @@ class ClusterDetector:
         setup = next(iter(setups.values()))
         section = ControlPlaneSection(platform=setup.platform, nodes=tuple(map(_section_of, nodes)), ssh=self._ssh)
         if setup.platform == "systemd":
-            return section.model_copy(update={"systemd": SystemdSection(unit=setup.location)})
+            units = {name: other.location for name, other in setups.items() if other.location != setup.location}
+            with_units = tuple(
+                node.model_copy(update={"unit": units[node.name]}) if node.name in units else node
+                for node in section.nodes
+            )
+            return section.model_copy(update={"nodes": with_units, "systemd": SystemdSection(unit=setup.location)})
         return section.model_copy(update={"static_pod": StaticPodSection(manifests_dir=setup.location)})
 
     def _start_session(self, node: DiscoveredNode) -> NodeSession:

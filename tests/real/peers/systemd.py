@@ -4,7 +4,7 @@
 
 The fake reproduces this behavior of the real systemd:
 - Changes to unit files and drop-ins take effect only after `daemon-reload`.
-- A failed assertion prevents the unit from starting. `stop` disables automatic restarts.
+- A failed assertion prevents the unit from starting. `stop` disables automatic restarts, and ends child processes too.
 - `show` expands specifiers, but not variables.
 - In a command, `$NAME` is split into arguments, `${NAME}` is one argument, and `%%` is a percent sign.
 - Environment files override Environment=, and later files override earlier files.
@@ -14,6 +14,7 @@ The units exit with this process, which exits with the test process.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import re
@@ -79,7 +80,8 @@ class Unit:
                 name, _, value = arg.partition("=")
                 variables[name] = value
         for entry in self.lines.get("EnvironmentFile", []):
-            path = Path(entry.removeprefix("-"))
+            # The node sees its directory at /mnt, but this process runs outside the node's mount namespace.
+            path = Path(re.sub("^/mnt(?=/state/)", str(self.log.parents[1]), entry.removeprefix("-")))
             if path.is_file():
                 for line in path.read_text().splitlines():
                     name, equals, value = line.partition("=")
@@ -116,7 +118,7 @@ class Unit:
         environ = {"PATH": os.environ.get("PATH", ""), **self.environment()}
         command = self.command()
         process = start_child(command, log=self.log, environ=environ)
-        while process.poll() is None and command_line(process.pid)[:1] != (command[0],):
+        while process.poll() is None and command_line(process.pid)[1:4] == ("-I", "-S", "-c"):
             time.sleep(0.005)  # wait until start_child's wrapper has executed the program
         self.process = process
 
@@ -125,11 +127,12 @@ class Unit:
             self.should_run = False
         if self.process is not None and self.main_pid:
             self.state = "deactivating"
-            self.process.terminate()
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGTERM)
             try:
                 self.process.wait(_STOP_SECONDS)
             except subprocess.TimeoutExpired:
-                self.process.kill()
+                os.killpg(self.process.pid, signal.SIGKILL)
                 self.process.wait()
         self.state = "inactive"
 
@@ -186,6 +189,8 @@ class Manager:
         if verb == "daemon-reload":
             self.reload()
             return 0, ""
+        if verb == "list-units":
+            return 0, "".join(f"{name} loaded {unit.state}\n" for name, unit in self._units.items() if unit.lines)
         unit = self._units.get(names[0])
         if verb == "show":
             return 0, self._show(unit, rest)
@@ -211,7 +216,7 @@ class Manager:
     def _show(self, unit: Unit | None, args: list[str]) -> str:
         requested = args[args.index("-p") + 1].split(",")
         properties: dict[str, list[str]] = {"LoadState": ["not-found"], "ActiveState": ["inactive"], "MainPID": ["0"]}
-        if unit is not None:
+        if unit is not None and unit.lines:
             command = " ".join(shlex.split(unit.last("ExecStart").replace("$$", "$").replace("%%", "%")))
             program = command.partition(" ")[0]
             properties = {

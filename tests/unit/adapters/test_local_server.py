@@ -10,7 +10,7 @@ import pytest
 
 from etcd_dr.adapters.connections import parse_endpoint
 from etcd_dr.adapters.local_listeners import find_local_http_urls
-from etcd_dr.adapters.local_server import find_server
+from etcd_dr.adapters.local_server import find_server, may_run_etcd
 
 
 def write(file: Path, text: str = "") -> None:
@@ -29,6 +29,17 @@ def test_finds_a_server_with_a_custom_data_directory_and_reads_its_flags(tmp_pat
     assert server is not None
     assert server.token_file == "/data/k3s/server/token"
     assert "--node-ip=10.0.0.1" in server.restore_command("/root/etcd.db")
+
+
+@pytest.mark.parametrize(
+    ("unit", "program", "is_expected"),
+    [("etcd3", "/opt/a", True), ("db", "/opt/etcd", True), ("db", "/opt/start", True), ("etcd-dr", "/opt/a", False)],
+)
+def test_detection_runs_if_any_unit_may_start_etcd(tmp_path: Path, unit: str, program: str, is_expected: bool) -> None:
+    write(tmp_path / f"etc/systemd/system/{unit}.service", f"[Service]\nExecStart={program}\n")
+    write(tmp_path / "opt/start", "#!/bin/sh\nexec etcd\n")
+
+    assert may_run_etcd(tmp_path) is is_expected
 
 
 def test_ignores_agents_and_servers_without_etcd(tmp_path: Path) -> None:

@@ -5,23 +5,24 @@ Detection does not modify the node.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import PurePosixPath
 
-from etcd_dr.adapters.etcd_settings import READ_CONFIG
+from etcd_dr.adapters.etcd_settings import READ_CONFIG, EtcdSettings
 from etcd_dr.adapters.platforms import static_pod_scripts
 from etcd_dr.adapters.platforms.inspection import CLIENT_FLAGS, NodeProbe, ScriptSections
 from etcd_dr.adapters.platforms.manifest import ManifestUnreadable, describe_pod, host_path, read_manifest
 from etcd_dr.adapters.platforms.shell import NodeSession
-from etcd_dr.adapters.platforms.systemd import PROPERTIES, SystemdService, SystemdUnit
+from etcd_dr.adapters.platforms.systemd_discovery import describe_candidate, find_etcd_units
+from etcd_dr.adapters.platforms.systemd_startup import UnitStartup, parse_process_record, read_likely_settings
+from etcd_dr.adapters.platforms.systemd_unit import PROPERTIES, SystemdUnit
 from etcd_dr.config.connections import StaticPodSection, SystemdSection
-from etcd_dr.domain.nodes.discovery import NodeClientFiles, NodeSetup
-from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
+from etcd_dr.domain.nodes.discovery import UNCERTAIN_SETUP, NodeClientFiles, NodeSetup
+from etcd_dr.domain.nodes.distributions import DistributionServer, server_from_unit
 from etcd_dr.domain.nodes.etcd import parse_flags
-from etcd_dr.domain.nodes.platforms import ETCD_UNITS
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.domain.nodes.units import ETCD_UNITS, choose_unit, unit_choice_hint
 
 _DEFAULTS = StaticPodSection.model_construct()
 _API_SERVER_MANIFEST = "kube-apiserver.yaml"
@@ -40,15 +41,17 @@ fi
 """
 
 
-def detect_setup(session: NodeSession) -> NodeSetup | DistributionServer:
+def detect_setup(
+    session: NodeSession, *, cluster_urls: Callable[[], Collection[str]] = tuple, is_for_recovery: bool = False
+) -> NodeSetup | DistributionServer:
     """Detect how etcd runs on a node.
 
     Returns a `DistributionServer` if etcd is embedded in k3s, RKE2 or k0s, and a `NodeSetup` for other installations.
-    Raises NodeError if etcd is not found.
+    If several units can run etcd, `cluster_urls` selects one (see `choose_unit`). Raises NodeError if etcd is not found
+    or if its setup is uncertain.
     """
     probe = NodeProbe(session, is_for_doctor=False)
-    unit_names = (*ETCD_UNITS, _API_SERVER_UNIT, *(distribution.unit for distribution in DISTRIBUTIONS))
-    sections = probe.query(_SHOW_UNITS, PROPERTIES, *unit_names)
+    sections = probe.query(_SHOW_UNITS, PROPERTIES, _API_SERVER_UNIT)
     units = {name: unit for name, text in sections.with_prefix("unit:") if (unit := SystemdUnit.parse(text)).exists}
     directory = (sections.text("staticPodPath") or "").strip("'\" ").rstrip("/") or _DEFAULTS.manifests_dir
     # This script also finds the manifests that an unfinished recovery moved away.
@@ -64,32 +67,65 @@ def detect_setup(session: NodeSession) -> NodeSetup | DistributionServer:
         except ManifestUnreadable as error:
             raise session.fault(
                 f"cannot use {directory}/{_DEFAULTS.manifest}: {error}",
-                next_step="Compare the pod manifest with the same file on another control-plane node.",
+                next_step=error.advice or "Compare the pod manifest with the same file on another control-plane node.",
+                context=UNCERTAIN_SETUP if error.advice else {},
             ) from error
         files = _client_files(api_server, {}, launch.settings, to_host_path=partial(_host_path_or_empty, manifest))
         return NodeSetup("static-pod", directory, launch, tuple(files), api_server.get(_ENCRYPTION_FLAG, ""))
-    if (name := next((name for name in ETCD_UNITS if name in units), None)) is not None:
-        return _unit_setup(name, units[name], api_server, session)
-    for distribution in DISTRIBUTIONS:
-        if distribution.unit in units:
-            return DistributionServer(distribution)
-    raise session.fault(
-        f"etcd was not found: neither {directory}/{_DEFAULTS.manifest} nor the unit {ETCD_UNITS[0]} exists",
-        next_step="If etcd is set up differently, describe the nodes in a configuration file. See `etcd-dr docs "
-        "control-planes`.",
-    )
-
-
-def _unit_setup(name: str, unit: SystemdUnit, api_server: Mapping[str, str], session: NodeSession) -> NodeSetup:
-    launch, _ = SystemdService(session, SystemdSection(unit=name)).read_launch()
-    if launch is None:
+    startups = find_etcd_units(probe)
+    if not startups:
         raise session.fault(
-            f"cannot determine etcd's data directory from the unit {name}",
-            next_step=hint("Check the unit on the node:", ShellCommand(f"systemctl cat {name}")),
+            f"etcd was not found: {directory}/{_DEFAULTS.manifest} does not exist, and no systemd unit runs etcd",
+            next_step="If etcd is set up differently, describe the nodes in a configuration file. See `etcd-dr docs "
+            "control-planes`.",
         )
-    environment = unit.environment(NodeProbe(session, is_for_doctor=False).read_files(*unit.environment_files).values())
-    files = _client_files(api_server, environment, launch.settings, to_host_path=str)
-    return NodeSetup("systemd", name, launch, tuple(files), api_server.get(_ENCRYPTION_FLAG, ""))
+    startup = _choose_startup(startups, session, cluster_urls, is_for_recovery=is_for_recovery)
+    if server := server_from_unit(startup.unit.name) or startup.settings.server:
+        return server
+    launch = startup.launch or _likely_settings(startup, probe, session).launch()
+    files = _client_files(api_server, startup.command.environment, launch.settings, to_host_path=str)
+    return NodeSetup("systemd", startup.unit.name, launch, tuple(files), api_server.get(_ENCRYPTION_FLAG, ""))
+
+
+def _choose_startup(
+    startups: Sequence[UnitStartup],
+    session: NodeSession,
+    cluster_urls: Callable[[], Collection[str]],
+    *,
+    is_for_recovery: bool,
+) -> UnitStartup:
+    candidates = [describe_candidate(startup) for startup in startups]
+    chosen = choose_unit(candidates, cluster_urls)
+    if chosen is None and not is_for_recovery:
+        # Other commands only connect to the member, and they report which unit they use.
+        running = [unit for unit in candidates if unit.is_running]
+        usual = (unit for unit in running or candidates if unit.name in ETCD_UNITS)
+        chosen = running[0] if len(running) == 1 else next(usual, None)
+    if chosen is None:
+        raise session.fault(
+            f"cannot determine which unit runs this cluster's member: {', '.join(unit.name for unit in candidates)}",
+            next_step=unit_choice_hint(candidates),
+            context=UNCERTAIN_SETUP,
+        )
+    return startups[candidates.index(chosen)]
+
+
+def _likely_settings(startup: UnitStartup, probe: NodeProbe, session: NodeSession) -> EtcdSettings:
+    """Return settings that are sufficient to connect to a member whose data directory is uncertain.
+
+    Backups then keep working, and an interrupted recovery can still be resumed or aborted.
+    """
+    if startup.unit.main_pid or startup.settings.get("advertise-client-urls"):
+        return startup.settings
+    state_dir = SystemdSection.model_construct().state_dir
+    for text in reversed(probe.read_files(f"{state_dir}/*/{startup.unit.name}.process").values()):
+        if (process := parse_process_record(text)) is not None:
+            return read_likely_settings(process, probe)
+    raise session.fault(
+        f"cannot determine how {startup.unit.name} starts etcd: {startup.problem}",
+        next_step=startup.advice,
+        context=UNCERTAIN_SETUP,
+    )
 
 
 def _parse_manifests(sections: ScriptSections) -> dict[str, bytes]:
@@ -103,7 +139,7 @@ def _api_server_files(manifest: bytes | None, unit: SystemdUnit | None, probe: N
         flags = describe_pod(_API_SERVER_MANIFEST, manifest).settings
     elif unit is not None:
         environment = unit.environment(probe.read_files(*unit.environment_files).values())
-        flags = parse_flags(unit.command(environment)[1:])
+        flags = parse_flags(unit.command(environment).words[1:])
     paths = {flag: flags.get(flag, "") for flag in (*CLIENT_FLAGS, _ENCRYPTION_FLAG)}
     return paths if manifest is None else {flag: _host_path_or_empty(manifest, path) for flag, path in paths.items()}
 

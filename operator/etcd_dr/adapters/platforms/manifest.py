@@ -16,21 +16,33 @@ from typing import Any
 
 import yaml
 
-from etcd_dr.adapters.etcd_settings import EtcdConfigFile, EtcdSettings
+from etcd_dr.adapters.etcd_settings import EtcdSettings
+from etcd_dr.adapters.platforms.launch.settings import EtcdStart, find_join_settings, join_problem, resolve_start
+from etcd_dr.adapters.platforms.launch.trace import UnreadableHost, trace
+from etcd_dr.adapters.platforms.launch.values import UNKNOWN, Command, Untraceable
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig, parse_flags
 from etcd_dr.domain.nodes.probes import liveness_seconds
 from etcd_dr.domain.nodes.report import PodManifest
+from etcd_dr.domain.nodes.statefulset import expand_references
 from etcd_dr.domain.yaml_text import dump_yaml
 
 _VERSION = re.compile(r":v?(\d+\.\d+\.\d+)")
+_START_DIRECTLY = (
+    "Edit the pod manifest so that the container's command starts etcd with a literal --data-dir on a hostPath volume, "
+    "and with literal values for --name and the advertised URLs. The kubelet restarts etcd when you save the file."
+)
 
 
 class ManifestUnreadable(ValueError):
-    """A pod manifest is invalid or does not run etcd in a supported way."""
+    """A pod manifest is invalid or does not run etcd in a supported way.
 
-    def __init__(self, message: str, *, config_fault: ConfigFileFault | None = None) -> None:
+    `advice` is set if the manifest runs etcd, but its data directory is uncertain.
+    """
+
+    def __init__(self, message: str, *, config_fault: ConfigFileFault | None = None, advice: str = "") -> None:
         super().__init__(message)
         self.config_fault = config_fault
+        self.advice = advice
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,32 +68,44 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
     """
     pod = _load(text)
     container = _etcd_container(pod)
-    command = _command(container)
-    settings = EtcdSettings(command[1:], _environment(container))
-    files = {path: text.decode(errors="replace")}
-    if settings.config_file:
-        config_path = _to_host_path(pod, container, settings.config_file)
-        config = EtcdConfigFile.from_script_output(config_path, read_config(config_path))
-        settings = replace(settings, config=config)
-        files[config_path] = config.text
-    if not settings.knows_data_dir:
+    start = _resolve(pod, container, read_config, {path: text.decode(errors="replace")})
+    if start.launch is None:
         raise ManifestUnreadable(
-            f"cannot determine the data directory: {settings.unknown_reason}", config_fault=settings.config_fault
+            f"cannot determine the data directory: {start.settings.unknown_reason}",
+            config_fault=start.settings.config_fault,
+            advice="Restore or correct etcd's --config-file on the node.",
         )
-    container_launch = settings.launch()
     version_match = _VERSION.search(str(container.get("image", "")))
-    launch = settings.launch(
-        data_dir=_to_host_path(pod, container, container_launch.data_dir),
-        wal_dir=_to_host_path(pod, container, container_launch.wal_dir) if container_launch.wal_dir else None,
-        files=files,
-    )
+    problem = join_problem(_etcd_command(container), UnreadableHost(), start.settings)
     return EtcdManifest(
-        launch=replace(launch, liveness_seconds=liveness_seconds(container)),
-        signature=settings.signature,
-        program=PurePosixPath(command[0]).name,
+        launch=replace(start.launch, liveness_seconds=liveness_seconds(container), problem=problem),
+        signature=_signature(start.settings),
+        program=start.command.name,
         container=str(container.get("name", "etcd")),
         version=version_match[1] if version_match else None,
     )
+
+
+def _resolve(
+    pod: dict[str, Any], container: dict[str, Any], read_config: Callable[[str], bytes], files: Mapping[str, str]
+) -> EtcdStart:
+    def to_host_path(command: Command, path: str) -> str:
+        path = command.absolute(path)
+        return path if UNKNOWN in path else _to_host_path(pod, container, path)
+
+    command = _etcd_command(container)
+    try:
+        traced = trace(command, UnreadableHost())
+        return resolve_start(traced, read_config=read_config, files=files, host_path=to_host_path)
+    except (Untraceable, ManifestUnreadable) as error:
+        raise ManifestUnreadable(str(error), advice=_START_DIRECTLY) from error
+
+
+def _signature(settings: EtcdSettings) -> str:
+    """Return a flag that identifies the process. A setting from a variable is not on the command line."""
+    flags = settings.flags
+    names = ("config-file", "data-dir", "listen-peer-urls", "name")
+    return next((f"{name}={flags[name]}" for name in names if name in flags), "")
 
 
 def host_path(text: bytes, path: str) -> str:
@@ -92,16 +116,20 @@ def host_path(text: bytes, path: str) -> str:
 def manifest_for_join(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
     pod = deepcopy(_load(text))
     container = _etcd_container(pod)
-    settings = EtcdSettings(_command(container)[1:], _environment(container))
-    if settings.problem:
-        raise ManifestUnreadable(settings.problem)
-    join_settings = settings.join_settings(members)
+    command = _etcd_command(container)
+    settings = _resolve(pod, container, lambda _: b"", {}).settings
+    problem = join_problem(command, UnreadableHost(), settings)
+    join_settings = find_join_settings(command, UnreadableHost(), settings, members)
+    if problem or join_settings is None:
+        raise ManifestUnreadable(problem)
     # The new flags must come last to take precedence, and Kubernetes appends `args` to `command`.
     field = "args" if container.get("args") else "command"
     container[field] = [*container[field], *join_settings.flags]
-    for entry in container.get("env") or []:
-        if entry.get("name") in join_settings.environment:
-            entry["value"] = join_settings.environment[entry["name"]]
+    for name, value in join_settings.environment.items():
+        entries = container.get("env") or []
+        if all(entry.get("name") != name for entry in entries):
+            entries = [*entries, {"name": name}]
+        container["env"] = [{"name": name, "value": value} if entry.get("name") == name else entry for entry in entries]
     return dump_yaml(pod).encode()
 
 
@@ -176,13 +204,18 @@ def _command_and_args(container: dict[str, Any]) -> list[str]:
     return [str(word) for part in ("command", "args") for word in (container.get(part) or [])]
 
 
-def _environment(container: dict[str, Any]) -> dict[str, str]:
-    entries = container.get("env") or []
-    return {
-        str(entry["name"]): str(entry["value"])
-        for entry in entries
-        if isinstance(entry, dict) and "name" in entry and "value" in entry
-    }
+def _etcd_command(container: dict[str, Any]) -> Command:
+    environment: dict[str, str] = {}
+    for entry in container.get("env") or []:
+        if isinstance(entry, dict) and "name" in entry:
+            value = UNKNOWN if "valueFrom" in entry else str(entry.get("value", ""))
+            environment[str(entry["name"])] = expand_references(value, environment)
+    words = [expand_references(word, environment) for word in _command_and_args(container)]
+    if not words:
+        raise ManifestUnreadable("the pod manifest does not specify a command for the container")
+    if words[0].startswith("-"):  # flags for the image's entrypoint
+        words.insert(0, "etcd")
+    return Command(tuple(words), environment, str(container.get("workingDir") or UNKNOWN))
 
 
 def _to_host_path(pod: dict[str, Any], container: dict[str, Any], path: str) -> str:

@@ -182,6 +182,10 @@ class ShellNode:
         service = self._open_service(deadline)
         launch, _ = service.read_launch()
         if launch is None:
+            # This is the preflight check, and the node may have changed since the plan was created.
+            report = service.inspect(NodeProbe(service.session, is_for_doctor=False))
+            if report.launch_advice:
+                raise service.session.fault(report.unknown_launch_message, next_step=report.launch_advice)
             return None
         inspected = DataDirectory.from_launch(launch, service.session).inspect(is_running=True, reads_pages=False)
         if inspected.blocking_mount_point:

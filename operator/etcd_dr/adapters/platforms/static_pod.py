@@ -129,7 +129,12 @@ class StaticPodService(EtcdService):
                 manifest = read_manifest(text, path=manifest_path, read_config=partial(probe.output, READ_CONFIG))
             except ManifestUnreadable as error:
                 display_name = manifest_path if probe.is_for_doctor else self._file
-                report = replace(report, unknown_reason=f"{display_name}: {error}", config_fault=error.config_fault)
+                report = replace(
+                    report,
+                    unknown_reason=f"{display_name}: {error}",
+                    config_fault=error.config_fault,
+                    launch_advice=error.advice,
+                )
         elif not probe.is_for_doctor:
             moved = (
                 f", but an etcd manifest was found at {report.misplaced_manifests[0]}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from functools import partial
+from functools import cache, partial
 
 from etcd_dr.adapters.platforms.this_host import is_container, is_own_address
 from etcd_dr.cli.detection import combine_errors, detect_for_recovery, managed_cluster_error
@@ -28,8 +28,8 @@ def find_nodes(
 ) -> Target:
     """Discover the cluster's nodes and return a target that includes them.
 
-    If `is_required` is set, an unreadable store or a rejected SSH login raises an error. A node that rejects the login
-    is still running and may have newer data than the snapshot, so it must not be ignored.
+    If `is_required` is set, an unreadable store, a rejected SSH login or an uncertain etcd setup raises an error. Such a
+    node is still running and may have newer data than the snapshot, so it must not be ignored.
     """
     if target.server is not None:
         raise managed_cluster_error(target.server)
@@ -44,14 +44,26 @@ def find_nodes(
         _raise_if_not_over_ssh(manifest)
     confirm = partial(_confirm_addresses, invocation, context, manifest)
     stored = manifest.topology if manifest is not None else ()
-    target, discovery = detect_for_recovery(invocation, target, context, stored=stored, confirm=confirm)
-    denied = [node for node in discovery.nodes if isinstance(node.error, NodeDenied)]
-    if denied and is_required:
-        raise combine_errors(denied)
+    stored_urls = cache(partial(_stored_urls, archive))
+    target, discovery = detect_for_recovery(
+        invocation, target, context, stored=stored, stored_urls=stored_urls, confirm=confirm
+    )
+    blocking = [node for node in discovery.nodes if isinstance(node.error, NodeDenied) or node.is_uncertain]
+    if blocking and is_required:
+        raise combine_errors(blocking)
     # Without these flags, a follow-up command would prompt again or fail to find the nodes.
     if not target.ssh_nodes and (discovery.was_confirmed or target.local_setup is None):
         invocation.add_to_hints([node.flag_value for node in discovery.nodes])
     return target
+
+
+def _stored_urls(archive: Archive | None) -> list[str]:
+    try:
+        manifest = _newest_manifest(archive) if archive is not None else None
+    except StoreError:
+        return []
+    members = manifest.topology if manifest is not None else ()
+    return [url for member in members for url in (*member.peer_urls, *member.client_urls)]
 
 
 def _newest_manifest(archive: Archive) -> Manifest | None:

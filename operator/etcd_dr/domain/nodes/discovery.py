@@ -11,7 +11,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Literal, Protocol
+from typing import Final, Literal, Protocol
 
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.members.urls import is_loopback, url_host_port
@@ -22,6 +22,8 @@ from etcd_dr.errors import NodeError
 _HOST_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,252}|[0-9a-f]*:[0-9a-f:.]+", re.ASCII)
 _WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - only compared
 _MAX_NAME_LENGTH = 63
+UNCERTAIN_SETUP: Final[dict[str, str | int | float | bool | None]] = {"reason": "uncertain-setup"}
+"""The context of an error that reports that a node runs etcd, but that its unit or its settings are uncertain."""
 
 
 class MemberListEntry(Protocol):
@@ -83,6 +85,10 @@ class DiscoveredNode:
     @property
     def is_inspected(self) -> bool:
         return self.setup is not None or self.server is not None or self.error is not None
+
+    @property
+    def is_uncertain(self) -> bool:
+        return self.error is not None and UNCERTAIN_SETUP.items() <= self.error.context.items()
 
     @property
     def flag_value(self) -> str:

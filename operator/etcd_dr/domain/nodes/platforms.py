@@ -27,9 +27,6 @@ from etcd_dr.hints import ShellCommand, hint
 
 ConfigurablePlatform = Literal["static-pod", "systemd", "local", "pods"]
 
-ETCD_UNITS = ("etcd.service", "etcd-member.service")
-"""The systemd units that are detected automatically. Flatcar uses etcd-member.service."""
-
 _RENEWAL_HINTS: Mapping[str, str] = {
     "server": "Renew the certificate. Do not restart anything else until it is renewed.",
     "peer": "Renew the certificate before the members need to reconnect to each other.",

@@ -21,6 +21,7 @@ from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport, mapping_or_empty
 from etcd_dr.domain.stored_membership import StoredMembers, raft_members_in_log
 from etcd_dr.errors import Failure
+from etcd_dr.hints import hint
 
 _IMAGE_TAG = re.compile(r":v?(\d+\.\d+\.\d+[^@]*)")
 _SHELL_METACHARACTERS = frozenset(";|&<>$*^")
@@ -148,6 +149,8 @@ class NodeReport:
     etcd_version: str | None = None
     unknown_reason: str = ""
     """The reason why the startup configuration could not be determined."""
+    launch_advice: str = ""
+    """How to resolve `unknown_reason`. It is set only if the node runs etcd, but the data directory is uncertain."""
     config_fault: ConfigFileFault | None = None
     settings_file: str = ""
     """The file that contains etcd's settings, if they are not in a manifest or systemd unit."""
@@ -232,6 +235,11 @@ class NodeReport:
         if self.problem:
             return f"cannot determine how {self.name} starts etcd: {self.problem}"
         return f"no etcd startup configuration was found on {self.name}"
+
+    @property
+    def uncertain_launch(self) -> str:
+        """A description of why the data directory is uncertain and how to resolve that, or an empty string."""
+        return hint(self.unknown_launch_message, self.launch_advice) if self.launch_advice else ""
 
     @property
     def stored_members(self) -> StoredMembers | None:

@@ -25,9 +25,8 @@ def _check_node(node: Node) -> NodeAccess:
     except NodeError as error:
         return NodeAccess(node.name, node.location, Failure.of(error))
     if report.etcd is None:
-        failure = Failure(
-            NodeFault.code, report.unknown_launch_message, hint("Check the node:", ShellCommand("etcd-dr doctor"))
-        )
+        next_step = report.launch_advice or hint("Check the node:", ShellCommand("etcd-dr doctor"))
+        failure = Failure(NodeFault.code, report.unknown_launch_message, next_step)
         return NodeAccess(node.name, node.location, failure)
     return NodeAccess(node.name, node.location)
 

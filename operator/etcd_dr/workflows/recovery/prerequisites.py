@@ -185,7 +185,7 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
             continue
         elif member.launch is None:
             problem = report.unknown_launch_message
-            next_step = hint("Check the node:", ShellCommand("etcd-dr doctor"))
+            next_step = report.launch_advice or hint("Check the node:", ShellCommand("etcd-dr doctor"))
         elif report.blocking_mount_point:
             problem = f"{report.blocking_mount_point} is a mount point, so the old data cannot be moved aside"
             next_step = (

@@ -78,6 +78,47 @@ def test_resolves_a_nested_data_directory_and_a_separate_wal_directory() -> None
     assert launch.wal_dir == "/etc/kubernetes/pki/etcd"
 
 
+@pytest.mark.parametrize(
+    "container",
+    [
+        {"command": ["/bin/sh", "-c", "exec etcd --data-dir=/var/lib/etcd/a"]},
+        {"command": ["sh", "-ec"], "args": ["cd /var/lib/etcd\nnice -n -5 etcd --data-dir a"]},
+        {"command": ["etcd", "--data-dir=$(ROOT)/a"], "env": [{"name": "ROOT", "value": "/var/lib/etcd"}]},
+        {"command": ["env", "ETCD_DATA_DIR=a", "etcd"], "workingDir": "/var/lib/etcd"},
+        {"command": [], "args": ["--data-dir=/var/lib/etcd/a"]},
+    ],
+)
+def test_follows_the_command_to_etcd(container: dict[str, Any]) -> None:
+    manifest = read_manifest(manifest_with(**container))
+
+    assert manifest.launch.data_dir == "/mnt/disk/etcd/a"
+    assert manifest.program == "etcd"
+
+
+@pytest.mark.parametrize(
+    "container",
+    [
+        {"command": ["/entrypoint.sh", "--data-dir=/var/lib/etcd"]},
+        {"command": ["sh", "-c", ". /etc/etcd.env; exec etcd --data-dir=/var/lib/etcd"]},
+        {"env": [{"name": "ETCD_WAL_DIR", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]},
+    ],
+)
+def test_uncertain_data_directory_comes_with_advice(container: dict[str, Any]) -> None:
+    with pytest.raises(ManifestUnreadable) as raised:
+        read_manifest(manifest_with(**container))
+
+    assert "--data-dir" in raised.value.advice
+
+
+def test_join_manifest_uses_variables_if_a_shell_would_drop_the_flags() -> None:
+    text = manifest_with(command=["sh", "-c", "exec etcd --data-dir=/var/lib/etcd"])
+
+    container = yaml.safe_load(manifest_for_join(text, {"cp1": ["https://a:2380"]}))["spec"]["containers"][0]
+
+    assert len(container["command"]) == 3
+    assert {"name": "ETCD_INITIAL_CLUSTER_STATE", "value": "existing"} in container["env"]
+
+
 def test_join_manifest_only_appends_the_join_flags() -> None:
     """The last occurrence of a flag takes effect."""
     copy = yaml.safe_load(

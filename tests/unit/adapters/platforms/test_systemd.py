@@ -7,14 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.platforms.systemd import (
-    SystemdUnit,
-    format_join_drop_in,
-    parse_environment_file,
-    raw_exec_start,
-    read_settings,
-    resolve_launch,
-)
+from etcd_dr.adapters.platforms.systemd import format_join_drop_in
+from etcd_dr.adapters.platforms.systemd_unit import SystemdUnit, parse_environment_file, raw_exec_start
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.errors import NodeDenied, NodeError, NodeFault
 from real.peers.stub_node import StubNode
 
@@ -38,30 +33,98 @@ def test_settings_come_from_command_environment_and_files() -> None:
     """Variables are expanded. Files override Environment=, and later files override earlier files."""
     unit = SystemdUnit.parse(DEBIAN)
 
-    program, settings = unit.settings(
-        ["DAEMON_ARGS='--snapshot-count=1000 --logger=zap'\nETCD_HOST=a\n", "ETCD_HOST=cp1\n"]
-    )
+    files = ["DAEMON_ARGS='--snapshot-count=1000 --logger=zap'\nETCD_HOST=a\n", "ETCD_HOST=cp1\n"]
 
-    assert program == "/usr/bin/etcd"
+    command = unit.command(unit.environment(files))
+
+    assert command.words == ("/usr/bin/etcd", "--snapshot-count=1000", "--logger=zap", "--name=cp1")
+    assert command.environment["ETCD_DATA_DIR"] == "/var/lib/etcd/default"
+    assert command.directory == "/var/lib/etcd"
     assert unit.environment_files == ("/etc/default/etcd", "/etc/etcd extra.env")
-    assert settings.get("name") == "cp1"
-    assert settings.get("snapshot-count") == "1000"
-    assert settings.get("data-dir") == "/var/lib/etcd/default"
     assert unit.main_pid == 612
     assert unit.owner == "etcd:"
     assert unit.exists is True
 
 
-def unit_with_command(command: str) -> SystemdUnit:
+def show_output(command: str, *properties: str) -> str:
     exec_start = f"ExecStart={{ path={command.split(maxsplit=1)[0]} ; argv[]={command} ; ignore_errors=no ; }}"
-    return SystemdUnit.parse(f"LoadState=loaded\n{exec_start}\nEnvironmentFiles=/etc/default/k3s (ignore_errors=yes)\n")
+    return "\n".join(["LoadState=loaded", "MainPID=0", exec_start, *properties])
 
 
-def test_unit_that_starts_a_shell_is_reported_as_a_problem() -> None:
-    """Additional flags would be passed to the shell instead of etcd."""
-    _, settings = unit_with_command("/bin/sh -c etcd").settings([""])
+def inspect_unit(directory: Path, command: str, *properties: str, written: str = "") -> NodeReport:
+    """Inspect a stopped unit. `command` is the loaded ExecStart, and `written` is the [Service] section on disk."""
+    directory.mkdir(exist_ok=True)
+    node = StubNode(directory, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
+    (directory / "show").write_text(show_output(command, *properties))
+    (directory / "cat").write_text(f"# /etc/systemd/system/etcd.service\n[Service]\n{written}\n")
+    node.stub_program("systemctl", f"cat {directory}/$1")
+    return node.systemd_node().inspect(deadline=60)
 
-    assert "/bin/sh" in settings.problem
+
+@pytest.mark.parametrize(
+    ("written", "loaded", "words"),
+    [
+        ('/bin/sh -c "etcd --name=$A"', "/bin/sh -c etcd --name=$A", ["/bin/sh", "-c", "etcd --name=$A"]),
+        (r'-/bin/sh -c "a \"${A}\" $$A"', '/bin/sh -c a "${A}" $$A', ["/bin/sh", "-c", 'a "x y" $A']),
+        ("/e '--data-dir=%S/%i %H'", "/e --data-dir=/var/lib/a cp1", ["/e", "--data-dir=/var/lib/a cp1"]),
+        ("/e --name=%m $A ${A}", "/e --name=0f3a $A ${A}", ["/e", "--name=0f3a", "x", "y", "x y"]),
+        ("@/bin/sh zero -c 'a b'", "/bin/sh -c a b", ["/bin/sh", "-c", "a b"]),
+        (":/e ${A}", "/e ${A}", ["/e", "${A}"]),
+    ],
+)
+def test_command_keeps_the_quoting_that_systemctl_show_loses(written: str, loaded: str, words: list[str]) -> None:
+    text = f"# /etc/systemd/system/etcd@.service\n[Service]\nExecStart={written}\n"
+    unit = SystemdUnit.parse(show_output(loaded), name="etcd@a.service", text=text)
+
+    assert list(unit.command({"A": "x y"}, hostname="cp1").words) == words
+
+
+@pytest.mark.parametrize(
+    ("command", "properties", "written", "advice"),
+    [
+        ("/opt/launcher", "Environment=ETCD_DATA_DIR=/a", "", "X-EtcdFlags"),
+        ("/opt/launcher", "", "X-EtcdFlags=--data-dir=/a", "X-EtcdFlags"),
+        ("/opt/etcd --data-dir=/a", "RootDirectory=/jail", "", "X-EtcdFlags"),
+        ("/opt/etcd --data-dir=/a/b", "BindPaths=/disk:/a:rbind", "", "X-EtcdFlags"),
+        ("/opt/etcd --data-dir=/a", "NeedDaemonReload=yes", "ExecStart=/opt/etcd --data-dir=/b", "daemon-reload"),
+        ("/opt/etcd", "NeedDaemonReload=yes", "ExecStart=/opt/etcd\nEnvironment=ETCD_DATA_DIR=/b", "daemon-reload"),
+        ("/opt/etcd", "EnvironmentFiles=/missing.env (ignore_errors=no)", "", "/missing.env"),
+        ("/opt/etcd --config-file=/missing.yml", "", "", "--config-file"),
+        ("/opt/etcd --data-dir=/a", "Type=oneshot", "", "Type=notify"),
+        ("/opt/etcd --data-dir=/a", "LoadState=masked", "", "unmask"),
+    ],
+)
+def test_uncertain_directory_is_not_reported_as_empty(
+    tmp_path: Path, command: str, properties: str, written: str, advice: str
+) -> None:
+    report = inspect_unit(tmp_path, command, properties, written=written)
+
+    assert report.etcd is None
+    assert report.data is None
+    assert advice in report.launch_advice
+
+
+def test_preflight_check_fails_if_the_directory_has_become_uncertain(tmp_path: Path) -> None:
+    node = StubNode(tmp_path, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
+    node.stub_program("systemctl", f"echo '{show_output('/opt/launcher')}'")
+
+    with pytest.raises(NodeFault, match="/opt/launcher"):
+        node.systemd_node().free_disk_bytes(deadline=60)
+
+
+def test_pending_reload_that_does_not_affect_the_command_is_ignored(tmp_path: Path) -> None:
+    """systemd requests a reload for every unit after any unit was enabled."""
+    command = f"/opt/etcd --data-dir={tmp_path}/data"
+
+    report = inspect_unit(tmp_path, command, "NeedDaemonReload=yes", written=f"ExecStart={command}\nNice=-5")
+
+    assert report.etcd.data_dir == f"{tmp_path}/data"
+
+
+def test_declared_flags_do_not_override_a_command_that_can_be_followed(tmp_path: Path) -> None:
+    written = "X-EtcdFlags=--name=a --data-dir=/old --initial-advertise-peer-urls=x --advertise-client-urls=y"
+
+    assert inspect_unit(tmp_path, "/opt/etcd --data-dir=/new", written=written).etcd.data_dir == "/new"
 
 
 def test_parses_a_unit_that_does_not_exist() -> None:
@@ -69,34 +132,30 @@ def test_parses_a_unit_that_does_not_exist() -> None:
     assert not SystemdUnit.parse("").exists
 
 
-def test_reads_the_etcd_settings_of_k3s_from_its_data_directory() -> None:
+def test_reads_the_etcd_settings_of_k3s_from_its_data_directory(tmp_path: Path) -> None:
     """After a reset, k3s leaves `force-new-cluster` in the file until its next start.
 
     The data directory is known even if the file is missing.
     """
-    unit = unit_with_command("/usr/local/bin/k3s server --node-ip 10.0.0.1")
-    data = "/data/k3s/server/db/etcd"
-    files = {"/etc/rancher/k3s/config.yaml": "data-dir: /data/k3s\n"}
-    config = {f"{data}/config": f"text\nname: cp1-0a1b\ndata-dir: {data}\nforce-new-cluster: true\n".encode()}
+    data = tmp_path / "k3s/server/db/etcd"
+    command = f"/usr/local/bin/k3s server --node-ip 10.0.0.1 --data-dir {tmp_path}/k3s"
+    wiped = inspect_unit(tmp_path / "wiped", command).etcd
+    data.mkdir(parents=True)
+    (data / "config").write_text(f"name: cp1-0a1b\ndata-dir: {data}\nforce-new-cluster: true\n")
 
-    program, settings, _ = read_settings(
-        unit, lambda names: {n: files.get(n, "") for n in names}, read_config=config.get
-    )
-    _, wiped, _ = read_settings(unit, lambda names: dict.fromkeys(names, ""), read_config=lambda _: b"missing\n")
+    launch = inspect_unit(tmp_path / "intact", command).etcd
 
-    launch = resolve_launch(unit, settings, {})
-    assert program == ""
     assert launch.member_name == "cp1-0a1b"
-    assert launch.data_dir == data
+    assert launch.data_dir == str(data)
     assert launch.forces_new_cluster == ""
-    assert "k3s server --node-ip 10.0.0.1 --cluster-reset" in launch.server.restore_command("/root/etcd.db")
-    assert resolve_launch(unit, wiped, {}).data_dir == "/var/lib/rancher/k3s/server/db/etcd"
+    assert "k3s server --node-ip 10.0.0.1 --data-dir" in launch.server.restore_command("/root/etcd.db")
+    assert wiped.data_dir == str(data)
 
 
 def test_environment_file_supports_comments_quotes_and_continuation_lines() -> None:
-    text = "# comment\n; comment\nA=1\nB=\"two words\"\nC='x'\nD=con\\\ntinued\nnonsense\n"
+    text = '# comment\n; comment\nA=1\nB="two words"\nC=\'x\'\nD=con\\\ntinued\nnonsense\nE="a\n b"\n'
 
-    assert parse_environment_file(text) == {"A": "1", "B": "two words", "C": "x", "D": "continued"}
+    assert parse_environment_file(text) == {"A": "1", "B": "two words", "C": "x", "D": "continued", "E": "a\n b"}
 
 
 def test_uses_the_last_exec_start_that_etcd_dr_did_not_write() -> None:
