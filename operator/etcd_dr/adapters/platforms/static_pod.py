@@ -30,6 +30,7 @@ from typing import Any, NamedTuple
 from etcd_dr.adapters.etcd_settings import READ_CONFIG
 from etcd_dr.adapters.platforms import scripts, static_pod_scripts
 from etcd_dr.adapters.platforms.inspection import CLIENT_FLAGS, NodeProbe, ScriptSections, parse_unit_state
+from etcd_dr.adapters.platforms.launch.process import find_unexpected_file
 from etcd_dr.adapters.platforms.manifest import (
     EtcdManifest,
     ManifestUnreadable,
@@ -166,6 +167,9 @@ class StaticPodService(EtcdService):
             is_apiserver_running=apiserver_uid.isdigit() if apiserver_uid else None,
             writers={name: uid.isdigit() for name, uid in zip(writers, writer_uids, strict=True)},
         )
+
+        if manifest is not None and manifest.launch.config_file and report.is_running:
+            report = _check_open_files(report, manifest, probe)
 
         apiserver_flags = apiserver.settings if apiserver is not None else {}
         client_files = {flag: path for flag in CLIENT_FLAGS if (path := apiserver_flags.get(flag))}
@@ -415,6 +419,26 @@ class StaticPodService(EtcdService):
             ),
             context={"said": result.errors[-1000:]},
         )
+
+
+def _check_open_files(report: NodeReport, manifest: EtcdManifest, probe: NodeProbe) -> NodeReport:
+    """Mark the data directory as uncertain if etcd's --config-file no longer describes the running process.
+
+    The kubelet restarts etcd when its manifest changes, but not when its configuration file changes.
+    """
+    launch = manifest.launch
+    script = f'{scripts.FIND_PROCESS_FUNCTION}find_process "$1" "$2"\n'
+    for pid in probe.output(script, manifest.program, manifest.signature).split()[:1]:
+        path = find_unexpected_file(probe, data_dir=launch.data_dir, wal_dir=launch.wal_dir, pid=int(pid))
+        if path and not path.endswith(" (deleted)"):  # a deleted file has only its path in the container
+            return replace(
+                report,
+                etcd=None,
+                unknown_reason=f"the running etcd has {path} open, which does not match {launch.config_file}",
+                launch_advice=f"Set data-dir and wal-dir in {launch.config_file} back to the directories that the "
+                "running etcd uses.",
+            )
+    return report
 
 
 def _read_process_uids(probe: NodeProbe, *programs: tuple[str, str] | None) -> tuple[str, ...]:
