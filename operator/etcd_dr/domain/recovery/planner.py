@@ -91,6 +91,8 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
             new_cluster.restore,
         ]
 
+    candidates = [_block_if_uncertain(candidate, assessment) for candidate in candidates]
+
     volumes = VolumeReservation.of(situation)
     if volumes is not None:
         candidates = [volumes.annotate_candidate(candidate) for candidate in candidates]
@@ -105,6 +107,23 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
     marked = [_with_recommendation(c, situation, is_recommended=c is recommended) for c in candidates]
     marked = [with_distribution_steps(candidate, assessment) for candidate in marked]
     return sort_candidates((_with_total_loss(candidate, assessment) for candidate in marked), situation)
+
+
+def _block_if_uncertain(candidate: Candidate, assessment: Assessment) -> Candidate:
+    """Block a method that needs a node on which etcd's data directory is uncertain.
+
+    A new cluster needs every node, except the nodes of members that the user declared lost.
+    """
+    creates_cluster = candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
+    changes_members = candidate.way in (RecoveryMethod.START, RecoveryMethod.REPLACE)
+    nodes = {effect.node for effect in candidate.effects} if changes_members else set()
+    obstacle = combine_problems(
+        state.uncertain_launch
+        for member in assessment.members
+        if (state := member.node_state.value) is not None
+        and (member.node in nodes or (creates_cluster and member.verdict is not MemberVerdict.SAID_LOST))
+    )
+    return candidate.model_copy(update={"obstacle": obstacle, "needs": (), "because": ()}) if obstacle else candidate
 
 
 def _with_recommendation(candidate: Candidate, situation: RecoverySituation, *, is_recommended: bool) -> Candidate:

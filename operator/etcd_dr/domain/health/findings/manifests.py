@@ -391,9 +391,10 @@ def flags(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch
     ):
         yield RuleMatch(
             f"cannot determine etcd's startup settings: {unknown_reason}",
-            hint(
-                "During a recovery, etcd-dr can stop and start this member, but cannot configure it to join a "
-                "cluster. Check how etcd is started:",
+            node.launch_advice
+            or hint(
+                "During a recovery, etcd-dr can stop and start this member, but may be unable to configure it to join "
+                "a cluster. Check how etcd is started:",
                 ShellCommand(show_command),
             ),
             about=unknown_reason,
