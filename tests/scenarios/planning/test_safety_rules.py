@@ -178,6 +178,17 @@ class TestReportedLoss:
         assert result.member("cp1").verdict is MemberVerdict.DAMAGED
         assert result.recommended.way is RecoveryMethod.REBUILD
 
+    def test_a_start_that_needs_a_damaged_wal_is_not_offered(self, planning: PlanningHarness) -> None:
+        planning.wipe("cp1")
+        planning.power_off("cp2")
+        planning.stop("cp3")
+        planning.update_data("cp3", wal_revision=400)
+
+        result = planning.assess()
+
+        assert result.member("cp3").verdict is MemberVerdict.DAMAGED
+        assert not any("--intact" in command for command in result.commands)
+
     def test_the_loss_is_unknown_if_the_histories_cannot_be_compared(self, planning: PlanningHarness) -> None:
         planning.stop("cp3")
         planning.update_data("cp3", revision=500)

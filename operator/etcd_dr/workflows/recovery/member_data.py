@@ -60,7 +60,7 @@ def _read_wal_positions(nodes: Mapping[str, ComparableNode], assessment: Assessm
     members = [m for m in assessment.members if m.has_cluster_data and m.data is not None and m.data.has_wal]
     if assessment.has_quorum:
         members = [member for member in members if member.revision is None and not member.is_running]
-    elif assessment.quorum is not QuorumStatus.MAY_RETURN:
+    elif assessment.quorum is QuorumStatus.LOST_FOR_GOOD:
         return {}
 
     def read(node: ComparableNode, applied_index: int) -> WalPosition:
