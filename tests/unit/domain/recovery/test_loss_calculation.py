@@ -456,14 +456,14 @@ def test_rebuild_explains_why_the_missing_writes_cannot_be_counted() -> None:
     assert "because the data has diverged" in loss.text
 
 
-@pytest.mark.parametrize(("written_at", "seconds"), [(at("11:20"), 600), (at("11:40"), 0), (None, None)])
-def test_lagging_survivor_loses_the_time_since_its_last_write(written_at: datetime | None, seconds: int | None) -> None:
-    survivor = member(written_at=written_at)
+def test_last_write_of_a_lagging_survivor_does_not_limit_the_loss() -> None:
+    """A member that is catching up writes old revisions to its files."""
+    survivor = member(written_at=at("11:29"))
     cluster = replace(failed_cluster(survivor), last_alive_at=at("11:30"))
 
     loss = rebuild_loss(cluster, survivor, LaterWrites(at_least=40))
 
-    assert (loss.seconds, loss.revisions) == (seconds, None)
+    assert (loss.seconds, loss.revisions) == (None, None)
     assert loss.text.startswith("at least 40 revisions")
 
 
