@@ -220,10 +220,10 @@ class TestStoreOfAnotherCluster:
 
         assert "--foreign-snapshot" in self.required_flags(elsewhere)
 
-    def test_a_common_history_links_a_manually_restored_cluster(self, elsewhere: PlanningHarness) -> None:
+    def test_requires_the_flag_for_a_clone_of_the_stored_cluster(self, elsewhere: PlanningHarness) -> None:
         elsewhere.save_snapshot(cluster_id=0xABC, content=fingerprint_up_to(900))
 
-        assert self.required_flags(elsewhere) == ()
+        assert "--foreign-snapshot" in self.required_flags(elsewhere)
 
     def test_a_registered_id_links_a_recovered_cluster(self, elsewhere: PlanningHarness) -> None:
         elsewhere.save_snapshot(cluster_id=0xABC)

@@ -148,8 +148,8 @@ def _classify(member: MemberAssessment, reference: MemberAssessment, *, has_quor
 def find_unrelated_cluster_ids(inputs: AssessmentInput, cluster_id: int | None) -> tuple[int, ...]:
     """Return the IDs of the clusters on the nodes if nothing links them to the store, or else an empty tuple.
 
-    A registered cluster ID, a common peer URL or a common history is a link. Members without any writes are ignored,
-    because a restore cannot discard their data.
+    A registered cluster ID or a common peer URL is a link. A common history is not, because a clone also has one.
+    Members without any writes are ignored, because a restore cannot discard their data.
     """
     cluster_ids = _observed_cluster_ids(inputs)
     if not inputs.marker_cluster_ids or not set(cluster_ids).isdisjoint(inputs.marker_cluster_ids):
@@ -160,8 +160,7 @@ def find_unrelated_cluster_ids(inputs: AssessmentInput, cluster_id: int | None) 
     stored_urls = [url for member in snapshot.manifest.topology for url in member.peer_urls]
     if any(same_host_port(stored, observed) for stored in stored_urls for observed in _observed_peer_urls(inputs)):
         return ()
-    matches = (_compare_with_snapshot(inspection.records, snapshot) for inspection in inputs.inspections)
-    return () if ClusterMatch.SAME in matches else cluster_ids
+    return cluster_ids
 
 
 def _observed_cluster_ids(inputs: AssessmentInput) -> tuple[int, ...]:
