@@ -28,7 +28,7 @@ from etcd_dr.domain.recovery.journal import JournalEntry
 from etcd_dr.domain.recovery.new_cluster import compute_member_id
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
-from etcd_dr.domain.snapshots.manifest import TopologyMember
+from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, TopologyMember
 from etcd_dr.domain.snapshots.selection import trust_snapshots
 from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.ports.context import Pause
@@ -405,6 +405,7 @@ class PlanningHarness(FakeEnvironment):
         size_bytes: int = 10**6,
         etcd_version: str = "3.5.30",
         content: ClusterFingerprint | None = None,
+        is_safety: bool = False,
     ) -> str:
         """Add a snapshot to the store and return its ID. `entries` is its applied Raft index."""
         template = snapshot(
@@ -432,6 +433,7 @@ class PlanningHarness(FakeEnvironment):
             database=template.manifest.database.replace(size_bytes=size_bytes, total_size_bytes=size_bytes),
             trailer_digest=template.manifest.plain_digest,
             expects=None if content is None else Expectations(content=content),
+            labels={SAFETY_LABEL: "true"} if is_safety else {},
         )
         self.add_stored_snapshot(template.with_records(manifest=manifest), data=b"data")
         return str(template.id)

@@ -135,13 +135,15 @@ def check_source(env: Environment, plan: Document, args: list[str], head: Write 
             raise Violation("3-below-promise", f"write {write.number} is missing, but revision {promised} was promised")
 
 
-def check_revision(plan: Document, served: Response, before: Evidence) -> None:
+def check_revision(plan: Document, served: Response, head: Write | None, before: Evidence) -> None:
     chosen = plan["chosen"]
-    seen = plan.get("highest_revision_seen") or 0
+    seen = plan.get("highest_revision_seen") or 0  # This includes the revisions of other clusters.
     if chosen["way"] in NEW_CLUSTER_METHODS:
-        minimum = max(seen, before.highest_revision, (plan.get("source") or {}).get("revision") or 0) + 1
+        # If the user accepts another cluster's store, etcd-dr does not read the stores of the original cluster.
+        own = 0 if head is not None and head.is_foreign else before.highest_revision
+        minimum = max(seen, own, (plan.get("source") or {}).get("revision") or 0) + 1
     else:
-        minimum = seen if chosen["loss"]["revisions"] == 0 else 0
+        minimum = min(seen, before.highest_revision) if chosen["loss"]["revisions"] == 0 else 0
     if served.revision < minimum:
         raise Violation("3-revision", f"after {chosen['way']}, the revision is {served.revision}, below {minimum}")
 

@@ -160,7 +160,7 @@ class Recovery:
             "the report": {"revisions": report["real_loss_revisions"]},
         }
         properties.check_loss(env, claims, head, self._before)
-        properties.check_revision(plan, served, self._before)
+        properties.check_revision(plan, served, head, self._before)
         if chosen["is_recommended"] and "--roll-back" not in self._args:
             properties.check_best_copy(env, plan, head, self._before)
         env.ledger.accept_loss(head)

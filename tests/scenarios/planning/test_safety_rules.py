@@ -25,14 +25,15 @@ from etcd_dr.domain.recovery.steps import (
     StopEtcd,
     VerifyCluster,
 )
+from etcd_dr.domain.snapshots.selection import ById
 from fakes.control_plane import FakeData
 
 ROLL_BACK = PlanOptions(method=RecoveryMethod.RESTORE, roll_back=True)
 NEW_HISTORY = ((2, "bootstrapped again"),)
 
 
-def fingerprint_up_to(revision: int) -> ClusterFingerprint:
-    return ClusterFingerprint.of((), dict(map(FakeData().record, range(2, revision + 1, 7))), cluster="prod")
+def fingerprint_up_to(revision: int, **data: object) -> ClusterFingerprint:
+    return ClusterFingerprint.of((), dict(map(FakeData(**data).record, range(2, revision + 1, 7))), cluster="prod")
 
 
 def record_recovery(
@@ -124,6 +125,17 @@ class TestReportedLoss:
         assert result.recommended is None
         assert snapshot_id in result.assessment.regression.finding
 
+    def test_the_safety_snapshot_of_an_aborted_restore_does_not_hide_the_loss(self, planning: PlanningHarness) -> None:
+        snapshot_id = planning.save_snapshot(hours_ago=2, revision=900, content=fingerprint_up_to(900))
+        planning.update_data(*ALL_MEMBERS, forks=NEW_HISTORY)
+        planning.save_snapshot(revision=1000, content=fingerprint_up_to(1000, forks=NEW_HISTORY), is_safety=True)
+
+        result = planning.assess()
+
+        assert result.recommended is None
+        assert snapshot_id in result.assessment.regression.finding
+        assert result.candidate(RecoveryMethod.RESTORE).target == snapshot_id
+
     def test_does_not_start_a_majority_that_lacks_the_writes_of_a_damaged_member(
         self, planning: PlanningHarness
     ) -> None:
@@ -189,6 +201,12 @@ class TestReportedLoss:
         assert result.member("cp3").verdict is MemberVerdict.DAMAGED
         assert not any("--intact" in command for command in result.commands)
 
+    def test_a_start_that_cannot_be_verified_is_not_offered(self, planning: PlanningHarness) -> None:
+        planning.power_off(*ALL_MEMBERS)
+        planning.declare_intact(*ALL_MEMBERS)
+
+        assert "no client URL is known" in planning.assess().candidate(RecoveryMethod.START).obstacle
+
     def test_the_loss_is_unknown_if_the_histories_cannot_be_compared(self, planning: PlanningHarness) -> None:
         planning.stop("cp3")
         planning.update_data("cp3", revision=500)
@@ -225,11 +243,19 @@ class TestStoreOfAnotherCluster:
 
         assert "--foreign-snapshot" in self.required_flags(elsewhere)
 
-    def test_a_registered_id_links_a_recovered_cluster(self, elsewhere: PlanningHarness) -> None:
-        elsewhere.save_snapshot(cluster_id=0xABC)
+    @pytest.mark.parametrize(("is_safety", "flags"), [(False, ()), (True, ("--foreign-snapshot",))])
+    def test_only_a_regular_snapshot_links_a_cluster(
+        self, elsewhere: PlanningHarness, is_safety: bool, flags: tuple[str, ...]
+    ) -> None:
+        snapshot_id = elsewhere.save_snapshot(hours_ago=2, cluster_id=0xABC)
+        for member in elsewhere.cluster.members:
+            member.peer_urls = ()
+        elsewhere.save_snapshot(is_safety=is_safety)
         elsewhere.register_cluster_ids(0xABC, CLUSTER_ID)
 
-        assert self.required_flags(elsewhere) == ()
+        result = elsewhere.assess(replace(ROLL_BACK, selector=ById(snapshot_id.lower())))
+
+        assert result.candidate(RecoveryMethod.RESTORE).needs == flags
 
 
 class TestFailuresTeachTheNextPlan:

@@ -271,6 +271,7 @@ class RevisionRegression:
 
     `new_revisions` is an upper bound on the revisions written since the loss. `survivors` lists the members that have data
     that the `emptied_members` lack. Both are empty unless comparing the members revealed a regression.
+    `incomplete_snapshots` has the IDs of the safety snapshots that were taken after the loss.
     """
 
     finding: str
@@ -280,6 +281,7 @@ class RevisionRegression:
     command: str = ""
     survivors: tuple[str, ...] = ()
     emptied_members: tuple[str, ...] = ()
+    incomplete_snapshots: tuple[str, ...] = ()
 
     @property
     def reason(self) -> str:

@@ -68,7 +68,7 @@ def assess(inputs: AssessmentInput) -> Assessment:
     members = tuple(evaluate_member(row, cluster) for row in table.rows)
     members = classify_histories(members, inputs, cluster_id=cluster_id, has_quorum=cluster.has_quorum)
     members = tuple(_mark_stuck_learner(apply_recorded_fault(member, cluster), cluster) for member in members)
-    unrelated_ids = find_unrelated_cluster_ids(inputs, cluster_id)
+    unrelated_ids = find_unrelated_cluster_ids(inputs)
     proxy_problem = _find_proxy_problem(view)
     if proxy_problem:
         members = tuple(map(_unknown_if_not_reached, members))

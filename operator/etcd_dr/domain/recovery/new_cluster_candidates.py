@@ -126,7 +126,14 @@ class RecoverySituation:
 
     def is_from_rebootstrapped_cluster(self, snapshot: Snapshot) -> bool:
         rebootstrap = self.catalog.value.unresolved_reset if self.catalog.value else None
-        return rebootstrap is not None and rebootstrap.lacks_data(snapshot)
+        return snapshot.summary.id in self.incomplete_snapshots or (
+            rebootstrap is not None and rebootstrap.lacks_data(snapshot)
+        )
+
+    @property
+    def incomplete_snapshots(self) -> tuple[str, ...]:
+        regression = self.assessment.regression
+        return regression.incomplete_snapshots if regression is not None else ()
 
     @cached_property
     def rates(self) -> RestoreRates:
@@ -219,9 +226,12 @@ def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCand
         reason = f"cannot read the store: {catalog.failure.message}" if catalog.failure else "no store is configured"
         choice = SnapshotChoice(None, preconditions=Preconditions(reason))
     else:
-        known_ids = assessment.known_cluster_ids
         choice = choose_snapshot(
-            catalog.value, known_cluster_ids=known_ids, options=options, log_result=situation.log_result
+            catalog.value,
+            known_cluster_ids=assessment.known_cluster_ids,
+            options=options,
+            log_result=situation.log_result,
+            incomplete=situation.incomplete_snapshots,
         )
 
     if assessment.is_talos:

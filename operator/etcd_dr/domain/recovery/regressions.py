@@ -50,6 +50,7 @@ from etcd_dr.domain.recovery.assessment import (
     RevisionRegression,
 )
 from etcd_dr.domain.recovery.problems import combine_problems
+from etcd_dr.domain.recovery.shared_history import find_diverged_safety_snapshots
 from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION, is_from_reset_cluster
 from etcd_dr.domain.snapshots.revision_bump import highest_logged, revision_of, written_range
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -166,6 +167,8 @@ def _find_regression_from_store(
     evidence: AssessmentInput, assessment: Assessment, cluster_id: int
 ) -> RevisionRegression | None:
     available = _available_members(assessment)
+    incomplete = find_diverged_safety_snapshots(evidence, available, cluster_id)
+    snapshots = [snapshot for snapshot in evidence.snapshots if snapshot.summary.id not in incomplete]
 
     def find_lacking(revision: int) -> list[MemberAssessment]:
         lacking = [member for member in available if _lacks_stored(member, revision)]
@@ -175,7 +178,8 @@ def _find_regression_from_store(
         point = highest_restore_point(evidence.log.value, snapshots=evidence.snapshots, bases=(best,), now=evidence.at)
         flags = f"--at {format_rfc3339(point.at)}" if point is not None else f"--snapshot {best.id}"
         stored = f"snapshot {missing.id}"
-        return _regression_from_store(_newest(members), stored, revision_of(missing), flags, assessment=assessment)
+        found = _regression_from_store(_newest(members), stored, revision_of(missing), flags, assessment=assessment)
+        return replace(found, incomplete_snapshots=incomplete)
 
     with_revision = [member for member in available if member.revision is not None]
     if _can_serve_alone(assessment, with_revision) and (
@@ -183,10 +187,10 @@ def _find_regression_from_store(
     ):
         return describe(with_revision, last_good, best=last_good)
 
-    same_id_snapshots = snapshots_for_cluster(evidence.snapshots, [cluster_id])
+    same_id_snapshots = snapshots_for_cluster(snapshots, [cluster_id])
     highest = max(same_id_snapshots, key=revision_of, default=None)
     if highest is not None and (lacking := find_lacking(revision_of(highest))):
-        best = max(snapshots_for_cluster(evidence.snapshots, assessment.known_cluster_ids), key=revision_of)
+        best = max(snapshots_for_cluster(snapshots, assessment.known_cluster_ids), key=revision_of)
         return describe(lacking, highest, best=best)
 
     point = highest_restore_point(

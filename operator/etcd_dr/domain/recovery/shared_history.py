@@ -8,6 +8,8 @@ disks are rolled back continue from an earlier revision. Records are compared in
 - A member with another history is foreign, and its data may be the only copy of acknowledged writes.
 - If a member's records cannot be compared, its history is unknown, and so is the data loss.
 - The members are also compared with the fingerprint of the cluster's newest snapshot.
+- A safety snapshot never shows that the members have the right data, because it has the data that a recovery was about
+  to discard. This matters after that recovery is aborted.
 """
 
 from __future__ import annotations
@@ -24,15 +26,18 @@ from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 
-def snapshot_to_compare(inputs: AssessmentInput, cluster_id: int | None) -> Snapshot | None:
-    """Return the newest snapshot with the cluster's data and ID, or else the snapshot that a restore would use."""
+def _snapshots_to_compare(inputs: AssessmentInput, cluster_id: int | None) -> list[Snapshot]:
+    """Return the newest regular snapshot with the cluster's data and ID, and any later safety snapshots."""
     catalog = inputs.catalog.value
     if catalog is None:
-        return None
+        return []
+    snapshots = []
     for snapshot in filter(catalog.has_cluster_data, reversed(catalog.snapshots)):
         if _has_cluster_id(snapshot, cluster_id):
-            return snapshot
-    return catalog.newest_verified
+            snapshots.append(snapshot)
+            if not snapshot.summary.is_safety_snapshot:
+                break
+    return snapshots
 
 
 def _has_cluster_id(snapshot: Snapshot, cluster_id: int | None) -> bool:
@@ -50,13 +55,13 @@ def plan_record_reads(inputs: AssessmentInput, assessment: Assessment) -> dict[s
     if serving and not assessment.data_conflict:
         members = [member for member in members if member not in serving[1:]]
     revisions = {member.revision or 0 for member in members}
-    snapshot = snapshot_to_compare(inputs, assessment.cluster_id)
-    fingerprint = snapshot.content if snapshot is not None else None
+    snapshots = _snapshots_to_compare(inputs, assessment.cluster_id)
+    fingerprints = [snapshot.content for snapshot in snapshots if snapshot.content is not None]
     reads = {}
     for member in members:
         own_revision = member.revision or 0
         wanted = {revision for revision in revisions if revision <= own_revision} if len(members) > 1 else set()
-        if fingerprint is not None:
+        for fingerprint in fingerprints:
             wanted |= fingerprint.revisions_to_compare(up_to=own_revision)
         if wanted:
             reads[member.node] = wanted
@@ -75,9 +80,8 @@ def classify_histories(
     members: Sequence[MemberAssessment], inputs: AssessmentInput, *, cluster_id: int | None, has_quorum: bool
 ) -> tuple[MemberAssessment, ...]:
     """Return the members with the results of comparing their records."""
-    snapshot = snapshot_to_compare(inputs, cluster_id)
-    if snapshot is not None and _has_cluster_id(snapshot, cluster_id):
-        members = [replace(m, snapshot_match=_compare_with_snapshot(m.records, snapshot)) for m in members]
+    if snapshots := _snapshots_to_compare(inputs, cluster_id):
+        members = [replace(m, snapshot_match=_compare_with_snapshots(m.records, snapshots)) for m in members]
     comparable = [m for m in members if _has_writes(m) and m.data_cluster_id in (None, cluster_id)]
     reference = _choose_reference(comparable, has_quorum=has_quorum)
     if reference is None:
@@ -85,6 +89,24 @@ def classify_histories(
     return tuple(
         _classify(member, reference, has_quorum=has_quorum) if member in comparable else member for member in members
     )
+
+
+def find_diverged_safety_snapshots(
+    inputs: AssessmentInput, members: Sequence[MemberAssessment], cluster_id: int | None
+) -> tuple[str, ...]:
+    """Return the IDs of the safety snapshots that were taken from these members after they left the stored history."""
+    diverged = [member for member in members if member.snapshot_match is ClusterMatch.DIFFERENT]
+    return tuple(
+        snapshot.summary.id
+        for snapshot in _snapshots_to_compare(inputs, cluster_id)
+        if snapshot.summary.is_safety_snapshot
+        and any(_compare_with_snapshot(member.records, snapshot) is ClusterMatch.SAME for member in diverged)
+    )
+
+
+def _compare_with_snapshots(records: RecordSample, snapshots: Sequence[Snapshot]) -> ClusterMatch:
+    matches = [_compare_with_snapshot(records, snapshot) for snapshot in snapshots]
+    return ClusterMatch.DIFFERENT if ClusterMatch.DIFFERENT in matches else matches[-1]
 
 
 def _compare_with_snapshot(records: RecordSample, snapshot: Snapshot) -> ClusterMatch:
@@ -145,19 +167,21 @@ def _classify(member: MemberAssessment, reference: MemberAssessment, *, has_quor
     )
 
 
-def find_unrelated_cluster_ids(inputs: AssessmentInput, cluster_id: int | None) -> tuple[int, ...]:
+def find_unrelated_cluster_ids(inputs: AssessmentInput) -> tuple[int, ...]:
     """Return the IDs of the clusters on the nodes if nothing links them to the store, or else an empty tuple.
 
-    A registered cluster ID or a common peer URL is a link. A common history is not, because a clone also has one.
-    Members without any writes are ignored, because a restore cannot discard their data.
+    A cluster is linked if it created the store or has a regular snapshot in it, or if it has a peer URL in common with
+    the newest regular snapshot. A common history is not a link, because a clone also has one. Members without any
+    writes are ignored, because a restore cannot discard their data.
     """
+    snapshots = [s for s in inputs.snapshots if not s.summary.is_safety_snapshot and not s.summary.is_imported]
+    stored_ids = [parse_etcd_id(snapshot.summary.cluster_id) for snapshot in snapshots]
+    if not inputs.marker_cluster_ids or not snapshots or stored_ids[-1] is None:
+        return ()
     cluster_ids = _observed_cluster_ids(inputs)
-    if not inputs.marker_cluster_ids or not set(cluster_ids).isdisjoint(inputs.marker_cluster_ids):
+    if not set(cluster_ids).isdisjoint((inputs.marker_cluster_ids[0], *stored_ids)):
         return ()
-    snapshot = snapshot_to_compare(inputs, cluster_id)
-    if snapshot is None or parse_etcd_id(snapshot.summary.cluster_id) is None:
-        return ()
-    stored_urls = [url for member in snapshot.manifest.topology for url in member.peer_urls]
+    stored_urls = [url for member in snapshots[-1].manifest.topology for url in member.peer_urls]
     if any(same_host_port(stored, observed) for stored in stored_urls for observed in _observed_peer_urls(inputs)):
         return ()
     return cluster_ids

@@ -24,7 +24,7 @@ Surviving members:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
@@ -218,12 +218,15 @@ def choose_snapshot(
     known_cluster_ids: tuple[int, ...],
     options: PlanOptions,
     log_result: LogReadResult | None = None,
+    incomplete: Collection[str] = (),
 ) -> SnapshotChoice:
     """Return the snapshot to restore and the changes to replay on top of it.
 
+    `incomplete` has the IDs of snapshots that are used only if they are selected.
+
     Raises SnapshotNotFound or SnapshotAmbiguous if the selector does not match exactly one snapshot.
     """
-    choice = _with_log(_choose_snapshot(catalog, known_cluster_ids, options, log_result), log_result)
+    choice = _with_log(_choose_snapshot(catalog, known_cluster_ids, options, log_result, incomplete), log_result)
     caution = catalog.cautions.get(choice.snapshot.summary.id) if choice.snapshot is not None else None
     cautions = () if caution is None else (caution.message,)
     return replace(choice, warnings=(*cautions, *describe_unreadable_stores(catalog)))
@@ -260,7 +263,11 @@ def _with_log(choice: SnapshotChoice, log_result: LogReadResult | None) -> Snaps
 
 
 def _choose_snapshot(
-    catalog: Catalog, known_cluster_ids: tuple[int, ...], options: PlanOptions, log_result: LogReadResult | None
+    catalog: Catalog,
+    known_cluster_ids: tuple[int, ...],
+    options: PlanOptions,
+    log_result: LogReadResult | None,
+    incomplete: Collection[str],
 ) -> SnapshotChoice:
     if options.selector is not None:
         selection = (
@@ -281,6 +288,9 @@ def _choose_snapshot(
     with_flags: list[SnapshotChoice] = []
     has_several_clusters = bool(group_backups_by_cluster(catalog))
     for snapshot in filter(catalog.has_cluster_data, reversed(catalog.snapshots)):
+        if snapshot.summary.id in incomplete:
+            skipped.append(f"skipped {snapshot.id}: it was taken after the cluster had lost its data")
+            continue
         rejection = _rejection_reason(
             snapshot, known_cluster_ids, options, is_requested=False, has_several_clusters=has_several_clusters
         )

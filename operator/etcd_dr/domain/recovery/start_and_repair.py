@@ -270,6 +270,15 @@ def _check_start_preconditions(
         )
 
     responding = [m for m in assessment.reachable_members if m not in needs_repair]
+    awaited = (*responding, *members, *manually_started, *uninspected)
+    if awaited and not any(m.endpoint for m in awaited):
+        return Preconditions(
+            hint(
+                f"cannot verify the cluster, because no client URL is known for {_join_names(awaited)}",
+                "Fix access to the nodes. Alternatively, start etcd manually, and then check the cluster:",
+                ShellCommand("etcd-dr health"),
+            )
+        )
     could_vote = sum(m.is_voter for m in (*responding, *members, *manually_started))
     needed = quorum_size(len(assessment.voters))
     if assessment.voters and could_vote >= needed:
