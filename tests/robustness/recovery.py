@@ -111,22 +111,36 @@ class Recovery:
             if status.document["state"] in ("finished", "aborted"):
                 action = "resume" if status.document["state"] == "finished" else "abort"
             args = ["recover", action, self._id]
+        if action == "resume":
+            self._perform_pending_step()
         cause = "SIGKILL" if result.status == -signal.SIGKILL else "SIGINT"
         self._env.transcript.count("interruptions", f"{action} after {cause}")
         return args
 
-    def _perform_manual_step(self, result: Result) -> list[str]:
-        """Start etcd at the machine's console. The user cannot perform other steps, and aborts instead."""
+    def _perform_pending_step(self) -> None:
+        """Perform the manual step that `recover status` shows, if the command was killed before it could print it."""
+        for entry in self._env.read_journal(self._id)[-1:]:
+            if entry["kind"] == "stopped" and entry["detail"].startswith("manual step required"):
+                node = next(step["node"] for step in self._plan["steps"] if step["id"] == entry["step"])
+                self._start_at_console(node, entry["detail"])
+
+    def _start_at_console(self, node: str, message: str) -> bool:
+        """Start etcd at the machine's console. Return False if the message asks for a step that the user cannot do."""
         env = self._env
-        title = result.error["message"].partition(": ")[2]
-        member = next((member for member in env.cluster.members if member.name == result.error["subject"]), None)
+        title = message.partition(": ")[2]
+        member = next((member for member in env.cluster.members if member.name == node), None)
         if member is None or member.is_destroyed or not title.startswith("Start etcd"):
             env.transcript.count("user", "cannot perform a manual step", title)
-            self._failure = result
-            return result.find_advice("abort") or ["recover", "abort", self._id]
+            return False
         env.transcript.count("user", "performs a manual step", title)
         member.kill()
         member.start()
+        return True
+
+    def _perform_manual_step(self, result: Result) -> list[str]:
+        if not self._start_at_console(result.error["subject"], result.error["message"]):
+            self._failure = result
+            return result.find_advice("abort") or ["recover", "abort", self._id]
         args = result.find_advice("resume")
         if args is None:
             raise Violation("5-no-advice", f"the error has no command to resume the recovery: {result.summary}")
