@@ -19,7 +19,7 @@ import yaml
 from etcd_dr.adapters.etcd_settings import EtcdSettings
 from etcd_dr.adapters.platforms.launch.settings import EtcdStart, find_join_settings, join_problem, resolve_start
 from etcd_dr.adapters.platforms.launch.trace import UnreadableHost, trace
-from etcd_dr.adapters.platforms.launch.values import UNKNOWN, Command, Untraceable
+from etcd_dr.adapters.platforms.launch.values import UNKNOWN, LaunchCommand, Untraceable
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig, parse_flags
 from etcd_dr.domain.nodes.probes import liveness_seconds
 from etcd_dr.domain.nodes.report import PodManifest
@@ -89,7 +89,7 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
 def _resolve(
     pod: dict[str, Any], container: dict[str, Any], read_config: Callable[[str], bytes], files: Mapping[str, str]
 ) -> EtcdStart:
-    def to_host_path(command: Command, path: str) -> str:
+    def to_host_path(command: LaunchCommand, path: str) -> str:
         path = command.absolute(path)
         return path if UNKNOWN in path else _to_host_path(pod, container, path)
 
@@ -204,7 +204,7 @@ def _command_and_args(container: dict[str, Any]) -> list[str]:
     return [str(word) for part in ("command", "args") for word in (container.get(part) or [])]
 
 
-def _etcd_command(container: dict[str, Any]) -> Command:
+def _etcd_command(container: dict[str, Any]) -> LaunchCommand:
     environment: dict[str, str] = {}
     for entry in container.get("env") or []:
         if isinstance(entry, dict) and "name" in entry:
@@ -215,7 +215,7 @@ def _etcd_command(container: dict[str, Any]) -> Command:
         raise ManifestUnreadable("the pod manifest does not specify a command for the container")
     if words[0].startswith("-"):  # flags for the image's entrypoint
         words.insert(0, "etcd")
-    return Command(tuple(words), environment, str(container.get("workingDir") or UNKNOWN))
+    return LaunchCommand(tuple(words), environment, str(container.get("workingDir") or UNKNOWN))
 
 
 def _to_host_path(pod: dict[str, Any], container: dict[str, Any], path: str) -> str:

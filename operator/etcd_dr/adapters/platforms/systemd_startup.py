@@ -23,14 +23,14 @@ from etcd_dr.adapters.etcd_settings import READ_CONFIG, EtcdConfigFile, EtcdSett
 from etcd_dr.adapters.platforms.inspection import NodeProbe
 from etcd_dr.adapters.platforms.launch.node_host import NodeHost
 from etcd_dr.adapters.platforms.launch.process import (
-    EtcdProcess,
+    RunningEtcd,
     find_etcd_processes,
     find_newer_file,
     find_unexpected_file,
 )
 from etcd_dr.adapters.platforms.launch.settings import EtcdStart, join_problem, resolve_start
 from etcd_dr.adapters.platforms.launch.trace import Trace, trace
-from etcd_dr.adapters.platforms.launch.values import UNKNOWN, Command, Untraceable
+from etcd_dr.adapters.platforms.launch.values import UNKNOWN, LaunchCommand, Untraceable
 from etcd_dr.adapters.platforms.systemd_unit import (
     FENCE_DROP_IN_PREFIX,
     JOIN_DROP_IN_PREFIX,
@@ -68,36 +68,36 @@ class UnitStartup:
     """
 
     unit: SystemdUnit
-    command: Command
+    command: LaunchCommand
     host: NodeHost
     settings: EtcdSettings
     launch: LaunchConfig | None = None
     program: str = ""
     problem: str = ""
     advice: str = ""
-    source_process: Command | None = None
+    source_process: LaunchCommand | None = None
     runs_etcd: bool = True
 
 
-def format_process_record(command: Command) -> bytes:
+def format_process_record(command: LaunchCommand) -> bytes:
     return json.dumps({"words": command.words, "env": dict(command.environment), "cwd": command.directory}).encode()
 
 
-def parse_process_record(text: str) -> Command | None:
+def parse_process_record(text: str) -> LaunchCommand | None:
     with suppress(ValueError, KeyError, TypeError):
         record = json.loads(text)
-        return Command(tuple(record["words"]), dict(record["env"]), record["cwd"])
+        return LaunchCommand(tuple(record["words"]), dict(record["env"]), record["cwd"])
     return None
 
 
 def read_startup(
-    unit: SystemdUnit, probe: NodeProbe, *, hostname: str, drop_ins: str, recorded: Command | None = None
+    unit: SystemdUnit, probe: NodeProbe, *, hostname: str, drop_ins: str, recorded: LaunchCommand | None = None
 ) -> UnitStartup:
     """Read a unit's etcd settings. `recorded` is the etcd process that the current recovery stopped, if any."""
     return _StartupReader(unit, probe, hostname=hostname, drop_ins=drop_ins).read(recorded)
 
 
-def read_likely_settings(command: Command, probe: NodeProbe) -> EtcdSettings:
+def read_likely_settings(command: LaunchCommand, probe: NodeProbe) -> EtcdSettings:
     """Return the known settings of a command, assuming that etcd receives its flags and variables."""
     flags = [f"--{name}={value}" for name, value in parse_flags(command.words[1:]).items()]
     variables = {name: value for name, value in command.environment.items() if name.startswith("ETCD_")}
@@ -124,7 +124,7 @@ class _StartupReader:
     def _files(self) -> dict[str, str]:
         return {**split_unit_files(self._unit.text), **self._environment_files, **self._host.files}
 
-    def read(self, recorded: Command | None) -> UnitStartup:
+    def read(self, recorded: LaunchCommand | None) -> UnitStartup:
         if server := server_from_command(self._command.words):
             return self._read_distribution(replace(server, environment_files=self._unit.environment_files))
         if self._unit.get("LoadState") == "masked":
@@ -142,7 +142,7 @@ class _StartupReader:
         settings = read_likely_settings(process.command, self._probe) if process is not None else startup.settings
         return replace(startup, launch=None, settings=settings, problem=problem, advice=advice)
 
-    def _read_next_start(self, process: EtcdProcess | None, recorded: Command | None) -> UnitStartup:
+    def _read_next_start(self, process: RunningEtcd | None, recorded: LaunchCommand | None) -> UnitStartup:
         traced = Trace(())
         try:
             traced = trace(self._command, self._host)
@@ -164,7 +164,7 @@ class _StartupReader:
                 # The unit's variables may contain further settings, but only the declaration locates the data.
                 variables = {**self._command.environment, "ETCD_CONFIG_FILE": "", "ETCD_WAL_DIR": ""}
                 with suppress(Untraceable):
-                    command = Command(("etcd", *declared), variables, UNKNOWN)
+                    command = LaunchCommand(("etcd", *declared), variables, UNKNOWN)
                     return replace(self._startup(self._resolve(Trace((command,))), uncertainty=problem), program="")
         elif process is not None and (path := self._find_edited_file(process, settings.config_file)):
             problem = f"{problem}, and {path} was modified after etcd started"
@@ -204,7 +204,7 @@ class _StartupReader:
             if target not in ("", source) and any(f"{path}/".startswith(f"{target.rstrip('/')}/") for path in paths):
                 raise Untraceable(f"the unit mounts {source} at {target}")
 
-    def _find_edited_file(self, process: EtcdProcess, config_file: str) -> str:
+    def _find_edited_file(self, process: RunningEtcd, config_file: str) -> str:
         """Return a startup file that changed after etcd started. `config_file` is exempt, because it is read again."""
         paths = [path for path in self._files if FENCE_DROP_IN_PREFIX not in path and JOIN_DROP_IN_PREFIX not in path]
         # The trace may have ended before it reached the files that the script refers to.
@@ -232,7 +232,7 @@ class _StartupReader:
             return f"the environment file {missing[0]} does not exist", f"Restore {missing[0]} on the node."
         return None
 
-    def _check_open_files(self, startup: UnitStartup, process: EtcdProcess | None) -> tuple[str, str] | None:
+    def _check_open_files(self, startup: UnitStartup, process: RunningEtcd | None) -> tuple[str, str] | None:
         launch = startup.launch
         is_hidden = process is None and self._unit.main_pid != 0 and not startup.program
         if launch is None or (process is None and not is_hidden):

@@ -15,7 +15,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from etcd_dr.adapters.platforms.launch.values import UNKNOWN, Command
+from etcd_dr.adapters.platforms.launch.values import UNKNOWN, LaunchCommand
 
 PROPERTIES = (
     "Id,LoadState,ActiveState,SubState,UnitFileState,NeedDaemonReload,Type,MainPID,User,Group,WorkingDirectory,"
@@ -84,7 +84,7 @@ class SystemdUnit:
         unset = split_words(self.get("UnsetEnvironment"))
         return {name: value for name, value in environment.items() if not {name, f"{name}={value}"} & set(unset)}
 
-    def command(self, environment: Mapping[str, str], *, hostname: str = UNKNOWN) -> Command:
+    def command(self, environment: Mapping[str, str], *, hostname: str = UNKNOWN) -> LaunchCommand:
         """Return the command that the unit starts, with its variables expanded."""
         words = self._loaded_words()
         prefixes = ""
@@ -98,7 +98,7 @@ class SystemdUnit:
         if ":" not in prefixes:
             words = [expanded for word in words for expanded in _expand_variables(word, environment)]
         directory = self.get("WorkingDirectory").lstrip("!-") or "/"
-        return Command(tuple(words), environment, directory if directory.startswith("/") else UNKNOWN)
+        return LaunchCommand(tuple(words), environment, directory if directory.startswith("/") else UNKNOWN)
 
     def differs_from_disk(self, *, hostname: str) -> bool:
         """Return whether reloading the unit would change the command that it starts."""

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from etcd_dr.adapters.platforms.launch.syntax import Assignment, Node, Parameter, Script, Substitution, Text, Word
-from etcd_dr.adapters.platforms.launch.values import UNKNOWN, Command
+from etcd_dr.adapters.platforms.launch.values import UNKNOWN, LaunchCommand
 
 # Variables that the shell or the service manager may set.
 _IMPLICIT_VARIABLE = re.compile(
@@ -40,14 +40,14 @@ class ShellState:
     has_started_etcd: bool = False
 
     @classmethod
-    def of(cls, command: Command, arguments: Iterable[str]) -> ShellState:
+    def of(cls, command: LaunchCommand, arguments: Iterable[str]) -> ShellState:
         """Return the initial state of the shell that `command` starts. `arguments` begins with `$0`."""
         variables = {name: (value,) for name, value in command.environment.items()}
         return cls(variables, frozenset(variables), command.directory, tuple(arguments))
 
-    def command(self, words: Iterable[str]) -> Command:
+    def command(self, words: Iterable[str]) -> LaunchCommand:
         environment = {name: value[0] for name, value in self.variables.items() if name in self.exported and value}
-        return Command(tuple(words), environment, self.directory)
+        return LaunchCommand(tuple(words), environment, self.directory)
 
     def assign(self, name: str, *value: str, exports: bool = False) -> ShellState:
         exported = self.exported | {name} if exports or self.exports_all else self.exported

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcd_dr.adapters.platforms.inspection import NodeProbe
-from etcd_dr.adapters.platforms.launch.values import UNKNOWN, Command, Untraceable
+from etcd_dr.adapters.platforms.launch.values import UNKNOWN, LaunchCommand, Untraceable
 
 _MAX_FILE_BYTES = 262144
 _READ_FILE = f"""\
@@ -53,7 +53,7 @@ class NodeHost:
             self._contents[path] = text[len(".\n") : -len(".")] if text is not None else None
         return self._contents[path]
 
-    def find_script(self, command: Command) -> tuple[str, str] | None:
+    def find_script(self, command: LaunchCommand) -> tuple[str, str] | None:
         program = command.absolute(command.words[0]) if "/" in command.words[0] else command.words[0]
         if UNKNOWN in program:
             raise Untraceable("the start command runs a program whose location cannot be determined")

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
-from etcd_dr.adapters.platforms.launch.values import UNKNOWN, Command, Untraceable, printable
+from etcd_dr.adapters.platforms.launch.values import UNKNOWN, LaunchCommand, Untraceable, printable
 
 CONTAINER_RUNTIMES = ("docker", "podman", "nerdctl")
 
@@ -56,7 +56,7 @@ _CONTAINER_RUN = _Syntax(
 )
 
 
-def without_prefix(command: Command) -> Command | None:
+def without_prefix(command: LaunchCommand) -> LaunchCommand | None:
     """Return the command that a prefix runs, or None if the program is not a prefix."""
     syntax = _PREFIXES.get(command.name)
     if syntax is None:
@@ -85,7 +85,7 @@ def without_prefix(command: Command) -> Command | None:
     return replace(command, words=tuple(words[syntax.operands :]), environment=environment, directory=directory)
 
 
-def in_container(command: Command, read_file: Callable[[str], str]) -> Command | None:
+def in_container(command: LaunchCommand, read_file: Callable[[str], str]) -> LaunchCommand | None:
     """Return the command that `docker run` or an equivalent starts, or None for any other command.
 
     An image's own entrypoint and variables are unknown, so the command line must name the program.
@@ -115,10 +115,10 @@ def in_container(command: Command, read_file: Callable[[str], str]) -> Command |
             mounts[posixpath.normpath(target)] = source if source.startswith("/") else UNKNOWN
     if not words or words[0].startswith("-"):
         raise Untraceable(f"the entrypoint of the image {printable(image)} is unknown")
-    return Command(tuple(words), _container_environment(command, [*from_files, *assignments]), directory, mounts)
+    return LaunchCommand(tuple(words), _container_environment(command, [*from_files, *assignments]), directory, mounts)
 
 
-def _container_environment(command: Command, assignments: Sequence[str]) -> dict[str, str]:
+def _container_environment(command: LaunchCommand, assignments: Sequence[str]) -> dict[str, str]:
     environment = {}
     for name, equals, value in (assignment.partition("=") for assignment in assignments):
         if UNKNOWN in name or "*" in name:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from etcd_dr.adapters.platforms.inspection import NodeProbe
 from etcd_dr.adapters.platforms.launch.trace import is_etcd
-from etcd_dr.adapters.platforms.launch.values import Command
+from etcd_dr.adapters.platforms.launch.values import LaunchCommand
 
 _DELETED = " (deleted)"
 _DATABASE = "/member/snap/db"
@@ -70,15 +70,15 @@ done
 
 
 @dataclass(frozen=True, slots=True)
-class EtcdProcess:
+class RunningEtcd:
     """A running etcd. `started_at` is a Unix time on the node's clock."""
 
     pid: int
-    command: Command
+    command: LaunchCommand
     started_at: float
 
 
-def find_etcd_processes(probe: NodeProbe, root_pid: int) -> list[EtcdProcess]:
+def find_etcd_processes(probe: NodeProbe, root_pid: int) -> list[RunningEtcd]:
     """Return the etcd processes among a process and its descendants."""
     sections = probe.query(_LIST_PROCESSES, str(root_pid))
     processes = []
@@ -88,14 +88,14 @@ def find_etcd_processes(probe: NodeProbe, root_pid: int) -> list[EtcdProcess]:
             for name in ("words", "environment")
         )
         directory = (sections.text(f"directory:{pid}") or "").removesuffix(_DELETED)
-        command = Command(tuple(words), dict(word.partition("=")[::2] for word in assignments), directory)
+        command = LaunchCommand(tuple(words), dict(word.partition("=")[::2] for word in assignments), directory)
         if directory and (is_etcd(command) or sections.text(f"wal:{pid}")):
             with suppress(ValueError, IndexError):  # the process exited while it was read
                 uptime, now = sections.lines("clock")
                 ticks = (sections.text(f"stat:{pid}") or "").rpartition(")")[2].split()[_START_TIME_FIELD]
                 age_seconds = float(uptime) - int(ticks) / 100
                 started_at = float(now.rstrip("%N")) - age_seconds + _CLOCK_TICK_SECONDS
-                processes.append(EtcdProcess(int(pid), command, started_at))
+                processes.append(RunningEtcd(int(pid), command, started_at))
     return processes
 
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from etcd_dr.adapters.etcd_settings import EtcdConfigFile, EtcdSettings, JoinSettings, variable_name
 from etcd_dr.adapters.platforms.launch.trace import Host, Trace, trace
-from etcd_dr.adapters.platforms.launch.values import UNKNOWN, Command, Untraceable
+from etcd_dr.adapters.platforms.launch.values import UNKNOWN, LaunchCommand, Untraceable
 from etcd_dr.domain.nodes.etcd import LaunchConfig, parse_flags
 
 _FLAG_WITH_VALUE = re.compile(r"--?(name|initial-cluster[\w-]*|[\w-]+-(urls|file|dir|interval|timeout|count|bytes))")
@@ -20,7 +20,7 @@ _EXAMPLE_MEMBERS = {"example": ("http://example.invalid:2380",)}
 class EtcdStart:
     """An etcd command and its settings. `launch` contains host paths, and is None if --config-file is unreadable."""
 
-    command: Command
+    command: LaunchCommand
     settings: EtcdSettings
     launch: LaunchConfig | None
 
@@ -30,7 +30,7 @@ def resolve_start(
     *,
     read_config: Callable[[str], bytes],
     files: Mapping[str, str],
-    host_path: Callable[[Command, str], str] = Command.host_path,
+    host_path: Callable[[LaunchCommand, str], str] = LaunchCommand.host_path,
 ) -> EtcdStart:
     """Return the settings with which etcd starts.
 
@@ -62,11 +62,11 @@ def resolve_start(
 
 
 def _resolve(
-    command: Command,
+    command: LaunchCommand,
     traced: Trace,
     read_config: Callable[[str], bytes],
     files: Mapping[str, str],
-    host_path: Callable[[Command, str], str],
+    host_path: Callable[[LaunchCommand, str], str],
     *,
     uncertainty: str = "",
 ) -> EtcdStart:
@@ -94,7 +94,7 @@ def _resolve(
     return EtcdStart(command, settings, launch)
 
 
-def _settings_of(command: Command, *, uncertainty: str = "") -> EtcdSettings:
+def _settings_of(command: LaunchCommand, *, uncertainty: str = "") -> EtcdSettings:
     variables = {name: value for name, value in command.environment.items() if name.startswith("ETCD_")}
     return EtcdSettings(command.words[1:], variables, uncertainty=uncertainty)
 
@@ -111,7 +111,7 @@ def _required_settings(launch: LaunchConfig) -> dict[str, str]:
 
 
 def find_join_settings(
-    command: Command, host: Host, settings: EtcdSettings, members: Mapping[str, Sequence[str]]
+    command: LaunchCommand, host: Host, settings: EtcdSettings, members: Mapping[str, Sequence[str]]
 ) -> JoinSettings | None:
     """Return the arguments and variables to add to `command` so that etcd joins a cluster, or None if none would work.
 
@@ -131,7 +131,7 @@ def find_join_settings(
     return None
 
 
-def join_problem(command: Command, host: Host, settings: EtcdSettings) -> str:
+def join_problem(command: LaunchCommand, host: Host, settings: EtcdSettings) -> str:
     """Return the reason why etcd cannot be made to join a cluster, or an empty string if it can."""
     if settings.config_file:  # the file is edited instead
         return ""
@@ -145,7 +145,7 @@ def join_problem(command: Command, host: Host, settings: EtcdSettings) -> str:
     )
 
 
-def _receives(start: Command, expected: Mapping[str, str]) -> bool:
+def _receives(start: LaunchCommand, expected: Mapping[str, str]) -> bool:
     flags = {variable_name(name): value for name, value in parse_flags(start.words[1:]).items()}
     for name, value in expected.items():
         if name in flags and start.environment.get(name):  # etcd rejects a setting that is given in both forms

@@ -91,7 +91,7 @@ class Negation:
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class CommandGroup:
     body: Script
     is_subshell: bool
 
@@ -121,7 +121,7 @@ class Function:
     body: Node
 
 
-Node = Simple | Redirected | Branch | Negation | Group | WhileLoop | ForLoop | Case | Function
+Node = Simple | Redirected | Branch | Negation | CommandGroup | WhileLoop | ForLoop | Case | Function
 Script = tuple[Node, ...]
 _SUCCESS = Simple((), ())
 
@@ -152,7 +152,7 @@ class _Parser:
                 return tuple(nodes)
             node = self._and_or()
             if self._accept("&"):
-                node = Group((node,), is_subshell=True)
+                node = CommandGroup((node,), is_subshell=True)
             elif not self._at(";;"):
                 self._accept(";")
             nodes.append(node)
@@ -176,7 +176,7 @@ class _Parser:
             commands.append(self._command())
         if len(commands) == 1:
             return commands[0]
-        return Group(tuple(Group((command,), is_subshell=True) for command in commands), is_subshell=True)
+        return CommandGroup(tuple(CommandGroup((command,), is_subshell=True) for command in commands), is_subshell=True)
 
     def _command(self) -> Node:
         self._skip_blanks()
@@ -193,20 +193,20 @@ class _Parser:
         if self._at("(("):
             raise self.unsupported()
         if self._accept("("):
-            return Group(self._script_until(")"), is_subshell=True)
+            return CommandGroup(self._script_until(")"), is_subshell=True)
         keyword = self._reserved()
         self.position += len(keyword)
         match keyword:
             case "":
                 return None
             case "{":
-                return Group(self._script_until("}"), is_subshell=False)
+                return CommandGroup(self._script_until("}"), is_subshell=False)
             case "if":
                 return self._if()
             case "while" | "until":
                 condition = self._script_until("do")
                 if keyword == "until":
-                    condition = (Negation(Group(condition, is_subshell=False)),)
+                    condition = (Negation(CommandGroup(condition, is_subshell=False)),)
                 return WhileLoop(condition, self._script_until("done"))
             case "for":
                 return self._for()

@@ -17,7 +17,7 @@ from etcd_dr.adapters.platforms.launch import syntax
 from etcd_dr.adapters.platforms.launch.expansion import Expander, ShellState
 from etcd_dr.adapters.platforms.launch.prefixes import in_container, without_prefix
 from etcd_dr.adapters.platforms.launch.shell_builtins import declare, run_builtin
-from etcd_dr.adapters.platforms.launch.values import UNKNOWN, Command, Untraceable, printable
+from etcd_dr.adapters.platforms.launch.values import UNKNOWN, LaunchCommand, Untraceable, printable
 
 _ETCD_PROGRAM = re.compile(r"etcd([-_.]?v?\d[\w.-]*|[-_.](real|bin|orig|server))?")
 _NOT_A_MEMBER = frozenset({"grpc-proxy", "gateway", "--version", "-version", "--help", "-h"})
@@ -42,7 +42,7 @@ class Host(Protocol):
     def read_file(self, path: str) -> str | None:
         """Return the contents of a regular file, or None if the path does not exist. Raises Untraceable otherwise."""
 
-    def find_script(self, command: Command) -> tuple[str, str] | None:
+    def find_script(self, command: LaunchCommand) -> tuple[str, str] | None:
         """Return the path and the contents of the command's program, or None if the program is not a script."""
 
     def read_profiles(self, home: str) -> str:
@@ -57,7 +57,7 @@ class UnreadableHost:
     def read_file(self, path: str) -> str | None:
         raise Untraceable(f"etcd-dr cannot read {path} in the container")
 
-    def find_script(self, command: Command) -> tuple[str, str] | None:  # noqa: ARG002
+    def find_script(self, command: LaunchCommand) -> tuple[str, str] | None:  # noqa: ARG002
         return None
 
     def read_profiles(self, home: str) -> str:  # noqa: ARG002
@@ -68,11 +68,11 @@ class UnreadableHost:
 class Trace:
     """The etcd commands that a command can start, and the files that it may write."""
 
-    starts: tuple[Command, ...]
+    starts: tuple[LaunchCommand, ...]
     written_files: frozenset[str] = frozenset()
 
 
-def trace(command: Command, host: Host) -> Trace:
+def trace(command: LaunchCommand, host: Host) -> Trace:
     """Return the ways in which a command can start an etcd member. Raises Untraceable.
 
     The result has no starts if the command is known not to start a member.
@@ -87,7 +87,7 @@ def trace(command: Command, host: Host) -> Trace:
     return Trace(tuple(tracer.starts), frozenset(tracer.written_files))
 
 
-def is_etcd(command: Command) -> bool:
+def is_etcd(command: LaunchCommand) -> bool:
     """Return whether a binary is etcd, judging by its name, such as `etcd`, `etcd3` or `etcd-v3.5.30`."""
     return _ETCD_PROGRAM.fullmatch(command.name) is not None
 
@@ -95,13 +95,13 @@ def is_etcd(command: Command) -> bool:
 class _Tracer:
     def __init__(self, host: Host) -> None:
         self._host = host
-        self.starts: list[Command] = []
+        self.starts: list[LaunchCommand] = []
         self.written_files: set[str] = set()
         self._start_count = 0
         self._steps = 0
         self._depth = 0
 
-    def execute(self, command: Command) -> str:
+    def execute(self, command: LaunchCommand) -> str:
         """Follow a program, and return the name of the program at which the trace ended without a result, if any."""
         if not command.words:
             return ""
@@ -127,13 +127,13 @@ class _Tracer:
             self._record([command])
         return ""
 
-    def _record(self, starts: Iterable[Command]) -> None:
+    def _record(self, starts: Iterable[LaunchCommand]) -> None:
         for start in starts:
             self._start_count += 1
             if start not in self.starts:
                 self.starts.append(start)
 
-    def _run_shell(self, command: Command) -> str:
+    def _run_shell(self, command: LaunchCommand) -> str:
         words = list(command.words[1:])
         letters = ""
         while words and words[0].startswith(("-", "+")) and (option := words.pop(0)) not in ("-", "--"):
@@ -162,7 +162,7 @@ class _Tracer:
         unexplained = (end.last_program for end in ends if not end.has_started_etcd and end.succeeded is not False)
         return next(filter(None, unexplained), "")
 
-    def _after_login(self, command: Command) -> Command:
+    def _after_login(self, command: LaunchCommand) -> LaunchCommand:
         """Return the command with every variable that a login shell's profiles may set marked as unknown."""
         profiles = self._host.read_profiles(command.environment.get("HOME", ""))
         if re.search(r"(?m)^[^#\n]*\bcd\s", profiles):
@@ -209,13 +209,13 @@ class _Tracer:
             case syntax.Negation():
                 successes, failures = self._decide((node.body,), state)
                 return [end if end.jump else replace(end, succeeded=not end.succeeded) for end in successes + failures]
-            case syntax.Group(is_subshell=True):
+            case syntax.CommandGroup(is_subshell=True):
                 ends = self._run(node.body, [state])
                 return [
                     replace(state, succeeded=None, last_program=end.last_program, has_started_etcd=end.has_started_etcd)
                     for end in ends
                 ]
-            case syntax.Group():
+            case syntax.CommandGroup():
                 return self._run(node.body, [state])
             case syntax.Function():
                 return [replace(state, functions={**state.functions, node.name: node.body}, succeeded=True)]
@@ -314,7 +314,7 @@ class _Tracer:
         end = self._run_program(expander.state.command(words), state)
         return [replace(end, jump="exit") if name == "exec" else end]
 
-    def _run_program(self, command: Command, state: ShellState) -> ShellState:
+    def _run_program(self, command: LaunchCommand, state: ShellState) -> ShellState:
         if command.name in _FILE_EDITORS:
             self.written_files.update(map(command.absolute, command.words[1:]))
         if command.name in _FILE_EDITORS or _HARMLESS.fullmatch(command.name):

@@ -15,7 +15,7 @@ class Untraceable(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
+class LaunchCommand:
     """A program with its arguments, environment and working directory. Any of them may contain `UNKNOWN`.
 
     For a command in a container, `mounts` maps container paths to host paths. It is None on the host.

@@ -16,7 +16,7 @@ from etcd_dr.adapters.platforms.inspection import NodeProbe
 from etcd_dr.adapters.platforms.launch.node_host import NodeHost
 from etcd_dr.adapters.platforms.launch.settings import EtcdStart, find_join_settings, resolve_start
 from etcd_dr.adapters.platforms.launch.trace import trace
-from etcd_dr.adapters.platforms.launch.values import Command, Untraceable
+from etcd_dr.adapters.platforms.launch.values import LaunchCommand, Untraceable
 from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
 
 # Prints its working directory, its arguments and its ETCD_* variables.
@@ -114,12 +114,12 @@ class Machine:
         (self.directory / name).write_text(text)
         (self.directory / name).chmod(0o755)
 
-    def command(self, script: str, *, shell: str = "sh") -> Command:
+    def command(self, script: str, *, shell: str = "sh") -> LaunchCommand:
         environment = {"ETCD_DATA_DIR": "/unit", "D": "/d", "SPACED": "a b", "EMPTY": ""}
         environment["PATH"] = f"{self.directory}:/usr/bin:/bin"
-        return Command((shell, "-c", script, "zero", "--first", "second word"), environment, str(self.directory))
+        return LaunchCommand((shell, "-c", script, "zero", "--first", "second word"), environment, str(self.directory))
 
-    def run(self, command: Command) -> tuple[str, list[str], dict[str, str]]:
+    def run(self, command: LaunchCommand) -> tuple[str, list[str], dict[str, str]]:
         """Run the command, and return the stand-in's working directory, arguments and variables."""
         report = self.directory / "report"
         self._write("etcd", STAND_IN.format(report=report))
@@ -128,7 +128,7 @@ class Machine:
         end = words.index("--end--")
         return directory, words[:end], dict(word.split("=", 1) for word in words[end + 1 :])
 
-    def resolve(self, command: Command) -> EtcdStart:
+    def resolve(self, command: LaunchCommand) -> EtcdStart:
         traced = trace(command, self.host)
         return resolve_start(traced, read_config=lambda path: self.probe.output(READ_CONFIG, path), files={})
 
@@ -255,7 +255,9 @@ def test_join_settings_are_offered_only_if_they_reach_etcd(machine: Machine, scr
 
     assert (join is not None) is can_join
     if join is not None:
-        changed = Command((*command.words, *join.flags), {**command.environment, **join.environment}, command.directory)
+        changed = LaunchCommand(
+            (*command.words, *join.flags), {**command.environment, **join.environment}, command.directory
+        )
         _, arguments, variables = machine.run(changed)
         is_flag = arguments[-1] == "--initial-cluster-state=existing"
         assert is_flag != (variables.get("ETCD_INITIAL_CLUSTER_STATE") == "existing")
