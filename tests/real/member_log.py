@@ -67,7 +67,11 @@ def diagnose_log(member: EtcdProcess) -> LogDiagnosis:
 
 def doctor_codes(member: EtcdProcess) -> tuple[str, ...]:
     """Return the finding codes for the member's log, except `log.slow_disk`, which a busy test machine can cause."""
-    return tuple(code for code in _all_codes(member) if code != "log.slow_disk")
+    return _without_slow_disk(_all_codes(member))
+
+
+def _without_slow_disk(codes: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(code for code in codes if code != "log.slow_disk")
 
 
 def _all_codes(member: EtcdProcess) -> tuple[str, ...]:
@@ -77,9 +81,20 @@ def _all_codes(member: EtcdProcess) -> tuple[str, ...]:
     return tuple(finding.code for finding in findings if finding.code.startswith("log."))
 
 
-def wait_for_log_finding(member: EtcdProcess, code: str) -> None:
-    """Wait until the log of a running member produces this finding."""
-    member.wait_until(lambda: code in _all_codes(member), deadline_seconds=60)
+def wait_for_log_finding(member: EtcdProcess, code: str) -> tuple[str, ...]:
+    """Wait until the log of a running member produces this finding, and return the `doctor_codes` of that read.
+
+    A second read could miss the finding, because only the end of the log is read.
+    """
+    codes: tuple[str, ...] = ()
+
+    def has_finding() -> bool:
+        nonlocal codes
+        codes = _all_codes(member)
+        return code in codes
+
+    member.wait_until(has_finding, deadline_seconds=60)
+    return _without_slow_disk(codes)
 
 
 def wait_until_exited(member: EtcdProcess) -> None:

@@ -248,8 +248,7 @@ def test_diagnoses_a_lost_data_directory_and_a_cluster_id_mismatch(start_cluster
     cluster.start()
 
     for member in cluster.members:
-        wait_for_log_finding(member, "log.cluster_id")
-        assert doctor_codes(member) == ("log.cluster_id",)
+        assert wait_for_log_finding(member, "log.cluster_id") == ("log.cluster_id",)
 
 
 def respond_with_slow_clock(path: str) -> bytes:
@@ -268,9 +267,8 @@ def test_diagnoses_clock_skew(start_cluster: StartCluster) -> None:
         member.gateway(timeout_seconds=REQUEST_SECONDS) as gateway,
     ):
         gateway.call("/v3/cluster/member/add", {"peerURLs": [other.url], "isLearner": True})
-        wait_for_log_finding(member, "log.clock")
 
-    assert doctor_codes(member) == ("log.clock",)
+        assert wait_for_log_finding(member, "log.clock") == ("log.clock",)
 
 
 def test_diagnoses_a_slow_disk(start_cluster: StartCluster, etcd_binaries: EtcdBinaries) -> None:
