@@ -42,7 +42,7 @@ pytest-args-quick := -m "not slow and not matrix"
 pytest-args-ci := -m "not matrix"
 pytest-args-all := --hypothesis-profile=thorough
 
-test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests against real etcd and S3 (a few minutes)
+test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests against real etcd and S3 (about 10 minutes)
 	$(PYTEST) $(pytest-args-$(SUITE)) $(PYTEST_ARGS)
 
 test-all: ## Run all tests against every available etcd version (over two hours)
