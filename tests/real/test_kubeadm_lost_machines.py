@@ -98,7 +98,7 @@ def test_restores_to_a_new_machine_that_is_configured_with_the_old_node_name(
     (root.home / "etcd-dr.key").write_text(key)
     configure(root, {"cp1": cluster.machines["cp2"]})
 
-    report = recover(root, "--roll-back", "--foreign-snapshot")
+    report = recover(root, "--roll-back --foreign-snapshot")
 
     assert report["way"] == "restore"
     assert report["kubernetes"]["pod_ran_on"] == "cp2"
