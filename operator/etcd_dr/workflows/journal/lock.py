@@ -1,7 +1,8 @@
 """A store-backed lock (`recoveries/lock.json`) that prevents concurrent recoveries of a cluster.
 
 If the cluster has several stores, a recovery takes the lock in every store that it can reach. A store that is down when
-the recovery finishes keeps its lock. That lock is ignored if the journal in any store shows that the recovery is over.
+the recovery finishes keeps its lock. That lock is ignored if any store's journal shows that the recovery has finished
+or was aborted.
 
 In each store, the lock is a chain of records that starts at `lock.json`. Records are written only with put-if-absent,
 under a name that is derived from all earlier records. Of the writers that have read the same chain, only one succeeds.
