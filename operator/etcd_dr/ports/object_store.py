@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 
+from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.ports.signatures import Signatures
@@ -31,13 +32,15 @@ class StoreEntry(NamedTuple):
     """The metadata of a stored object.
 
     `modified_at` is an aware UTC datetime. `locked_until` is the end of the Object Lock retention, if the store reports
-    it.
+    it. `archived` is set if the object must be rehydrated before it can be read. Only `head` is authoritative for that,
+    because a listing may omit an archive tier or a completed rehydration.
     """
 
     key: str
     size_bytes: int
     modified_at: datetime
     locked_until: datetime | None = None
+    archived: ArchiveState | None = None
 
 
 @dataclass(frozen=True, slots=True)
