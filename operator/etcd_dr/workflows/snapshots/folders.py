@@ -68,7 +68,7 @@ class SnapshotFolder:
         if not self._digest:
             start = self.prefix_length - len(self.name) - 1
             encoded = [
-                key[start:].encode() + _pack_size_and_time(size, at.timestamp()) for key, size, at, _ in self.objects
+                key[start:].encode() + _pack_size_and_time(size, at.timestamp()) for key, size, at, *_ in self.objects
             ]
             self._digest = hashlib.blake2b(b"".join(sorted(encoded)), digest_size=12).hexdigest()
         return self._digest
