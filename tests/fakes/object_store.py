@@ -25,6 +25,7 @@ from itertools import count
 from typing import Literal
 
 from etcd_dr.adapters.stores import is_valid_key, validate_folder, validate_key, validate_prefix
+from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
     EtcdDrError,
@@ -35,6 +36,7 @@ from etcd_dr.errors import (
     StoreFull,
     StoreUnreachable,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import OnOmitted, PresignedUrl, StoreEntry, StoreGuarantees, UnfinishedUpload
 from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
 
@@ -68,6 +70,7 @@ class _StoredObject:
     modified_at: datetime
     locked_until: datetime | None = None
     legal_hold: bool = False
+    archived: ArchiveState | None = None
     locked_predecessor: _StoredObject | None = None
     """The newest overwritten version that was locked. As in S3, an overwrite does not remove such a version."""
 
@@ -155,6 +158,15 @@ class FakeObjectStore:
         if legal_hold is not None:
             entry.legal_hold = legal_hold
 
+    def archive(self, key: str, *, is_rehydrating: bool = False) -> None:
+        """Move an object to an archive tier, in which it is listed but cannot be read."""
+        next_step = hint("Rehydrate the object:", ShellCommand(f"fake-cloud rehydrate {key}"))
+        self._find(key).archived = ArchiveState("Archive", is_rehydrating, next_step)
+
+    def rehydrate(self, key: str) -> None:
+        """Make an archived object readable again."""
+        self._find(key).archived = None
+
     def flip_bit(self, key: str, *, offset: int, bit: int = 0) -> None:
         """Flip one bit of a stored object."""
         body = bytearray(self._find(key).body)
@@ -232,7 +244,7 @@ class FakeObjectStore:
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
         self._begin("get", validate_key(key, store=self.url()))
-        body = self._find(key).body
+        body = self._read_body(key)
         if len(body) > limit_bytes:
             raise StoreError(
                 f"the object is too large ({len(body)} bytes, expected at most {limit_bytes})",
@@ -244,7 +256,7 @@ class FakeObjectStore:
     @contextmanager
     def read(self, key: str) -> Iterator[Iterator[bytes]]:
         self._begin("read", validate_key(key, store=self.url()))
-        yield self._chunks(key, self._find(key).body)
+        yield self._chunks(key, self._read_body(key))
 
     def head(self, key: str) -> StoreEntry:
         self._begin("head", validate_key(key, store=self.url()))
@@ -259,7 +271,7 @@ class FakeObjectStore:
             entry = self._objects.get(key)
             if entry is not None:
                 # As in S3, a listing does not include retention dates.
-                yield StoreEntry(key, len(entry.body), entry.modified_at)
+                yield StoreEntry(key, len(entry.body), entry.modified_at, archived=entry.archived)
 
     def list_folders(self, prefix: str) -> Iterator[str]:
         self._begin("list_folders", validate_folder(prefix, store=self.url()))
@@ -343,9 +355,19 @@ class FakeObjectStore:
             )
         return entry
 
+    def _read_body(self, key: str) -> bytes:
+        entry = self._find(key)
+        if entry.archived is not None:
+            raise StoreError(
+                "the object is in the archive tier and cannot be read",
+                subject=self.url(key),
+                next_step=entry.archived.next_step,
+            )
+        return entry.body
+
     def _facts(self, key: str) -> StoreEntry:
         entry = self._find(key)
-        return StoreEntry(key, len(entry.body), entry.modified_at, entry.locked_until)
+        return StoreEntry(key, len(entry.body), entry.modified_at, entry.locked_until, entry.archived)
 
     def _visible(self, prefix: str) -> list[str]:
         return [key for key in self.keys if key.startswith(prefix) and is_valid_key(key)]

@@ -15,14 +15,17 @@ from pathlib import PurePosixPath
 from azure.storage.blob import BlobPrefix, BlobProperties, ContainerProperties
 
 from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_folder, validate_key, validate_prefix
+from etcd_dr.adapters.stores.azure.commands import REHYDRATE_COMMAND, REHYDRATE_TEXT, format_blob_options
 from etcd_dr.adapters.stores.azure.container import BlobContainer, is_directory
 from etcd_dr.adapters.stores.azure.download import BlobDownload
 from etcd_dr.adapters.stores.azure.upload import BlockUpload
 from etcd_dr.adapters.stores.errors import object_too_large_error
 from etcd_dr.adapters.stores.probe import probe_guarantees, probe_key
 from etcd_dr.config.stores import AzureSection
+from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreUnreachable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import OnOmitted, PresignedUrl, StoreEntry, StoreGuarantees, UnfinishedUpload
 from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
@@ -109,7 +112,8 @@ class AzureObjectStore:
 
     def head(self, key: str) -> StoreEntry:
         blob = self._read_file_properties(key)
-        return StoreEntry(key, blob.size, blob.last_modified, blob.immutability_policy.expiry_time)
+        locked_until = blob.immutability_policy.expiry_time
+        return StoreEntry(key, blob.size, blob.last_modified, locked_until, self._archive_state(key, blob))
 
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:
         return self._container.presign(self._validate_key(key), seconds=seconds)
@@ -117,7 +121,9 @@ class AzureObjectStore:
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
         for blob in self._list_files(prefix):
             if is_valid_key(blob.name, allow_empty_segments=self._allow_empty_segments):
-                yield StoreEntry(blob.name, blob.size, blob.last_modified)
+                yield StoreEntry(
+                    blob.name, blob.size, blob.last_modified, archived=self._archive_state(blob.name, blob)
+                )
             elif on_omitted is not None:
                 on_omitted(blob.name)
 
@@ -158,6 +164,20 @@ class AzureObjectStore:
 
     def _validate_key(self, key: str) -> str:
         return validate_key(key, store=self.url(), allow_empty_segments=self._allow_empty_segments)
+
+    def _archive_state(self, key: str, blob: BlobProperties) -> ArchiveState | None:
+        if blob.blob_tier != "Archive" and not blob.archive_status:
+            return None
+        container = self._container
+        options = format_blob_options(container.current_access(), container=container.section.container, key=key)
+        if blob.archive_status:
+            next_step = hint(
+                "Wait until the blob is rehydrated, which can take up to 15 hours. Check the status:",
+                ShellCommand(f"az storage blob show {options} --query properties.rehydrationStatus"),
+            )
+        else:
+            next_step = hint(REHYDRATE_TEXT, ShellCommand(REHYDRATE_COMMAND.format(blob=options)))
+        return ArchiveState("Archive", is_rehydrating=bool(blob.archive_status), next_step=next_step)
 
     def _read_file_properties(self, key: str) -> BlobProperties:
         return self._container.require_file(key, self._container.properties(self._validate_key(key)))

@@ -56,7 +56,7 @@ class BlobContainer:
         self.section = section
         self.context = context
         self._http = StoreHttpAdapter(section.ca_file)
-        self._current_access = select_access(section, context.events)
+        self.current_access = select_access(section, context.events)
         self._session = self._http.attach(Session())
         self._mutex = threading.Lock()
         self._identity: DefaultAzureCredential | None = None
@@ -139,7 +139,7 @@ class BlobContainer:
                 self.delete(key, if_unmodified_since=parsedate_to_datetime(missing_at) - _SERVER_CLOCK_SKEW)
 
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:
-        access = self._current_access()
+        access = self.current_access()
         now = self.context.clock.now()
         expiry = now + timedelta(seconds=seconds)
         delegation_key = None
@@ -175,7 +175,7 @@ class BlobContainer:
 
     @contextmanager
     def _service(self, action: str, key: str) -> Iterator[BlobServiceClient]:
-        access = self._current_access()
+        access = self.current_access()
         was_cancelled = self.context.cancellation.is_cancelled
         try:
             with self._mutex:

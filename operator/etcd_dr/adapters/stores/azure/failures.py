@@ -13,6 +13,7 @@ from requests.exceptions import ProxyError
 from urllib3.exceptions import HTTPError
 
 from etcd_dr.adapters.connection_diagnosis import classify_tls_error
+from etcd_dr.adapters.stores.azure.commands import REHYDRATE_COMMAND, REHYDRATE_TEXT, format_blob_options
 from etcd_dr.adapters.stores.azure.credentials import SECRET_VARIABLES, AccountAccess
 from etcd_dr.adapters.stores.errors import object_exists_error, object_replaced_error
 from etcd_dr.errors import ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreMisconfigured, StoreUnreachable
@@ -72,6 +73,9 @@ _NO_TOKEN = _Explanation(
 _OTHER = _Explanation(
     StoreError, "cannot {action}: {reason}", "Look up the error code in the Azure Blob Storage documentation."
 )
+_ARCHIVED = _Explanation(
+    StoreError, "the object is in the archive tier and cannot be read", REHYDRATE_TEXT, REHYDRATE_COMMAND
+)
 _BY_CODE = {
     "BlobNotFound": _Explanation(ObjectMissing, "the object does not exist", "Check the store URL and the prefix."),
     "ContainerNotFound": _Explanation(
@@ -107,12 +111,8 @@ _BY_CODE = {
         "the object has Azure blob snapshots, which etcd-dr does not delete",
         "If you no longer need the blob snapshots, delete them in the Azure portal.",
     ),
-    "BlobArchived": _Explanation(
-        StoreError,
-        "the object is in the archive tier and cannot be read",
-        "Rehydrate the blob to an online tier, which can take hours, or use another snapshot. Exclude this prefix "
-        "from lifecycle rules that archive blobs.",
-    ),
+    "BlobArchived": _ARCHIVED,
+    "BlobBeingRehydrated": _ARCHIVED,
     "InvalidBlockList": _Explanation(
         StoreError,
         "cannot complete the upload: its blocks were discarded",
@@ -136,6 +136,7 @@ def translate_error(error: Exception, access: AccountAccess, *, container: str, 
     values = {
         "account": access.account or "ACCOUNT",
         "action": {"list": "list the objects", DELEGATE: DELEGATE}.get(action, f"{action} the object"),
+        "blob": format_blob_options(access, container=container, key=key),
         "container": container,
         "endpoint": access.endpoint,
         "expiry": f" The SAS token's expiry time is {expiry[0]}." if expiry else "",

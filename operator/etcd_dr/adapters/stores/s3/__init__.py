@@ -23,6 +23,7 @@ from typing import Any
 
 from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_folder, validate_prefix
 from etcd_dr.adapters.stores.errors import object_too_large_error
+from etcd_dr.adapters.stores.s3.archive import parse_archive_state
 from etcd_dr.adapters.stores.s3.bucket import (
     UNSUPPORTED_STATUSES,
     S3ObjectReader,
@@ -246,14 +247,30 @@ class S3ObjectStore(S3BucketWriter):
             reader.close()
 
     def head(self, key: str) -> StoreEntry:
-        return entry_from_head(key, self.head_object(self._validate_key(key)))
+        response = self.head_object(self._validate_key(key))
+        entry = entry_from_head(key, response)
+        archived = parse_archive_state(self.section, key, response)
+        if archived is None or self._can_read(key):
+            return entry
+        return entry._replace(archived=archived)
+
+    def _can_read(self, key: str) -> bool:
+        """Read one byte, because a class name proves nothing. For example, Cloud Storage's ARCHIVE class is online."""
+        try:
+            self.call("get_object", key=key, Range="bytes=0-0", **self.sse_c_parameters)["Body"].close()
+        except (StoreUnreachable, ObjectMissing):
+            raise
+        except StoreError:
+            return False
+        return True
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
         """Yield the objects under `prefix`. S3 returns them in UTF-8 byte order of their keys."""
         for page in self._paginate("list_objects_v2", validate_prefix(prefix, store=self.url()), _OBJECT_TOKEN_FIELDS):
             for entry in page.get("Contents", ()):
                 if is_valid_key(entry["Key"], allow_empty_segments=self._allow_empty_segments):
-                    yield StoreEntry(entry["Key"], entry["Size"], entry["LastModified"])
+                    archived = parse_archive_state(self.section, entry["Key"], entry)
+                    yield StoreEntry(entry["Key"], entry["Size"], entry["LastModified"], archived=archived)
                 elif on_omitted is not None and not entry["Key"].endswith("/"):  # a folder marker is not a file
                     on_omitted(entry["Key"])
 

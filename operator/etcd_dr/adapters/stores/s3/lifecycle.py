@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from etcd_dr.adapters.stores.s3.archive import ARCHIVE_CLASSES
 from etcd_dr.adapters.stores.s3.bucket import S3Response
 from etcd_dr.domain.retention.lifecycle import LifecycleAction
-
-_ARCHIVE_CLASSES = frozenset({"GLACIER", "DEEP_ARCHIVE", "ARCHIVE", "COLDARCHIVE", "DEEPCOLDARCHIVE"})
-"""Storage classes of AWS, Tencent COS and Alibaba OSS whose objects must be restored before they can be read."""
 
 
 def parse_rule(rule: S3Response, *, object_tags: Mapping[str, str]) -> Iterator[LifecycleAction]:
@@ -28,7 +26,7 @@ def parse_rule(rule: S3Response, *, object_tags: Mapping[str, str]) -> Iterator[
     archive_transitions = [
         transition
         for transition in rule.get("Transitions", ())
-        if transition.get("StorageClass", "").upper() in _ARCHIVE_CLASSES
+        if transition.get("StorageClass", "").upper() in ARCHIVE_CLASSES
     ]
     for action in (rule.get("Expiration", {}), *archive_transitions):
         # An expiration with only ExpiredObjectDeleteMarker deletes no data.
