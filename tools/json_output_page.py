@@ -35,6 +35,8 @@ release can add keys, but only a new major version can remove a key or change it
 - Times use RFC 3339 in UTC with the suffix `Z`, with or without fractional seconds. Sizes are in bytes, and durations are
   in seconds.
 - etcd IDs are lowercase hexadecimal *strings*, because JSON numbers lose precision above 2^53.
+- The output is UTF-8. If the locale has another encoding, non-ASCII characters are written as escape sequences, so the
+  parsed values are the same. This also applies to JSON errors and logs.
 - Unknown values are `null`. An empty list is printed as `[]`.
 - The wording of human-readable messages can change. In scripts, match on the `code` field instead.
 - `next_step` and other hints can have several lines. A line that starts with two spaces is a shell command.

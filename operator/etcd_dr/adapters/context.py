@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ctypes
-import json
 import os
 import sys
 import threading
@@ -14,6 +13,7 @@ from datetime import UTC, datetime
 from typing import Any, Literal, TextIO
 
 from etcd_dr.domain.clock_skew import MAX_CLOCK_SKEW
+from etcd_dr.domain.json_text import dump_json, needs_ascii
 from etcd_dr.errors import Cancelled
 from etcd_dr.ports.context import Cancellation, Clock, EventSink, Level
 
@@ -186,7 +186,10 @@ class EventLog:
             return
         timestamp = self._clock.now().astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         line = {"timestamp": timestamp, "level": level, "event": event, **fields}
-        text = _format_text_line(line) if self._format == "text" else json.dumps(line, ensure_ascii=False, default=repr)
+        if self._format == "text":
+            text = _format_text_line(line)
+        else:
+            text = dump_json(line, ascii_only=needs_ascii(self._stream.encoding), default=repr)
         with self._lock, suppress(OSError, ValueError):
             self._stream.write(f"{text}\n")
             self._stream.flush()

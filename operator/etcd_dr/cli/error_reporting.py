@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import traceback
 from dataclasses import dataclass
 from typing import TextIO
 
 from etcd_dr.cli.output import Page, ReaderGone, Screen, draw, hint_block
 from etcd_dr.documents.errors import command_error_document
+from etcd_dr.domain.json_text import dump_json
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, LocalStorageFull
 from etcd_dr.hint_completion import HintCompleter
@@ -39,7 +39,8 @@ class ErrorReporter:
             error.next_step = self.paste.complete(error.next_step)
         with contextlib.suppress(ReaderGone, LocalStorageFull, ValueError):
             if self.as_json:
-                Screen(self.stream).line(json.dumps({"error": command_error_document(error)}, ensure_ascii=False))
+                screen = Screen(self.stream)
+                screen.line(dump_json({"error": command_error_document(error)}, ascii_only=screen.ascii_only))
             else:
                 draw(Screen(self.stream), error_page(error, debug=self.debug))
             if self.debug:

@@ -9,13 +9,23 @@ from __future__ import annotations
 import getpass
 import os
 import shlex
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
-from etcd_dr.cli.output import Document, OutputFormat, PageElement, Screen, document_text, draw, hint_block
+from etcd_dr.cli.output import (
+    BATCH_SIZE,
+    Document,
+    OutputFormat,
+    PageElement,
+    Screen,
+    document_chunks,
+    document_text,
+    draw,
+    hint_block,
+)
 from etcd_dr.cli.process import STOP_WORDS, Process, read_user_input
 from etcd_dr.cli.progress import NoProgress, StoreFallbackPrinter, StoreRetryPrinter, create_progress
 from etcd_dr.commands import GlobalOptions
@@ -120,11 +130,22 @@ class Invocation:
         prints the output itself, it must return None.
         """
         if self.output is not OutputFormat.TABLE:
-            self.screen.write(document_text(self.output, document() if callable(document) else document))
+            result = document() if callable(document) else document
+            self.screen.write(document_text(self.output, result, ascii_only=self.screen.ascii_only))
             return
         content = page() if callable(page) else page
         if content is not None:
             draw(self.screen, content)
+
+    def print_long_document(
+        self, document: Document, key: str, items: Iterable[object], *, batch_size: int = BATCH_SIZE
+    ) -> None:
+        """Print `document` as JSON or YAML with `items` under `key`, without holding all items in memory."""
+        screen = self.screen
+        for chunk in document_chunks(
+            self.output, document, key, items, ascii_only=screen.ascii_only, batch_size=batch_size
+        ):
+            screen.write(chunk)
 
     def note(self, text: str) -> None:
         if not self.options.quiet:

@@ -13,7 +13,6 @@ Human-readable output is a `Page` of lines, tables and hints, and follows these 
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import re
 import select
@@ -25,6 +24,7 @@ from functools import lru_cache
 from itertools import chain, islice, pairwise
 from typing import TYPE_CHECKING, TextIO, TypeAlias
 
+from etcd_dr.domain.json_text import dump_json, needs_ascii
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import LocalStorageFull
 from etcd_dr.hints import ShellCommand, hint_parts
@@ -49,7 +49,7 @@ STATUS_STYLES = {word: style for style, words in _STATUSES_BY_STYLE.items() for 
 _DEFAULT_COLUMNS = 80
 _UNLIMITED_WIDTH = 1 << 30
 _COLUMN_GAP = 2
-_BATCH_SIZE = 1000
+BATCH_SIZE = 1000
 """The number of table rows or list items to format at a time.
 
 Output is formatted in batches because the complete text can be larger than the database.
@@ -91,6 +91,11 @@ class Screen:
     @property
     def is_terminal(self) -> bool:
         return self.stream.isatty()
+
+    @property
+    def ascii_only(self) -> bool:
+        """Whether JSON and YAML for this stream must escape all non-ASCII characters."""
+        return needs_ascii(self.stream.encoding)
 
     @property
     def width(self) -> int | None:
@@ -172,29 +177,35 @@ class OutputFormat(StrEnum):
     YAML = "yaml"
 
 
-def _to_dict(document: Document) -> dict[str, object]:
+def document_fields(document: Document) -> dict[str, object]:
     return dict(document) if isinstance(document, Mapping) else document.to_dict()
 
 
-def document_text(output: OutputFormat, document: Document) -> str:
+def document_text(output: OutputFormat, document: Document, *, ascii_only: bool) -> str:
     if output is OutputFormat.JSON:
-        return json.dumps(_to_dict(document), indent=2, ensure_ascii=False) + "\n"
+        return dump_json(document_fields(document), indent=2, ascii_only=ascii_only) + "\n"
     from etcd_dr.domain.yaml_text import dump_yaml  # PyYAML is slow to import.
 
-    return dump_yaml(_to_dict(document))
+    return dump_yaml(document_fields(document), ascii_only=ascii_only)
 
 
 def document_chunks(
-    output: OutputFormat, document: Document, key: str, items: Iterable[object], *, batch_size: int = _BATCH_SIZE
+    output: OutputFormat,
+    document: Document,
+    key: str,
+    items: Iterable[object],
+    *,
+    ascii_only: bool,
+    batch_size: int = BATCH_SIZE,
 ) -> Iterator[str]:
     """Yield the serialized document in chunks, with `items` as the list under `key`.
 
     The concatenated chunks equal the result of `document_text`, but the list is never held in memory all at once.
     """
-    fields = _to_dict(document)
+    fields = document_fields(document)
 
     def serialize(batch: list[object]) -> str:
-        return document_text(output, {**fields, key: batch})
+        return document_text(output, {**fields, key: batch}, ascii_only=ascii_only)
 
     # A placeholder item shows where the list is in the text. It is random, so that no real value can match it.
     placeholder = f"and-more-{os.urandom(8).hex()}"
@@ -212,11 +223,11 @@ def document_chunks(
     yield serialize(batch)[start:]
 
 
-def stream_text(output: OutputFormat, document: Document) -> str:
+def stream_text(output: OutputFormat, document: Document, *, ascii_only: bool) -> str:
     """Serialize one document of a stream, as a single line of JSON or as YAML with a leading `---`."""
     if output is OutputFormat.JSON:
-        return json.dumps(_to_dict(document), ensure_ascii=False) + "\n"
-    return "---\n" + document_text(output, document)
+        return dump_json(document_fields(document), ascii_only=ascii_only) + "\n"
+    return "---\n" + document_text(output, document, ascii_only=ascii_only)
 
 
 StyledText = tuple[str, str]
@@ -301,7 +312,7 @@ def _escape_cell(cell: Cell) -> StyledText:
 
 def draw(screen: Screen, *parts: PageElement, indent: int = 0) -> None:
     lines = _render_lines(screen, parts, indent=indent, is_redrawn=False)
-    while text := "".join(islice(lines, _BATCH_SIZE)):
+    while text := "".join(islice(lines, BATCH_SIZE)):
         screen.write(text)
 
 
@@ -433,7 +444,7 @@ def _measure_columns(rows: Iterator[Sequence[StyledText]], *, columns: int) -> t
     """Return the maximum cell width and maximum word width of each column, as two lists."""
     texts = [0] * columns
     words = [0] * columns
-    while batch := list(islice(rows, _BATCH_SIZE)):
+    while batch := list(islice(rows, BATCH_SIZE)):
         for index, column in enumerate(zip(*batch, strict=True)):
             cells = {text for text, _ in column}
             texts[index] = max(texts[index], *map(_display_width, cells))

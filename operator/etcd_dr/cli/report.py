@@ -108,7 +108,7 @@ def _write_cluster_report(
     )
     name = f"etcd-backups-{month}-{access.cluster}"
     bodies = {
-        ".json": document_text(OutputFormat.JSON, MonthlyReportDocument.of(report, origin).to_dict()).encode(),
+        ".json": document_text(OutputFormat.JSON, MonthlyReportDocument.of(report, origin), ascii_only=False).encode(),
         ".html": render_report(report, origin, file=f"{name}.html").encode(),
     }
     with translate_file_errors(directory, next_step="Specify another directory with --to."):

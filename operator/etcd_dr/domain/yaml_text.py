@@ -15,6 +15,8 @@ from typing import Any
 
 import yaml
 
+from etcd_dr.domain.json_text import decode_remaining_bytes
+
 _RESERVED_WORDS = frozenset(("y", "n", "yes", "no", "on", "off", "true", "false", "null", "~", "=", "<<", ""))
 _NUMBER = re.compile(
     r"""[-+]?(?:
@@ -30,8 +32,8 @@ _UNPRINTABLE = re.compile("[^\n\t\x20-\x7e\xa0-\u2027\u202a-\ud7ff\ue000-\ufefe\
 """Matches characters that must be escaped: control characters, carriage returns and YAML 1.1's extra line breaks."""
 
 
-def dump_yaml(document: object) -> str:
-    return str(yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=1 << 30))
+def dump_yaml(document: object, *, ascii_only: bool = False) -> str:
+    return str(yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=not ascii_only, width=1 << 30))
 
 
 def _scalar_style(text: str) -> str | None:
@@ -50,7 +52,9 @@ class _Dumper(yaml.SafeDumper):
         return True
 
     def represent_text(self, text: str) -> yaml.ScalarNode:
-        return self.represent_scalar("tag:yaml.org,2002:str", text, style=_scalar_style(text))
+        text = decode_remaining_bytes(text)
+        style = _scalar_style(text) if self.allow_unicode or text.isascii() else '"'  # No other style has escapes.
+        return self.represent_scalar("tag:yaml.org,2002:str", text, style=style)
 
     def analyze_scalar(self, scalar: str) -> Any:
         """Analyze a scalar, and allow block style even if the text contains tabs or trailing spaces.

@@ -95,9 +95,9 @@ def test_chunked_document_equals_the_complete_document(output: OutputFormat, key
     document = {"source": "and-more-items", "first": [], "last": []}
     items = [{"number": number, "text": "ö\n\n"} for number in range(count)]
 
-    chunks = document_chunks(output, document, key, iter(items), batch_size=2)
+    chunks = document_chunks(output, document, key, iter(items), ascii_only=False, batch_size=2)
 
-    assert "".join(chunks) == document_text(output, {**document, key: items})
+    assert "".join(chunks) == document_text(output, {**document, key: items}, ascii_only=False)
 
 
 def test_distinguishes_a_full_disk_from_a_closed_pipe() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.output import OutputFormat, Page, document_chunks, draw, hint_block
+from etcd_dr.cli.output import OutputFormat, Page, draw, hint_block
 from etcd_dr.commands import KEYS, KeySourceOptions
 from etcd_dr.documents.base import JsonDocument
 from etcd_dr.documents.key_inspection import KeySourceDocument
@@ -30,8 +30,7 @@ def print_listing(
         draw(invocation.screen, page)
         return
     entries = (item.to_dict() for item in items)
-    for chunk in document_chunks(invocation.output, document, field, entries, batch_size=_BATCH_SIZE):
-        invocation.screen.write(chunk)
+    invocation.print_long_document(document, field, entries, batch_size=_BATCH_SIZE)
 
 
 def source_document(past: PastRange) -> KeySourceDocument:

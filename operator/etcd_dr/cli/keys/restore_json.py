@@ -8,7 +8,6 @@ from collections.abc import Container, Iterator, Mapping
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.formatting import source_document
 from etcd_dr.cli.keys.result_output import KeyProblem, find_problems
-from etcd_dr.cli.output import document_chunks
 from etcd_dr.documents.key_inspection import ListedDeletionDocument
 from etcd_dr.documents.key_restore import (
     KeyOutcome,
@@ -68,8 +67,7 @@ def print_restore_document(
     written = report.result.written if report else {}
     keys = (key.to_dict() for key in _key_documents(plan, written, problems, show_values=show_values))
     batch_size = _BATCH_SIZE_WITH_VALUES if show_values else _BATCH_SIZE
-    for chunk in document_chunks(invocation.output, document, "keys", keys, batch_size=batch_size):
-        invocation.screen.write(chunk)
+    invocation.print_long_document(document, "keys", keys, batch_size=batch_size)
 
 
 def _plan_counts(plan: KeyRestorePlan) -> KeyPlanCountsDocument:

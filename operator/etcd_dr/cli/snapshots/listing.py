@@ -16,7 +16,7 @@ from itertools import islice, pairwise
 
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster_for_reading
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.output import Cell, OutputFormat, Page, Table, document_chunks, draw, hint_block, table
+from etcd_dr.cli.output import Cell, OutputFormat, Page, Table, draw, hint_block, table
 from etcd_dr.cli.snapshots.formatting import signer_cell, verification_cell
 from etcd_dr.cli.snapshots.hidden import hidden_document, hidden_page
 from etcd_dr.cli.snapshots.selection import find_change_log
@@ -157,8 +157,7 @@ def list_snapshots(invocation: Invocation, options: SnapshotListCommand) -> None
         ListedSnapshotDocument.with_caution(snapshot, catalog.cautions.get(snapshot.summary.id)).to_dict()
         for snapshot in reversed(catalog.snapshots)
     )
-    for chunk in document_chunks(invocation.output, document, "snapshots", snapshots):
-        invocation.screen.write(chunk)
+    invocation.print_long_document(document, "snapshots", snapshots)
 
 
 def _snapshot_table(snapshots: Sequence[Snapshot], catalog: Catalog, *, with_signers: bool, now: datetime) -> Table:
