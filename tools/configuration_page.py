@@ -33,8 +33,8 @@ refer to Kubernetes objects, because the Kubernetes API may be down during a rec
 ```yaml
 {example}```
 
-- **Unknown and duplicate keys** are rejected, because a typo could silently disable backups. All errors are reported
-  together. Error messages include the path of the key, but never include secret values.
+- **Unknown and duplicate keys** are rejected, because a typo could silently disable backups. Up to 50 errors are
+  reported together. Error messages include the path of the key, but never include secret values.
 - **Durations** require a unit: `30s`, `5m`, `1h30m`, `7d`, `2w`, `90 min`, `PT6H`. Months and years are not supported.
   Settings that are usually specified in days (`keep_within`, `changes.keep`) reject `6m`, because it could mean months
   or minutes. Use `180d` or `6min` instead.
@@ -44,6 +44,8 @@ refer to Kubernetes objects, because the Kubernetes API may be down during a rec
 - **Lists** with one entry can be written as a single value: `recipients: age1…`.
 - **Cron expressions** that start with `*` or `@` must be quoted: `cron: "*/30 * * * *"`. An interval such as
   `@every 6h` must be a number of minutes that divides evenly into 60, or a number of hours that divides evenly into 24.
+- **Anchors, aliases and merge keys** are supported. With its aliases expanded, a file can have up to 100 levels of
+  nesting, 200,000 keys and values, and 16 million characters. These limits apply to all YAML that etcd-dr reads.
 - **Relative paths** are resolved against the directory of the configuration file. If a path exists only relative to the
   working directory, that location is used instead.
 - **Secrets** are never stored in the configuration. Specify the path of a file that contains the secret, or use the

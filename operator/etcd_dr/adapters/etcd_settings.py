@@ -30,6 +30,7 @@ import yaml
 
 from etcd_dr.domain.nodes.distributions import DistributionServer, server_from_path
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig, SettingsBySource, parse_flags
+from etcd_dr.domain.yaml_loader import LimitedLoader, load_documents, load_yaml
 from etcd_dr.domain.yaml_text import dump_yaml
 
 # Prints a status line for the file $1, followed by its contents. A file under an inaccessible directory is reported as
@@ -120,18 +121,11 @@ _DEFAULTS = {
 }
 
 
-class _GoYamlLoader(yaml.SafeLoader):
-    bool_values: ClassVar[dict[str, bool]] = {**yaml.SafeLoader.bool_values, "y": True, "n": False}
-
-    def construct_number(self, node: yaml.ScalarNode) -> object:
-        if ":" in node.value:  # yaml.v2 does not support the base 60 numbers of YAML 1.1
-            return str(node.value)
-        return self.construct_yaml_float(node) if node.tag.endswith("float") else self.construct_yaml_int(node)
+class _GoYamlLoader(LimitedLoader):
+    bool_values: ClassVar[dict[str, bool]] = {**LimitedLoader.bool_values, "y": True, "n": False}
 
 
 _GoYamlLoader.add_implicit_resolver("tag:yaml.org,2002:bool", re.compile("^[yYnN]$"), list("yYnN"))
-for _kind in ("int", "float"):
-    _GoYamlLoader.add_constructor(f"tag:yaml.org,2002:{_kind}", _GoYamlLoader.construct_number)
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +163,7 @@ class EtcdConfigFile:
                 decoded,
                 fault=ConfigFileFault(path, f"has invalid YAML at line {line}: {error.problem}", line=line),
             )
-        except (yaml.YAMLError, UnicodeDecodeError):
+        except yaml.YAMLError:
             return cls(path, decoded, fault=ConfigFileFault(path, "is not a text file"))
         if document is not None and not isinstance(document, dict):
             return cls(path, decoded, fault=ConfigFileFault(path, "is not a YAML mapping of settings (NAME: VALUE)"))
@@ -178,7 +172,7 @@ class EtcdConfigFile:
 
 def parse_distribution_config(text: str) -> Mapping[str, object]:
     try:
-        document = yaml.safe_load(text)
+        document = load_yaml(text)
     except yaml.YAMLError:
         return {}
     return document if isinstance(document, dict) else {}
@@ -187,7 +181,7 @@ def parse_distribution_config(text: str) -> Mapping[str, object]:
 def _load(text: bytes) -> Any:
     has_no_tabs = b"\t" not in text
     normalized = text if has_no_tabs else _TAB_AFTER_NAME.sub(r"\1 ", text.decode(errors="replace"))
-    return next(yaml.load_all(normalized, _GoYamlLoader), None)
+    return next(load_documents(normalized, _GoYamlLoader), None)
 
 
 def _flatten_settings(document: Mapping[object, object], prefix: str = "") -> Mapping[str, str]:

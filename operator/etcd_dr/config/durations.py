@@ -28,7 +28,7 @@ _CALENDAR_UNITS = {
     **dict.fromkeys(("M", "mo", "mon", "mons", "month", "months"), _MONTH),
     **dict.fromkeys(("y", "yr", "yrs", "year", "years"), _YEAR),
 }
-_DURATION_PART = re.compile(r"(\d+(?:\.\d+)?)([A-Za-z]+)", re.ASCII)
+_DURATION_PART = re.compile(r"(?<!\d)(\d+(?:\.\d+)?)([A-Za-z]+)", re.ASCII)
 _DURATION = re.compile(r"(?:\d+(?:\.\d+)?[A-Za-z]+)+", re.ASCII)
 _MAX_PLAUSIBLE_MONTHS = 120
 """The largest number with the unit `m` that a user might intend as months in a retention period.

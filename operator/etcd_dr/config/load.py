@@ -35,7 +35,7 @@ _MAX_FILE_BYTES = 4 << 20
 def load_config(path: Path, environment: Mapping[str, str]) -> Config:
     """Load a configuration file and apply the environment overrides.
 
-    Raises a ConfigError that lists all validation errors.
+    Raises a ConfigError that lists the validation errors.
     """
     try:
         with path.open("rb") as file:
@@ -74,16 +74,16 @@ def parse_config(text: str, environment: Mapping[str, str], *, subject: str, dir
     try:
         return Config.model_validate(document, context={CONFIG_DIRECTORY: directory, CHART_SECRETS: secrets})
     except ValidationError as error:
-        messages = explain_config_errors(error, document)
+        messages, total = explain_config_errors(error, document)
         override_note = f" These environment variables override the file: {', '.join(overrides)}." if overrides else ""
         raise ConfigError(
-            _describe_errors(messages),
+            _describe_errors(messages, total),
             subject=subject,
             next_step=f"For a list of configuration keys, see `etcd-dr docs configuration`.{override_note}",
         ) from error
 
 
-def _describe_errors(errors: Sequence[str]) -> str:
+def _describe_errors(errors: Sequence[str], total: int) -> str:
     """Combine validation errors into a single-line message.
 
     Multiple errors are separated by semicolons. They are also numbered, because an error message can itself contain a
@@ -92,7 +92,8 @@ def _describe_errors(errors: Sequence[str]) -> str:
     if len(errors) == 1:
         return f"invalid configuration: {errors[0]}"
     numbered = "; ".join(f"[{number}] {error}" for number, error in enumerate(errors, start=1))
-    return f"invalid configuration ({len(errors)} errors): {numbered}"
+    more = f"; and {total - len(errors)} more" if total > len(errors) else ""
+    return f"invalid configuration ({total} errors): {numbered}{more}"
 
 
 def apply_environment(document: dict[str, Any], environment: Mapping[str, str]) -> list[str]:

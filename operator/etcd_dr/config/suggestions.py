@@ -27,6 +27,7 @@ from etcd_dr.config.stores.bucket import BucketSection
 from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.validation_messages import MISSING, NOT_A_MAPPING, UNKNOWN_KEY, describe_validation_errors
 
+_MAX_EXPLAINED_ERRORS = 50
 _MAX_SHOWN_VALUE_LENGTH = 60
 """The maximum length of a configuration value that is shown in an error message.
 
@@ -62,14 +63,16 @@ _KEY_SYNONYMS = {
 """Maps configuration keys to the space-separated names that other tools use for them."""
 
 
-def explain_config_errors(error: ValidationError, document: object) -> list[str]:
+def explain_config_errors(error: ValidationError, document: object) -> tuple[list[str], int]:
+    """Return messages with suggestions for the first errors, and the total number of errors."""
     errors = list(describe_validation_errors(error))
     missing = [key_path for key_path, message in errors if message == MISSING]
     empty = _find_empty_keys(error)
-    return [
+    messages = [
         _format_error(key_path, message, document, missing=missing, is_empty=key_path in empty)
-        for key_path, message in errors
+        for key_path, message in errors[:_MAX_EXPLAINED_ERRORS]
     ]
+    return messages, len(errors)
 
 
 def _find_empty_keys(error: ValidationError) -> set[str]:

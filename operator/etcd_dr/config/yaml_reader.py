@@ -5,54 +5,56 @@
 - If a value needs quotes (`cron: */30 * * * *`), the error shows the corrected line.
 - Non-breaking spaces and trailing whitespace are tolerated. Typographic quotes and misplaced tabs are reported with
   their line number.
+
+`domain/yaml_loader.py` limits nesting and size. Patterns that scan the whole text must take linear time.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Hashable
 from typing import Any
 
 import yaml
 
+from etcd_dr.domain.yaml_loader import LimitedLoader, YamlLimitExceeded, load_documents
+
 _UNQUOTED = re.compile(r"(?P<key>[\w.-]+):\s+(?P<value>[*@%`].*?)\s*(?:,\s*[\w.-]+:.*|\}.*|\s#.*)?$")
+_MAX_CORRECTED_LINE_LENGTH = 1000
 _INVISIBLE = str.maketrans(
     dict.fromkeys("\u00a0\u2007\u202f", " ") | dict.fromkeys("\u00ad\u200b\u200c\u200d\u2060\ufeff", "")
 )
 _FENCE = re.compile(r"^```[ \w-]*$", re.MULTILINE)  # A Markdown code fence, copied along with an example.
-_TABS = re.compile(r"(?<=:)\t+(?=[^\s])|(?P<end>[ \t]+$)", re.MULTILINE)
+_TABS = re.compile(r"(?<=:)\t+(?=[^\s])|(?<![ \t])(?P<end>[ \t]+$)", re.MULTILINE)
 _TYPOGRAPHIC_QUOTE = re.compile(r"^(?:[^#\n]*?[:\[{,-] *|[\[{]? *)([\u2018-\u201f\u00ab\u00bb])", re.MULTILINE)
 _IPV6 = re.compile(
-    r"(?<=[\s\[,{])(?:https?://)?\[[0-9A-Fa-f:.]*:[0-9A-Fa-f:.]*(?:%\w+)?\](?::\d+)?(?=/?\s*(?:[,\]}#]|$))",
+    r"(?<=[\s\[,{])(?:https?://)?\[[0-9A-Fa-f.]*:[0-9A-Fa-f:.]*(?:%\w+)?\](?::\d+)?(?=/?\s*(?:[,\]}#]|$))",
     re.MULTILINE,
 )
 """Matches an unquoted IPv6 address, as in `{listen: [::]:9379}`. YAML would parse its brackets as a list."""
 
 
-class _StrictLoader(yaml.SafeLoader):
-    def construct_mapping(
-        self,
-        node: yaml.MappingNode,
-        deep: bool = False,  # noqa: FBT001 - PyYAML defines this signature.
-    ) -> dict[Hashable, Any]:
+class MisleadingYaml(yaml.YAMLError, ValueError):
+    """The text is valid YAML, but probably does not mean what its author intended."""
+
+
+class _StrictLoader(LimitedLoader):
+    def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
+        # Check the keys as written. Later, merge keys add entries that the mapping is allowed to override.
+        node = super().compose_mapping_node(anchor)
         keys = set()
         for key_node, _ in node.value:
             if isinstance(key_node, yaml.ScalarNode) and key_node.tag != "tag:yaml.org,2002:merge":
                 if key_node.value in keys:
                     line = key_node.start_mark.line + 1
-                    raise ValueError(f"line {line}: duplicate key {key_node.value[:80]!r}")
+                    raise MisleadingYaml(f"line {line}: duplicate key {key_node.value[:80]!r}")
                 keys.add(key_node.value)
-        return super().construct_mapping(node, deep=deep)
+        return node
 
 
-class MisleadingYaml(ValueError):
-    """The text is valid YAML, but probably does not mean what its author intended."""
-
-
-def _construct_int(loader: _StrictLoader, node: yaml.ScalarNode) -> int | str:
-    if ":" in node.value:
-        return str(node.value)
-    number = loader.construct_yaml_int(node)
+def _construct_int(loader: _StrictLoader, node: yaml.ScalarNode) -> int | float | str:
+    number = loader.construct_number(node)
+    if isinstance(number, str):
+        return number
     text = node.value.replace("_", "").lstrip("+-")
     line = node.start_mark.line + 1
     if text.isdigit() and int(text) != abs(number):
@@ -66,7 +68,7 @@ def _construct_int(loader: _StrictLoader, node: yaml.ScalarNode) -> int | str:
 
 _StrictLoader.add_constructor("tag:yaml.org,2002:int", _construct_int)
 for _kind in ("timestamp", "value"):
-    _StrictLoader.add_constructor(f"tag:yaml.org,2002:{_kind}", lambda _loader, node: str(node.value))
+    _StrictLoader.add_constructor(f"tag:yaml.org,2002:{_kind}", _StrictLoader.construct_text)
 
 
 def _clean_text(text: str) -> str:
@@ -92,20 +94,28 @@ def read_yaml(text: str) -> object:
 
 def _read_document(text: str) -> object:
     try:
-        documents = [document for document in yaml.load_all(text, Loader=_StrictLoader) if document is not None]
-        if len(documents) > 1:
-            raise MisleadingYaml(f"expected one YAML document, but found {len(documents)} separated by ---")
-        return documents[0] if documents else None
-    except (yaml.YAMLError, RecursionError) as error:
-        mark = getattr(error, "problem_mark", None)
-        line = "".join(text.splitlines()[mark.line : mark.line + 1]) if mark is not None else ""
-        if mark is not None and (unquoted := _UNQUOTED.search(line)):
-            key = unquoted["key"]
-            value = unquoted["value"]
-            raise ValueError(
-                f'line {mark.line + 1}: a YAML string that starts with {value[0]} must be quoted; use {key}: "{value}"'
-            ) from error
-        raise ValueError(f"invalid YAML: {_describe_yaml_error(error)}") from error
+        documents = [document for document in load_documents(text, _StrictLoader) if document is not None]
+    except MisleadingYaml:
+        raise
+    except YamlLimitExceeded as error:
+        raise MisleadingYaml(str(error)) from error
+    except yaml.YAMLError as error:
+        raise ValueError(_suggest_quotes(error, text) or f"invalid YAML: {_describe_yaml_error(error)}") from error
+    if len(documents) > 1:
+        raise MisleadingYaml(f"expected one YAML document, but found {len(documents)} separated by ---")
+    return documents[0] if documents else None
+
+
+def _suggest_quotes(error: yaml.YAMLError, text: str) -> str:
+    mark = getattr(error, "problem_mark", None)
+    if mark is None:
+        return ""
+    line = "".join(text.splitlines()[mark.line : mark.line + 1])
+    if len(line) > _MAX_CORRECTED_LINE_LENGTH or not (unquoted := _UNQUOTED.search(line)):
+        return ""
+    key = unquoted["key"]
+    value = unquoted["value"]
+    return f'line {mark.line + 1}: a YAML string that starts with {value[0]} must be quoted; use {key}: "{value}"'
 
 
 def _describe_yaml_error(error: Exception) -> str:

@@ -30,6 +30,7 @@ from cryptography.hazmat.primitives.padding import PKCS7
 from etcd_dr.adapters.local_files import read_user_file
 from etcd_dr.domain.objects.stored import StoredObject, read_object
 from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, PROVIDERS
+from etcd_dr.domain.yaml_loader import LimitedLoader, exceeded_limit, load_documents
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -134,7 +135,7 @@ _DECRYPTORS: dict[str, Callable[[bytes, bytes, bytes], bytes]] = {
 }
 
 
-class _StringScalarLoader(yaml.SafeLoader):
+class _StringScalarLoader(LimitedLoader):
     """A YAML loader that parses all unquoted scalars as strings.
 
     This preserves encryption key names such as `2026-03-09`, `007`, `null` or `yes`.
@@ -181,15 +182,16 @@ def _parse_document(body: bytes, subject: str) -> Any:
         pass
     try:
         try:
-            return next(yaml.load_all(body, _StringScalarLoader), None)
+            return next(load_documents(body, _StringScalarLoader), None)
         except yaml.YAMLError:
             if b"\t" not in body:
                 raise
             # Unlike PyYAML, Go's parser accepts a tab after a colon.
-            return next(yaml.load_all(body.replace(b"\t", b" "), _StringScalarLoader), None)
-    except (ValueError, TypeError, AttributeError, LookupError, RecursionError, yaml.YAMLError) as error:
-        # PyYAML raises built-in exceptions for some invalid input, such as `!!timestamp now`.
-        raise _invalid_config_error(subject, "invalid EncryptionConfiguration: the file is not valid YAML") from error
+            return next(load_documents(body.replace(b"\t", b" "), _StringScalarLoader), None)
+    except yaml.YAMLError as error:
+        raise _invalid_config_error(
+            subject, f"invalid EncryptionConfiguration: the file is not valid YAML{exceeded_limit(error)}"
+        ) from error
 
 
 def _key_entries(resources: list[Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:

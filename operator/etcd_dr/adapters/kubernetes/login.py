@@ -26,6 +26,7 @@ from kubernetes.config.kube_config import KubeConfigLoader, KubeConfigMerger
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.transport import KubernetesLogin, is_loopback_server
+from etcd_dr.domain.yaml_loader import exceeded_limit, load_yaml
 from etcd_dr.errors import (
     ApiDenied,
     ConfigError,
@@ -85,6 +86,7 @@ def _load_kubeconfig(files: str, selected: _KubeconfigContext) -> KubernetesLogi
     configuration = Configuration()
     logged_errors = _ErrorLogCollector()
     with _translate_config_errors(files, _KUBECONFIG_HINT), logged_errors:
+        _read_kubeconfigs(files)  # The library parses without limits, and the files can change before a reload.
         merged = KubeConfigMerger(files).config  # type: ignore[no-untyped-call]  # has no types
         if merged is None:
             raise ConfigException("no configuration found")
@@ -143,8 +145,7 @@ class _KubeconfigContext:
     @classmethod
     def read(cls, files: str, context: str | None) -> _KubeconfigContext:
         # As in kubectl, the first file that defines an entry wins. The library would use the last current-context.
-        paths = [Path(file).expanduser() for file in files.split(os.pathsep) if file]
-        configs = [yaml.safe_load(path.read_bytes()) or {} for path in paths if path.exists()]
+        configs = _read_kubeconfigs(files)
         context = context or next((name for config in configs if (name := config.get("current-context"))), None)
         context_entry = _find_entry(configs, "contexts", context).get("context") or {}
         user = _find_entry(configs, "users", context_entry.get("user")).get("user") or {}
@@ -162,6 +163,11 @@ class _KubeconfigContext:
             impersonation,
             plugin,
         )
+
+
+def _read_kubeconfigs(files: str) -> list[Any]:
+    paths = [Path(file).expanduser() for file in files.split(os.pathsep) if file]
+    return [load_yaml(path.read_bytes()) or {} for path in paths if path.exists()]
 
 
 def _find_entry(configs: Sequence[Mapping[str, Any]], section: str, name: object) -> Mapping[str, Any]:
@@ -209,7 +215,7 @@ def open_server(url: str, kubeconfig: bytes) -> KubernetesApi:
         "Compare /etc/kubernetes/admin.conf with the same file on another control-plane node.",
     ):
         load_kube_config_from_dict(  # type: ignore[no-untyped-call]  # has no types
-            yaml.safe_load(kubeconfig), client_configuration=configuration, persist_config=False
+            load_yaml(kubeconfig), client_configuration=configuration, persist_config=False
         )
     configuration.host = url
     return KubernetesApi(KubernetesLogin(configuration), namespace="kube-system")
@@ -223,5 +229,7 @@ def _translate_config_errors(subject: str, next_step: str) -> Iterator[None]:
         # The library does not validate the file. Only ConfigException and OSError have messages that help the user.
         detail = str(error) if isinstance(error, ConfigException | OSError) else "invalid kubeconfig"
         raise ConfigError(
-            f"cannot load the Kubernetes client configuration: {detail}", subject=subject, next_step=next_step
+            f"cannot load the Kubernetes client configuration: {detail}{exceeded_limit(error)}",
+            subject=subject,
+            next_step=next_step,
         ) from error

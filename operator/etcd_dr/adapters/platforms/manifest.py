@@ -24,6 +24,7 @@ from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig, parse_flags
 from etcd_dr.domain.nodes.probes import liveness_seconds
 from etcd_dr.domain.nodes.report import PodManifest
 from etcd_dr.domain.nodes.statefulset import expand_references
+from etcd_dr.domain.yaml_loader import load_yaml
 from etcd_dr.domain.yaml_text import dump_yaml
 
 _VERSION = re.compile(r":v?(\d+\.\d+\.\d+)")
@@ -163,8 +164,8 @@ def _load(text: bytes) -> dict[str, Any]:
     Results are cached, because parsing takes as long as fetching the manifest from the node.
     """
     try:
-        pod = yaml.safe_load(text)
-    except (yaml.YAMLError, UnicodeDecodeError) as error:
+        pod = load_yaml(text)
+    except yaml.YAMLError as error:
         raise ManifestUnreadable(f"the pod manifest is not valid YAML: {str(error).splitlines()[0]}") from error
     if not isinstance(pod, dict) or pod.get("kind") != "Pod":
         raise ManifestUnreadable("the file does not define a Pod")

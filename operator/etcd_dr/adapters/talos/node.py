@@ -34,6 +34,7 @@ from etcd_dr.domain.nodes.talos import (
     TalosVersion,
 )
 from etcd_dr.domain.text import collapse_whitespace
+from etcd_dr.domain.yaml_loader import load_yaml
 from etcd_dr.errors import AccessDenied, EtcdError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -419,8 +420,8 @@ def _to_file_entry(row: machine_pb2.FileInfo) -> FileEntry:
 
 def _to_resource(kind: ResourceKind, row: state_pb2.Resource) -> TalosResource:
     try:
-        spec: Any = yaml.safe_load(row.spec.yaml_spec) if row.spec.yaml_spec else None
-    except (yaml.YAMLError, RecursionError):
+        spec: Any = load_yaml(row.spec.yaml_spec) if row.spec.yaml_spec else None
+    except yaml.YAMLError:
         spec = row.spec.yaml_spec
     return TalosResource(kind, row.metadata.id, spec, body=_first_field(row.spec.proto_spec))
 

@@ -31,6 +31,7 @@ from etcd_dr.adapters.local_files import memory_file, read_user_file
 from etcd_dr.domain.members.observation import Certificate, CertificateRole
 from etcd_dr.domain.nodes.talos import API_PORT
 from etcd_dr.domain.text import as_utf8, join_host_port
+from etcd_dr.domain.yaml_loader import exceeded_limit, load_yaml
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -94,9 +95,9 @@ def parse_talosconfig(text: str, *, origin: str, context: str | None = None) -> 
     Error messages never include key material.
     """
     try:
-        document = yaml.safe_load(text)
-    except (yaml.YAMLError, RecursionError) as error:
-        raise _config_error(origin, "the talosconfig is not valid YAML") from error
+        document = load_yaml(text)
+    except yaml.YAMLError as error:
+        raise _config_error(origin, f"the talosconfig is not valid YAML{exceeded_limit(error)}") from error
     contexts = document.get("contexts") if isinstance(document, dict) else None
     if not isinstance(contexts, dict) or not contexts:
         raise _config_error(origin, "the talosconfig has no contexts")
