@@ -312,7 +312,7 @@ def test_store_of_another_cluster_is_left_unchanged(operator: OperatorWithCopies
     operator.verify()
 
     assert offsite.keys == keys
-    assert operator.snapshot_ids("vault") == [newest]
+    assert newest in operator.snapshot_ids("vault")
     assert ("copy.unreadable", "offsite") in operator.store_findings()
 
 

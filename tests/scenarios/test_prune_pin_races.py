@@ -12,6 +12,7 @@ from etcd_dr.domain.layout import PIN_NAME
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.errors import StoreUnreachable
+from etcd_dr.workflows.snapshots.other_pins import OtherStorePins
 from etcd_dr.workflows.snapshots.removal import pin_snapshot
 from etcd_dr.workflows.snapshots.retention import apply_retention
 from fakes.object_store import FakeObjectStore
@@ -70,7 +71,7 @@ def test_snapshot_is_kept_if_another_store_fails_after_the_listing(main: MemoryS
     offsite.objects.fail("head", StoreUnreachable("connection reset"))
 
     outcome = apply_retention(
-        main.archive, main.catalog, policy=RetentionPolicy(keep_last=1), other_stores=[offsite.archive]
+        main.archive, main.catalog, policy=RetentionPolicy(keep_last=1), other_pins=OtherStorePins([offsite.archive])
     )
 
     assert [skipped.snapshot_id for skipped in outcome.skipped] == [older.id]

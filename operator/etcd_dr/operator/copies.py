@@ -101,6 +101,7 @@ class StoreCopier:
             self._verifier.is_entire_log_due = True
             return
         self._run_if_due(self._snapshots, self._digests(), self._copy_snapshots)
+        self._needs_pruning |= self._pruner.is_unblocked
         # The change log determines which base snapshots are kept, so it must be copied before pruning.
         has_log = not self.scope.target.changes.enabled or self._digest_at_log_copy == self.store.digest
         if self._needs_pruning and self._is_caught_up and has_log and self.store in self.scope.readable_stores:

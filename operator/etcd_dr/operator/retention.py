@@ -1,8 +1,7 @@
 """Applies the retention policy of one store, and frees up space if the store is full.
 
 - Retention uses the store's own catalog, plus the last known pins of the cluster's other stores. Before each
-  deletion, it also checks the first readable store, which receives new pins first. Later stores are not queried,
-  because a slow copy must not delay a snapshot.
+  deletion, it also checks every store for a new pin. While a store cannot be read, no snapshot is deleted.
 - Pruning is postponed if a running verification or drill does not finish within a few seconds. This avoids blocking the
   snapshot threads, which all clusters share.
 - If the store is full, it is pruned and the write is retried once, so that backups do not stop permanently.
@@ -12,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from math import inf
 from pathlib import Path
 from typing import TypeVar
@@ -27,6 +26,7 @@ from etcd_dr.operator.jobs import try_lock
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.stores import StoreScope
 from etcd_dr.ports.operator import Term
+from etcd_dr.workflows.snapshots.other_pins import OtherStorePins
 from etcd_dr.workflows.snapshots.retention import RetentionOutcome, add_free_space_hint, apply_retention
 from etcd_dr.workflows.snapshots.slots import sweep_claims
 from etcd_dr.workflows.snapshots.sweep import sweep_uploads
@@ -57,6 +57,15 @@ class StorePruner:
         """Whether the last attempt to prune was postponed."""
         self._next_cleanup_at = -inf
         self._next_early_retention_at = -inf
+        self._other_stores = [other for other in scope.stores if other is not store]
+        self._blocked_at: datetime | None = None
+
+    @property
+    def is_unblocked(self) -> bool:
+        """Whether unknown pins blocked the last attempt to prune, and all other stores have been read since."""
+        since = self._blocked_at
+        read_times = [store.condition.read_at for store in self._other_stores]
+        return since is not None and all(read_at is not None and read_at > since for read_at in read_times)
 
     def prune(self, term: Term) -> None:
         """Apply the retention policy to the cached catalog. Errors are logged."""
@@ -157,8 +166,12 @@ class StorePruner:
             catalog = catalog.with_pin(
                 protected_id, Pin(at=scope.now(), by=PINNED_BY, reason="last snapshot before a mass deletion")
             )
-        others = (store.condition.catalog for store in scope.stores if store is not self._store)
-        catalog = with_known_pins(catalog, filter(None, others))
+        others = [store.condition for store in self._other_stores]
+        catalog = with_known_pins(catalog, filter(None, (other.catalog for other in others)))
+        other_pins = OtherStorePins(
+            [store.cancellable(term.cancellation) for store in self._other_stores],
+            failures={other.name: other.read_failure for other in scope.state.stores if other.read_failure},
+        )
         with scope.job("retention", self._store):
             outcome = apply_retention(
                 self._store.cancellable(term.cancellation),
@@ -166,7 +179,7 @@ class StorePruner:
                 policy=self._store.policy,
                 changes=scope.target.changes,
                 is_full=is_full,
-                other_stores=[store.archive for store in scope.readable_stores[:1] if store is not self._store],
+                other_pins=other_pins,
             )
             scope.count("retention", len(outcome.removed), store=self._store.name, result="removed")
             scope.count("retention", len(outcome.locked), store=self._store.name, result="refused")
@@ -174,6 +187,7 @@ class StorePruner:
                 scope.read_catalog(self._store)
             if outcome.failure is not None:
                 raise outcome.failure
+        self._blocked_at = scope.now() if other_pins.error is not None else None
         return outcome
 
     def is_store_full(self, error: EtcdDrError) -> bool:

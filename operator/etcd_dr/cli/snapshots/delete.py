@@ -39,11 +39,12 @@ from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import StoreCatalog
 from etcd_dr.domain.text import escape_unprintable, format_size
-from etcd_dr.errors import UsageError
+from etcd_dr.errors import StoreError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.other_pins import OtherStorePins
 from etcd_dr.workflows.snapshots.removal import (
     acknowledge_vanished,
     check_broken,
@@ -62,11 +63,11 @@ _PRESENCE_PHRASES = {
 def delete(invocation: Invocation, options: SnapshotDeleteCommand) -> None:
     if options.broken:
         snapshot_id = _parse_full_id(options.selection)
-        with _open_first_store(invocation) as (access, others):
-            _delete_broken(invocation, access, others, snapshot_id, options)
+        with _open_first_store(invocation) as (access, others, other_pins):
+            _delete_broken(invocation, access, others, snapshot_id, options, other_pins=other_pins)
         return
     selector = parse_choice(options.selection)
-    with _open_first_store(invocation) as (access, others):
+    with _open_first_store(invocation) as (access, others, other_pins):
         archive = access.archive
         now = access.context.clock.now()
         with suggest_copies(access.target):
@@ -80,7 +81,7 @@ def delete(invocation: Invocation, options: SnapshotDeleteCommand) -> None:
         lost_ranges = windows_lost_without(read_change_log(archive), catalog.snapshots, {snapshot.id})
         if not options.force:
             check_deletable(archive, snapshot, catalog)
-            _raise_if_pinned_elsewhere(others, snapshot.id)
+        _check_other_pins(other_pins, snapshot.id, force=options.force)
         if lost_ranges:
             invocation.note(describe_lost_ranges(lost_ranges, archive))
         if not options.dry_run:
@@ -88,6 +89,7 @@ def delete(invocation: Invocation, options: SnapshotDeleteCommand) -> None:
             description = f"Snapshot {snapshot.id} (taken {age}, revision {snapshot.summary.revision})"
             description += f" will be permanently deleted{from_store(archive)}"
             confirm(invocation, description, cluster=access.cluster, yes=options.yes)
+            _check_other_pins(other_pins, snapshot.id, force=options.force)
             freed_bytes = delete_snapshot(archive, snapshot, catalog, force=options.force, by=whoami()).freed_bytes
     document = SnapshotDeleteDocument(
         snapshot=SnapshotDocument.of(snapshot),
@@ -101,30 +103,37 @@ def delete(invocation: Invocation, options: SnapshotDeleteCommand) -> None:
 
 
 @contextmanager
-def _open_first_store(invocation: Invocation) -> Iterator[tuple[ClusterAccess, Sequence[StoreCatalog]]]:
-    """Yield the store to delete from, and the catalogs of the cluster's other stores."""
+def _open_first_store(invocation: Invocation) -> Iterator[tuple[ClusterAccess, Sequence[StoreCatalog], OtherStorePins]]:
+    """Yield the store to delete from, and the catalogs and pins of the cluster's other stores."""
     with (
         open_stores(invocation, invocation.context(with_events=False)) as access,
         with_unselected_stores(access) as archive,
     ):
         others = read_catalog(archive).stores[1:] if archive.copies else ()
-        for store in others:
-            if store.failure is not None:
-                warn_of_failure(
-                    invocation, f"cannot read {store.name}, so its pins and snapshots are unknown", store.failure
-                )
-        yield replace(access, archive=archive.without_copies), others
+        failures = {store.name: store.failure for store in others if store.failure is not None}
+        for name, failure in failures.items():
+            warn_of_failure(invocation, f"cannot read {name}, so its pins and snapshots are unknown", failure)
+        yield replace(access, archive=archive.without_copies), others, OtherStorePins(archive.copies, failures=failures)
 
 
-def _raise_if_pinned_elsewhere(others: Sequence[StoreCatalog], snapshot_id: SnapshotId) -> None:
-    for store in others:
-        snapshot = find_in_store(store, snapshot_id)
-        if snapshot is not None and snapshot.is_pinned:
-            raise UsageError(
-                f"the snapshot is pinned in {store.name}, and pins apply to all stores",
-                subject=str(snapshot_id),
-                next_step=hint("Unpin the snapshot first:", ShellCommand(f"etcd-dr snapshot unpin {snapshot_id}")),
-            )
+def _check_other_pins(other_pins: OtherStorePins, snapshot_id: SnapshotId, *, force: bool) -> None:
+    """Raise an error if another store may protect the snapshot. Call this function again after a prompt."""
+    if force:
+        return
+    override = "To delete the snapshot anyway, add --force."
+    try:
+        store = other_pins.find_current(snapshot_id)
+    except StoreError as error:
+        error.next_step = hint(error.next_step, override)
+        raise
+    if store is not None:
+        raise UsageError(
+            f"the snapshot is protected by a pin in {store}, and pins apply to all stores",
+            subject=str(snapshot_id),
+            next_step=hint(
+                "Unpin the snapshot first:", ShellCommand(f"etcd-dr snapshot unpin {snapshot_id}"), override
+            ),
+        )
 
 
 def _presence(store: StoreCatalog, snapshot_id: SnapshotId) -> str:
@@ -224,11 +233,12 @@ def _delete_broken(
     others: Sequence[StoreCatalog],
     snapshot_id: SnapshotId,
     options: SnapshotDeleteCommand,
+    *,
+    other_pins: OtherStorePins,
 ) -> None:
     with suggest_copies(access.target), suggest_other_stores(access.archive, [store.name for store in others]):
         fault = check_broken(access.archive, snapshot_id, force=options.force)
-    if not options.force:
-        _raise_if_pinned_elsewhere(others, snapshot_id)
+    _check_other_pins(other_pins, snapshot_id, force=options.force)
     _suggest_repair(invocation, others, snapshot_id)
     freed_bytes = sum(stored.size_bytes for stored in access.store.list(access.layout.folder(snapshot_id)))
     if not options.dry_run:
@@ -239,6 +249,7 @@ def _delete_broken(
             cluster=access.cluster,
             yes=options.yes,
         )
+        _check_other_pins(other_pins, snapshot_id, force=options.force)
         freed_bytes = delete_broken(access.archive, snapshot_id, force=options.force, by=whoami()).freed_bytes
     document = BrokenSnapshotDeleteDocument(
         id=str(snapshot_id),

@@ -72,7 +72,7 @@ def pin(invocation: Invocation, options: SnapshotPinCommand) -> int:
     invocation.print_result(document, f"dry run: {text}" if options.dry_run else text)
     for name, failure in failures.items():
         advice = (
-            f"Until the pin reaches {name}, that store's retention policy may delete its copy of the snapshot. "
+            f"Until the pin reaches {name}, the snapshot is protected there only by the pin in the other stores. "
             "Run the same command again after you fix the store."
         )
         warn_of_failure(invocation, f"cannot pin the snapshot in {name}", failure, advice)

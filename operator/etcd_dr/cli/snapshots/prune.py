@@ -1,6 +1,7 @@
 """The `etcd-dr snapshot prune` command, which applies each store's retention policy.
 
-The deletions in all stores are planned first, and are confirmed together. A failed store does not stop the others.
+The deletions in all stores are planned first, and are confirmed together. A store that rejects deletions does not
+stop the others. A store that cannot be read does, because its pins are unknown.
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.index import rebuild_index
+from etcd_dr.workflows.snapshots.other_pins import OtherStorePins
 from etcd_dr.workflows.snapshots.retention import RetentionOutcome, apply_retention
 from etcd_dr.workflows.snapshots.sweep import SweepOutcome, sweep_uploads
 
@@ -64,12 +66,13 @@ class _StorePrune:
     policy: RetentionPolicy
     outcome: RetentionOutcome
     swept: SweepOutcome
+    other_pins: OtherStorePins
 
-    def execute(self, other_stores: Sequence[Archive] = ()) -> None:
+    def execute(self) -> None:
         archive = self.access.archive
         target = self.access.target
         self.outcome = apply_retention(
-            archive, self.catalog, policy=self.policy, changes=_change_log_settings(target), other_stores=other_stores
+            archive, self.catalog, policy=self.policy, changes=_change_log_settings(target), other_pins=self.other_pins
         )
         self.swept = sweep_uploads(archive, grace=target.upload_grace, dry_run=False)
 
@@ -101,7 +104,7 @@ def prune(invocation: Invocation, options: SnapshotPruneCommand) -> int:
         if access.target.copies or access.target.unselected_stores:
             with with_unselected_stores(access) as archive:
                 return _prune_stores(invocation, access, archive, options, override=policy if keep_rules else None)
-        run = _plan(invocation, access, policy, pins_from=())
+        run = _plan(invocation, access, policy, OtherStorePins(), pins_from=())
         if not options.dry_run:
             _confirm(invocation, [run], yes=options.yes)
             run.execute()
@@ -126,7 +129,6 @@ def _prune_stores(
     if override is None:
         stores |= {store.name: access.in_store(store.name) for store in access.target.copies}
     failures = store_failures(combined)
-    readable = [store for store in archive.per_store if store.name not in failures]
     for name, failure in failures.items():
         warn_of_failure(invocation, f"cannot read {name}, so its pins and snapshots are unknown", failure)
 
@@ -142,12 +144,14 @@ def _prune_stores(
     for name, store in stores.items():
         if name not in failures:
             with continue_on_error(name):
-                runs[name] = _plan(invocation, store, override or store.target.retention.policy, pins_from=[combined])
+                policy = override or store.target.retention.policy
+                pins = OtherStorePins([other for other in archive.per_store if other.name != name], failures=failures)
+                runs[name] = _plan(invocation, store, policy, pins, pins_from=[combined])
     if not options.dry_run:
         _confirm(invocation, list(runs.values()), yes=options.yes)
         for name, run in runs.items():
             with continue_on_error(name):
-                run.execute([store for store in readable if store.name != name])
+                run.execute()
     return _report_stores(invocation, combined, list(stores), runs, failures, dry_run=options.dry_run)
 
 
@@ -203,13 +207,18 @@ def _change_log_settings(target: Target) -> ChangesSection | None:
 
 
 def _plan(
-    invocation: Invocation, access: ClusterAccess, policy: RetentionPolicy, *, pins_from: Sequence[Catalog]
+    invocation: Invocation,
+    access: ClusterAccess,
+    policy: RetentionPolicy,
+    other_pins: OtherStorePins,
+    *,
+    pins_from: Sequence[Catalog],
 ) -> _StorePrune:
     archive = access.archive
     rebuild_index(archive)
     catalog = with_known_pins(read_catalog(archive), pins_from)
     changes = _change_log_settings(access.target)
-    planned = apply_retention(archive, catalog, policy=policy, changes=changes, dry_run=True)
+    planned = apply_retention(archive, catalog, policy=policy, changes=changes, other_pins=other_pins, dry_run=True)
     leftovers = sweep_uploads(archive, grace=access.target.upload_grace, dry_run=True)
     if changes is None and planned.removed:
         removed_ids = {decision.id for decision in planned.removed}
@@ -218,7 +227,7 @@ def _plan(
                 f"{describe_lost_ranges(lost_ranges, archive)}. To keep the snapshots that the change log needs, "
                 "specify the operator's configuration with --config FILE"
             )
-    return _StorePrune(access, catalog, policy, planned, leftovers)
+    return _StorePrune(access, catalog, policy, planned, leftovers, other_pins)
 
 
 def _confirm(invocation: Invocation, runs: Sequence[_StorePrune], *, yes: bool) -> None:

@@ -1,8 +1,8 @@
 """Prunes snapshots and change log segments according to the retention policy.
 
 All deletions are planned before anything is deleted. If the data of the newest verified snapshot is missing or has the
-wrong size, nothing is pruned. Snapshots are deleted oldest first, and each snapshot is checked again for a pin just
-before it is deleted. Segments are deleted last.
+wrong size, nothing is pruned. Snapshots are deleted oldest first, and all stores are checked again for a pin just
+before each deletion. Segments are deleted last.
 
 A locked snapshot is left intact and reported. Other deletion errors may affect only one snapshot, so pruning continues
 unless the store is unreachable or unreadable. The first such error is returned in `RetentionOutcome.failure`, and the
@@ -11,7 +11,7 @@ caller raises it after reporting the results.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -35,7 +35,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.prune import PrunedChanges, prune_changes, uncertain_snapshot_names
 from etcd_dr.workflows.changes.read import list_changes
-from etcd_dr.workflows.fallback import call_store
+from etcd_dr.workflows.snapshots.other_pins import OtherStorePins
 from etcd_dr.workflows.snapshots.pin_records import is_pinned
 from etcd_dr.workflows.snapshots.removal import DeletionLock, PinnedDuringDeletion, build_removal_record, delete_objects
 
@@ -79,7 +79,7 @@ def apply_retention(
     dry_run: bool = False,
     changes: ChangesSection | None = None,
     is_full: bool = False,
-    other_stores: Sequence[Archive] = (),
+    other_pins: OtherStorePins | None = None,
 ) -> RetentionOutcome:
     """Delete the snapshots that the policy does not retain, and return the outcome.
 
@@ -90,7 +90,7 @@ def apply_retention(
     `changes` contains the change log's retention settings. While recording is enabled, the snapshots that the log
     depends on are retained. If `changes` is None, the log is ignored.
 
-    `other_stores` are checked for a new pin before each deletion. If that check fails, the snapshot is skipped.
+    `other_pins` is required if the cluster has other stores. If their pins cannot be read, snapshots are skipped.
 
     Raises SnapshotDamaged if the newest verified snapshot does not match its manifest, and StoreError if the store is
     unreachable or unreadable. Cancelled can be raised between deletions.
@@ -110,14 +110,15 @@ def apply_retention(
         segments = removable_segments(
             listed, plan.kept_bases, keep=changes.keep, uncertain_ids=uncertain_snapshot_names(catalog)
         )
+    other_pins = other_pins or OtherStorePins()
     if dry_run:
-        return RetentionOutcome(plan, plan.removed, (), plan.freed_bytes, dry_run, changes=segments)
+        return replace(_preview_removals(plan, other_pins), changes=segments)
 
     if plan.removed or segments:
         _check_for_losses(archive, catalog, plan)
     outcome = RetentionOutcome(plan, (), (), 0, dry_run)
     if plan.removed:
-        outcome = _remove_snapshots(archive, plan, other_stores)
+        outcome = _remove_snapshots(archive, plan, other_pins)
     if listed:
         pruned = prune_changes(archive, segments, listed)
         outcome = replace(
@@ -167,17 +168,27 @@ def _nothing_pruned_error(archive: Archive, newest: Snapshot, problem: str) -> S
     )
 
 
-def _reason_to_spare(archive: Archive, other_stores: Sequence[Archive], snapshot_id: SnapshotId) -> str:
-    for store in other_stores:
-        try:
-            if call_store(store, partial(is_pinned, snapshot_id=snapshot_id)):
-                return _NEWLY_PINNED
-        except StoreError as error:
-            return f"cannot check for a pin in {store.name}: {error.message}"
-    return _NEWLY_PINNED if is_pinned(archive, snapshot_id) else ""
+def _reason_to_spare(find_pin: Callable[[SnapshotId], str | None], snapshot_id: SnapshotId) -> str:
+    try:
+        store = find_pin(snapshot_id)
+    except StoreError as error:
+        return error.message
+    return "" if store is None else f"protected by a pin in {store}"
 
 
-def _remove_snapshots(archive: Archive, plan: RetentionPlan, other_stores: Sequence[Archive]) -> RetentionOutcome:
+def _preview_removals(plan: RetentionPlan, other_pins: OtherStorePins) -> RetentionOutcome:
+    removed = []
+    skipped = []
+    for decision in plan.removed:
+        if spared_because := _reason_to_spare(other_pins.find_listed, decision.id):
+            skipped.append(UnprunedSnapshot(decision.id, spared_because))
+        else:
+            removed.append(decision)
+    freed_bytes = sum(decision.snapshot.stored_bytes for decision in removed)
+    return RetentionOutcome(plan, tuple(removed), tuple(skipped), freed_bytes, dry_run=True, failure=other_pins.error)
+
+
+def _remove_snapshots(archive: Archive, plan: RetentionPlan, other_pins: OtherStorePins) -> RetentionOutcome:
     now = archive.context.clock.now()
     removed: list[RetentionDecision] = []
     skipped: list[UnprunedSnapshot] = []
@@ -185,7 +196,10 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan, other_stores: Seque
     failure = None
     for decision in plan.removed:
         archive.context.raise_if_cancelled()
-        if spared_because := _reason_to_spare(archive, other_stores, decision.id):
+        spared_because = _reason_to_spare(other_pins.find_current, decision.id)
+        if not spared_because and is_pinned(archive, decision.id):
+            spared_because = _NEWLY_PINNED
+        if spared_because:
             skipped.append(UnprunedSnapshot(decision.id, spared_because))
             continue
         reason = "; ".join(map(str, decision.reasons))
@@ -229,6 +243,7 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan, other_stores: Seque
         unreadable=len(plan.unreadable),
         bytes=freed_bytes,
     )
+    failure = failure or other_pins.error
     return RetentionOutcome(plan, tuple(removed), tuple(skipped), freed_bytes, dry_run=False, failure=failure)
 
 
@@ -256,6 +271,8 @@ def add_free_space_hint(
             "Preview which snapshots the retention policy removes, then run the command without --dry-run:",
             ShellCommand(f"{prune} --dry-run"),
         )
+    elif outcome.failure is not None:
+        advice = hint(f"Pruning failed: {outcome.failure.message}.", outcome.failure.next_step)
     elif outcome.removed:
         advice = (
             f"The retention policy removed {format_count(len(outcome.removed), 'snapshot')}, but this did not free "
