@@ -34,8 +34,8 @@ RUNBOOKS = "https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks"
 _HEADER = re.compile(r"[A-Za-z0-9-]{1,64}", re.ASCII)
 _BASE_PATH = re.compile(r"(/[A-Za-z0-9._~-]+)*", re.ASCII)
 # A comma is a separator only before another key, because the comment of an SSH key can contain commas.
-_RECIPIENT_SEPARATOR = re.compile(r"\n|[,;\s]\s*(?=age1|ssh-(?:rsa|ed25519) )")
-_SIGNER_SEPARATOR = re.compile(r"\n|[,;\s]\s*(?=(?:sk-)?(?:ssh|ecdsa)-\S+ AAAA)")
+_RECIPIENT_SEPARATOR = re.compile(r"\n|(?:[,;]\s*|\s)(?=age1|ssh-(?:rsa|ed25519) )")
+_SIGNER_SEPARATOR = re.compile(r"\n|(?:[,;]\s*|\s)(?=(?:sk-)?(?:ssh|ecdsa)-[^\s,;]+ AAAA)")
 
 
 class LeaseSection(Section):

@@ -118,7 +118,7 @@ def load_documents(text: str | bytes, loader_class: type[LimitedLoader] = Limite
     """Yield the documents of a YAML stream. The limits apply to all documents together."""
     loader = loader_class(text)
     try:
-        while loader.check_data():
+        while loader.check_data():  # type: ignore[no-untyped-call]  # has no types
             yield loader.get_data()
     except yaml.YAMLError:
         raise
