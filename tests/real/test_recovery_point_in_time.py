@@ -16,6 +16,7 @@ from fakes.polling import eventually
 from real.operator_process import OperatorUnderTest
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
+from real.recording_harness import restart_from_snapshot
 from real.recovery_driver import RecoveryDriver
 
 _PREFIX = "/registry/configmaps/shop/"
@@ -126,3 +127,54 @@ def test_restore_command_uses_the_change_log(driver: RecoveryDriver, recorder: O
 
     assert to_latest.status == 0, to_latest.err
     assert read_value(driver, "latest") == "latest"
+
+
+def assert_commands_warn(driver: RecoveryDriver, flags: list[str], warning: str, *, directory: Path) -> None:
+    """Run the commands that select a restore point with --quiet. The last command restores the cluster."""
+    plan = driver.cli("recover", "plan", "--roll-back", *flags, "-q", "-o", "json")
+    assert warning in plan.err
+    assert warning in str(parse_plan_file(plan.out.encode(), subject="plan").chosen.reasons)
+    for command in (
+        ["snapshot", "fetch", "--to", str(directory / "fetched.db")],
+        ["snapshot", "verify"],
+        ["drill", "run"],
+        ["restore", "--roll-back", "--yes"],
+    ):
+        result = driver.cli(*command, *flags, "-q", "-o", "json")
+        assert result.status == 0, result.err
+        assert re.search(f"warning: .*{warning}", result.err, re.IGNORECASE), command
+        assert warning in str(result.document["selection_warnings"]), command
+
+
+def test_quiet_commands_warn_about_an_abandoned_history(
+    driver: RecoveryDriver, recorder: OperatorUnderTest, tmp_path: Path
+) -> None:
+    assert driver.cli("snapshot", "fetch", "--to", tmp_path / "old.db").status == 0
+    by_revision = ["--at-revision", str(write_and_record(driver, recorder, "a", "b", "c"))]
+    recorder.stop()
+    restart_from_snapshot(tmp_path / "old.db", driver.cluster)
+    driver.fill(1)
+    wait_for_next_second()
+    driver.take_snapshot()
+    by_time = ["--at", wait_for_next_second().isoformat()]
+
+    for flags in (by_revision, by_revision + by_time):
+        keys = driver.cli("keys", "list", "--prefix", _PREFIX, *flags, "-q", "-o", "json")
+        assert "abandoned history" in str(keys.document["selection_warnings"])
+    assert "abandoned history" in driver.cli("objects", "show", "cm/a", "-n", "shop", *by_revision, "-q").err
+    assert "is not available" in driver.cli("objects", "show", "cm/a", "-n", "shop", *by_revision, *by_time).err
+    assert_commands_warn(driver, by_revision + by_time, "abandoned history", directory=tmp_path)
+
+
+def test_quiet_commands_warn_about_a_revision_in_a_gap(
+    driver: RecoveryDriver, recorder: OperatorUnderTest, tmp_path: Path
+) -> None:
+    recorded = write_and_record(driver, recorder, "a")
+    recorder.stop()
+    driver.fill(5)
+    driver.take_snapshot()
+
+    exact = driver.cli("snapshot", "show", "--at-revision", recorded, "-q", "-o", "json")
+
+    assert "selection_warnings" not in exact.document
+    assert_commands_warn(driver, ["--at-revision", str(recorded + 2)], "not in the change log", directory=tmp_path)

@@ -22,6 +22,7 @@ from etcd_dr.cli.output import (
     PageElement,
     Screen,
     document_chunks,
+    document_fields,
     document_text,
     draw,
     hint_block,
@@ -56,6 +57,7 @@ class _InvocationCache:
     target_with_endpoints: Target | None = None
     has_run_detection: bool = False
     printed_notes: set[str] = field(default_factory=set)
+    selection_warnings: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +132,7 @@ class Invocation:
         prints the output itself, it must return None.
         """
         if self.output is not OutputFormat.TABLE:
-            result = document() if callable(document) else document
+            result = self._with_selection_warnings(document() if callable(document) else document)
             self.screen.write(document_text(self.output, result, ascii_only=self.screen.ascii_only))
             return
         content = page() if callable(page) else page
@@ -142,18 +144,37 @@ class Invocation:
     ) -> None:
         """Print `document` as JSON or YAML with `items` under `key`, without holding all items in memory."""
         screen = self.screen
+        document = self._with_selection_warnings(document)
         for chunk in document_chunks(
             self.output, document, key, items, ascii_only=screen.ascii_only, batch_size=batch_size
         ):
             screen.write(chunk)
 
+    def add_selection_warnings(self, warnings: Iterable[str]) -> None:
+        """Add warnings that the user has already seen to a JSON or YAML result."""
+        self._cache.selection_warnings.extend(warnings)
+
+    def _with_selection_warnings(self, document: Document) -> Document:
+        warnings = self._cache.selection_warnings
+        return {**document_fields(document), "selection_warnings": warnings} if warnings else document
+
     def note(self, text: str) -> None:
+        """Print progress or advice to standard error, unless --quiet is set.
+
+        If the result differs from what the user requested, use `warn` instead.
+        """
         if not self.options.quiet:
             draw(Screen(self.stderr), hint_block(text, label="") if text else "")
 
     def warn(self, text: str) -> None:
         """Print a warning to standard error, even with --quiet."""
         draw(Screen(self.stderr), hint_block(text, label="warning: "))
+
+    def warn_about_selection(self, text: str) -> None:
+        """Warn once that the selected data is not the requested data, and add the warning to a JSON or YAML result."""
+        if text not in self._cache.selection_warnings:
+            self._cache.selection_warnings.append(text)
+            self.warn(text)
 
     def config(self) -> Config | None:
         if not self._cache.is_config_loaded:

@@ -68,7 +68,9 @@ def _own_deletions(invocation: Invocation, context: Context, key_range: KeyRange
         ):
             return undo_store.ignored_revisions(key_range)
     except EtcdError as error:
-        invocation.note(escape_unprintable(f"note: cannot exclude deletions by earlier restores: {error.message}"))
+        invocation.warn_about_selection(
+            escape_unprintable(f"cannot exclude deletions by earlier restores: {error.message}")
+        )
         return ()
 
 

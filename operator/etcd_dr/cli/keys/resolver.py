@@ -74,7 +74,7 @@ def _open_member_data(
     return open_data_directory(
         data_dir,
         scratch=make_scratch(Target()),
-        warn=lambda text: invocation.note(escape_unprintable(text)),
+        warn=lambda text: invocation.warn_about_selection(escape_unprintable(text)),
         context=context,
     )
 
@@ -174,10 +174,10 @@ class DatabaseResolver:
             tools = ConfiguredToolset(access.target, self._context, access.archive)
             etcd = access.target.etcd if query_members else None
             members = connect_etcd(etcd, self._context) if etcd is not None else None
-            yield LoggedKeys(log, catalog, tools, members, warn=self._print_note)
+            yield LoggedKeys(log, catalog, tools, members, warn=self._warn)
 
-    def _print_note(self, text: str) -> None:
-        self._invocation.note(escape_unprintable(text))
+    def _warn(self, text: str) -> None:
+        self._invocation.warn_about_selection(escape_unprintable(text))
 
 
 def reject_combination(options: Mapping[str, object]) -> None:

@@ -85,7 +85,7 @@ class KeySources(DatabaseResolver):
                 stack,
                 make_scratch(target),
                 self._context,
-                self._invocation.warn,
+                self._invocation.warn_about_selection,
                 is_explicit=is_explicit,
                 searches_store=self._from is None,
             )

@@ -99,8 +99,12 @@ def list_logged_deletions(
     rows.sort(key=lambda row: row.sort_key, reverse=True)
     if start.assumption:
         invocation.note(f"interpreted the time as {format_rfc3339(start.timestamp)}, assuming {start.assumption}")
-    for line in _coverage_notes(logged, start.timestamp, gaps, now=now):
-        invocation.note(invocation.hints.complete(line))
+    if min(span.since for span in logged.log.spans) <= start.timestamp <= log_end:
+        invocation.note(
+            f"Searched the change log from {format_timestamp(start.timestamp)} to {format_timestamp(log_end)}."
+        )
+    for line in _coverage_warnings(logged, start.timestamp, gaps, now=now):
+        invocation.warn_about_selection(invocation.hints.complete(line))
     if not rows and start.timestamp <= log_end:
         invocation.note("no matching deletions found in this time range (recreated objects are not listed)")
 
@@ -124,7 +128,7 @@ def list_logged_deletions(
     invocation.print_result(document, page)
 
 
-def _coverage_notes(
+def _coverage_warnings(
     logged: LoggedObjects, since: datetime, gaps: Sequence[UnrecordedInterval], *, now: datetime
 ) -> Iterator[str]:
     log_start = min(span.since for span in logged.log.spans)
@@ -134,8 +138,11 @@ def _coverage_notes(
             f"The change log ends at {format_timestamp(log_end)}. To list the deletions in etcd's recent history, run:",
             ShellCommand("etcd-dr objects list --deleted"),
         )
-    else:
-        yield f"Searched the change log from {format_timestamp(max(log_start, since))} to {format_timestamp(log_end)}."
+    elif since < log_start:
+        yield (
+            f"Searched the change log from {format_timestamp(log_start)} to {format_timestamp(log_end)}. Earlier "
+            "deletions are not in the change log."
+        )
     for gap in gaps[:_MAX_GAPS]:
         detail = (
             "Deletions in this gap were detected by comparing snapshots."

@@ -112,7 +112,7 @@ class SourceResolver(DatabaseResolver):
         if self._has_members():
             members = connect_etcd(target.etcd, self._context) if target.etcd is not None else None
             for window in member_windows(
-                members, dependencies=ConfiguredToolset(target, self._context), warn=self._print_note
+                members, dependencies=ConfiguredToolset(target, self._context), warn=self._warn
             ):
                 members_responded = True
                 yield ObjectWindow.wrap(window)
@@ -271,6 +271,6 @@ def select_cluster(
             decryption_errors[stored.identity] = error
         elif stored.encrypted not in reported_keys:
             reported_keys.add(stored.encrypted)
-            invocation.note(hint(escape_unprintable(str(error)), error.next_step))
+            invocation.warn(hint(escape_unprintable(str(error)), error.next_step))
 
     return ClusterChoice(storage.etcd_prefix, load_value_decryptor(encryption_config, on_closed=on_error), server_uid)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from etcd_dr.adapters.local_copies import LocalCopy, find_local_copies
 from etcd_dr.cli.invocation import Invocation, confirm
-from etcd_dr.cli.output import Page, PageElement, Screen, hint_block
+from etcd_dr.cli.output import OutputFormat, Page, PageElement, Screen, hint_block
 from etcd_dr.cli.process import whoami
 from etcd_dr.cli.recovery.local_copies import copies_page, copy_document
 from etcd_dr.cli.recovery.pages import (
@@ -157,6 +157,10 @@ def plan(invocation: Invocation, options: RecoverPlanCommand) -> None:
                 ShellCommand("etcd-dr recover run --plan plan.json --yes"),
             )
         page = assessment_page(overview.assessment, overview.lock, methods=methods, verbose=options.verbose)
+        if invocation.output is not OutputFormat.TABLE:
+            # A plan file cannot have additional keys. It has these warnings among the reasons of the chosen method.
+            for warning in recovery_plan.chosen.warnings:
+                invocation.warn(invocation.hints.complete(warning))
         invocation.print_result(
             plan_document(recovery_plan), _complete_hints(invocation, [page, "", hint_block(next_step, label="")])
         )
@@ -224,6 +228,7 @@ def execute_plan(
     *,
     confirm_manual_step: Callable[[ManualStep], bool] | None,
 ) -> None:
+    invocation.add_selection_warnings(map(invocation.hints.complete, plan.chosen.selection_warnings))
     outcome = run_plan(
         plan,
         session.with_recipients_for(plan).ports(confirm_manual_step=confirm_manual_step),

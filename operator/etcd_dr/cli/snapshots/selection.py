@@ -16,14 +16,13 @@ from etcd_dr.cli.cluster_access import ClusterAccess
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.commands import RestorePointOptions
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
-from etcd_dr.domain.changes.selection import select_restore_point
+from etcd_dr.domain.changes.selection import RestorePointSelection, select_restore_point, select_snapshot
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.selection import (
     AtRevision,
     AtTime,
     Selector,
     parse_selector,
-    select,
     selector_from_options,
     trust_snapshots,
 )
@@ -53,16 +52,20 @@ def parse_choice(choice: RestorePointOptions, *, default: str | None = None) -> 
 def resolve_snapshot(
     invocation: Invocation, catalog: Catalog, selector: Selector, *, uses_content: bool = True
 ) -> Snapshot:
-    selection = select(catalog, selector, uses_content=uses_content)
+    selection = select_snapshot(catalog, selector, uses_content=uses_content)
+    _report_selection(invocation, catalog, selection, uses_content=uses_content)
+    return selection.restore_point.snapshot
+
+
+def _report_selection(
+    invocation: Invocation, catalog: Catalog, selection: RestorePointSelection, *, uses_content: bool
+) -> None:
+    snapshot = selection.restore_point.snapshot
     if selection.note:
-        invocation.note(invocation.hints.complete(f"{selection.snapshot.id}: {selection.note}"))
-    if uses_content:
-        _warn_of_caution(invocation, catalog, selection.snapshot)
-    return selection.snapshot
-
-
-def _warn_of_caution(invocation: Invocation, catalog: Catalog, snapshot: Snapshot) -> None:
-    if caution := catalog.cautions.get(snapshot.summary.id):
+        note = selection.note if selection.restore_point.segments else f"{snapshot.id}: {selection.note}"
+        report = invocation.warn_about_selection if selection.is_warning else invocation.note
+        report(invocation.hints.complete(note))
+    if uses_content and (caution := catalog.cautions.get(snapshot.summary.id)):
         invocation.warn(caution.message)
 
 
@@ -76,15 +79,7 @@ def resolve_restore_point(
     if not isinstance(selector, AtTime | AtRevision) or (log := _read_log_if_present(access)) is None:
         return RestorePoint.of(resolve_snapshot(invocation, catalog, selector, uses_content=uses_content))
     selection = select_restore_point(catalog, log, selector, uses_content=uses_content, now=access.context.clock.now())
-    if selection.note:
-        note = (
-            selection.note
-            if selection.restore_point.segments
-            else f"{selection.restore_point.snapshot.id}: {selection.note}"
-        )
-        invocation.note(invocation.hints.complete(note))
-    if uses_content:
-        _warn_of_caution(invocation, catalog, selection.restore_point.snapshot)
+    _report_selection(invocation, catalog, selection, uses_content=uses_content)
     return selection.restore_point
 
 
@@ -114,5 +109,5 @@ def find_change_log(invocation: Invocation, access: ClusterAccess) -> ChangeLog 
     try:
         return _read_log_if_present(access)
     except StoreError as error:
-        invocation.note(f"cannot read the change log, so only snapshots are shown: {error}")
+        invocation.warn(f"cannot read the change log, so only snapshots are shown: {error}")
         return None

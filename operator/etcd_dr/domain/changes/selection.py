@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 
+from etcd_dr.domain.changes.abandoned import describe_abandoned
 from etcd_dr.domain.changes.change_log import MAX_ACTIVE_LOG_AGE, ChangeLog, RecoveryWindow, RestorePoint
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -24,6 +25,7 @@ from etcd_dr.domain.snapshots.selection import (
     AtTime,
     Selector,
     SnapshotSelection,
+    describe_skipped,
     find_unique_history,
     select,
 )
@@ -36,11 +38,15 @@ from etcd_dr.hints import hint
 
 @dataclass(frozen=True, slots=True)
 class RestorePointSelection:
-    """The selected restore point, with a note for the user if it differs from the requested time or revision."""
+    """The selected restore point, with a note for the user.
+
+    `is_warning` is set if the note reports that the restore point differs, or may differ, from the requested one.
+    """
 
     restore_point: RestorePoint
     is_exact: bool = True
     note: str = ""
+    is_warning: bool = False
 
 
 def select_restore_point(
@@ -52,8 +58,19 @@ def select_restore_point(
     UsageError if a change log exists and the requested time is in the future.
     """
     if not log.spans or not isinstance(selector, AtTime | AtRevision):
-        return _snapshot_only(select(catalog, selector, uses_content=uses_content))
-    return _RestorePointResolver(catalog, log, now).select(selector, uses_content=uses_content)
+        selection = _snapshot_only(select(catalog, selector, uses_content=uses_content), catalog, selector)
+    else:
+        selection = _RestorePointResolver(catalog, log, now).select(selector, uses_content=uses_content)
+    if isinstance(selector, AtRevision):
+        point = selection.restore_point
+        if warning := describe_abandoned(catalog, log, point.snapshot, point.revision or 0, by=selector.by):
+            return replace(selection, note=hint(selection.note, warning), is_warning=True)
+    return selection
+
+
+def select_snapshot(catalog: Catalog, selector: Selector, *, uses_content: bool = True) -> RestorePointSelection:
+    """Select a restore point without using the change log."""
+    return select_restore_point(catalog, ChangeLog.of(()), selector, uses_content=uses_content)
 
 
 def resolve_history(catalog: Catalog, log: ChangeLog, selector: AtRevision) -> RevisionHistory | None:
@@ -85,8 +102,11 @@ def _is_abandoned(restore_point: RestorePoint, selector: AtRevision, history: Re
     return history.supersedes(restore_point.snapshot, selector.revision)
 
 
-def _snapshot_only(selection: SnapshotSelection) -> RestorePointSelection:
-    return RestorePointSelection(RestorePoint.of(selection.snapshot), selection.is_exact, selection.note)
+def _snapshot_only(selection: SnapshotSelection, catalog: Catalog, selector: Selector) -> RestorePointSelection:
+    is_warning = bool(selection.note)
+    if isinstance(selector, AtTime) and selection.is_exact:  # The note may only state how the time was interpreted.
+        is_warning = bool(describe_skipped(catalog, after=selection.snapshot, until=selector.timestamp))
+    return RestorePointSelection(RestorePoint.of(selection.snapshot), selection.is_exact, selection.note, is_warning)
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +132,9 @@ class _RestorePointResolver:
                 restore_point = None
         if restore_point is not None:
             note = hint(*self._notes(restore_point, selector))
-            return RestorePointSelection(restore_point, is_exact=restore_point.uncertain_period is None, note=note)
+            is_exact = restore_point.uncertain_period is None
+            has_slow_clock = isinstance(selector, AtTime) and any(self._clock_warnings())
+            return RestorePointSelection(restore_point, is_exact, note, is_warning=has_slow_clock or not is_exact)
 
         fallback = self._last_before(selector, snapshots, history)
         try:
@@ -122,13 +144,13 @@ class _RestorePointResolver:
                 raise self._add_earliest_time(error) from error
         else:
             if fallback is None or not self._is_closer(fallback, selection.snapshot, selector):
-                return _snapshot_only(selection)
+                return _snapshot_only(selection, self.catalog, selector)
 
         if isinstance(selector, AtTime):
             notes = self._time_fallback_notes(selector, fallback)
         else:
             notes = self._revision_fallback_notes(selector, fallback)
-        return RestorePointSelection(fallback, is_exact=False, note=hint(*notes))
+        return RestorePointSelection(fallback, is_exact=False, note=hint(*notes), is_warning=True)
 
     @staticmethod
     def _is_closer(fallback: RestorePoint, snapshot: Snapshot, selector: AtTime | AtRevision) -> bool:

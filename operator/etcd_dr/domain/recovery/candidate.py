@@ -137,6 +137,8 @@ class Candidate(BaseModel):
 
     This field is omitted from the stored plan, so that earlier releases can still read the plan.
     """
+    selection_warnings: tuple[str, ...] = Field(default=(), exclude=True)
+    """The entries of `warnings` that report a difference from the requested restore point."""
     obstacle: str = ""
     is_recommended: bool = False
     loss: Loss

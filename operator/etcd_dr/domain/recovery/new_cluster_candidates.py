@@ -438,7 +438,8 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
         moment=restore_point,
         given_up=_discarded_changes(choice, later),
         summary=summary,
-        warnings=choice.warnings,
+        warnings=(*choice.warnings, *choice.selection_warnings),
+        selection_warnings=choice.selection_warnings,
         reasons=_flatten_nonempty(
             choice.warnings,
             _unmounted_disk_warnings(assessment),

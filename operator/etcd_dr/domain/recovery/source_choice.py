@@ -29,7 +29,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.changes.change_log import ChangeLog, LogSpan, RestorePoint
-from etcd_dr.domain.changes.selection import RestorePointSelection, select_restore_point
+from etcd_dr.domain.changes.selection import RestorePointSelection, select_restore_point, select_snapshot
 from etcd_dr.domain.cluster import format_etcd_id, parse_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
@@ -47,10 +47,8 @@ from etcd_dr.domain.snapshots.selection import (
     AtRevision,
     AtTime,
     Selector,
-    SnapshotSelection,
     describe_all_unsigned,
     describe_skipped,
-    select,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_timestamp
@@ -156,6 +154,8 @@ class SnapshotChoice:
     preconditions: Preconditions = NO_PRECONDITIONS
     log_result: LogReadResult | None = None
     warnings: tuple[str, ...] = ()
+    selection_warnings: tuple[str, ...] = ()
+    """The entries of `reasons` that report a difference from the requested restore point."""
 
     @property
     def restore_point(self) -> LogRestorePoint | None:
@@ -245,21 +245,26 @@ def _with_log(choice: SnapshotChoice, log_result: LogReadResult | None) -> Snaps
         return choice
     problem = log_result.problem
     if log_result.restore_point is None:
-        return replace(
-            choice, reasons=(f"only the snapshot is restored, without the change log: {problem}", *choice.reasons)
-        )
+        return _with_selection_warning(choice, f"only the snapshot is restored, without the change log: {problem}")
     # The readable part of the log stops before the chosen snapshot.
     if choice.revision is not None and log_result.restore_point.revision < choice.revision:
-        return replace(choice, reasons=(problem, *choice.reasons))
+        return _with_selection_warning(choice, problem)
 
-    reasons = [problem] if problem else []
+    reasons = []
     if log_result.restore_point.changes:
         reasons.append(
             f"the change log adds {format_count(log_result.restore_point.changes, 'change')} to the snapshot, up to "
             f"{format_timestamp(log_result.restore_point.at)}. To restore only the snapshot, specify --snapshot "
             f"{log_result.snapshot.id}"
         )
-    return replace(choice, snapshot=log_result.snapshot, log_result=log_result, reasons=(*reasons, *choice.reasons))
+    choice = replace(choice, snapshot=log_result.snapshot, log_result=log_result, reasons=(*reasons, *choice.reasons))
+    return _with_selection_warning(choice, problem)
+
+
+def _with_selection_warning(choice: SnapshotChoice, warning: str) -> SnapshotChoice:
+    if not warning:
+        return choice
+    return replace(choice, reasons=(warning, *choice.reasons), selection_warnings=(warning, *choice.selection_warnings))
 
 
 def _choose_snapshot(
@@ -270,18 +275,16 @@ def _choose_snapshot(
     incomplete: Collection[str],
 ) -> SnapshotChoice:
     if options.selector is not None:
-        selection = (
-            SnapshotSelection(log_result.snapshot, log_result.selection.is_exact, log_result.selection.note)
-            if log_result is not None
-            else select(catalog, options.selector)
-        )
-        rejection = _rejection_reason(selection.snapshot, known_cluster_ids, options, is_requested=True)
-        notes = ("this is the requested restore point", *([selection.note] if selection.note else []))
-        is_final = not rejection or selection.snapshot.is_damaged
+        selection = log_result.selection if log_result is not None else select_snapshot(catalog, options.selector)
+        selected = selection.restore_point.snapshot
+        rejection = _rejection_reason(selected, known_cluster_ids, options, is_requested=True)
+        notes = (selection.note,) if selection.note else ()
+        is_final = not rejection or selected.is_damaged
         return SnapshotChoice(
-            selection.snapshot,
-            notes,
+            selected,
+            notes if selection.is_warning else ("this is the requested restore point", *notes),
             Preconditions(rejection) if is_final else Preconditions.require_flags("--foreign-snapshot", rejection),
+            selection_warnings=notes if selection.is_warning else (),
         )
 
     skipped: list[str] = []
@@ -300,7 +303,9 @@ def _choose_snapshot(
             if catalog.has_unchecked_signatures:
                 catalog_notes.append(_NO_TRUSTED_SIGNER_NOTE)
             return SnapshotChoice(
-                snapshot, (*_mass_deletion_notes(catalog, snapshot), *catalog_notes, *_truncate_skipped(skipped))
+                snapshot,
+                (*_mass_deletion_notes(catalog, snapshot), *catalog_notes, *_truncate_skipped(skipped)),
+                selection_warnings=(newer,) if newer else (),
             )
         skipped.append(f"skipped {snapshot.id}: {rejection}")
         if not snapshot.is_damaged:

@@ -178,8 +178,16 @@ class RevisionHistory:
 def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapping[str, int]) -> list[RevisionHistory]:
     """Return the cluster histories that contain `revision`, oldest first.
 
-    Several can match if the cluster was restored without a revision bump. `logged` maps each snapshot ID to the last
-    revision in that snapshot's change log. Manually imported snapshots are ignored.
+    Several can match if the cluster was restored without a revision bump.
+    """
+    histories = revision_histories(snapshots, logged=logged)
+    return [history for history in histories if history.written.after < revision <= history.written.up_to]
+
+
+def revision_histories(snapshots: Sequence[Snapshot], *, logged: Mapping[str, int]) -> list[RevisionHistory]:
+    """Return all histories of a cluster, oldest first. Manually imported snapshots are ignored.
+
+    `logged` maps each snapshot ID to the last revision in that snapshot's change log.
     """
     histories: list[RevisionHistory] = []
     for snapshot, written in zip(snapshots, written_ranges(snapshots), strict=True):
@@ -196,7 +204,7 @@ def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapp
             histories[histories.index(continued)] = RevisionHistory(
                 (*continued.snapshots, snapshot), WrittenRevisions(continued.written.after, up_to)
             )
-    return [history for history in histories if history.written.after < revision <= history.written.up_to]
+    return histories
 
 
 def _share_raft_log(older: Snapshot, newer: Snapshot) -> bool:

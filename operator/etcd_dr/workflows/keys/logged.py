@@ -16,13 +16,14 @@ from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.peek import FileVersions
+from etcd_dr.domain.changes.abandoned import describe_abandoned
 from etcd_dr.domain.changes.change_log import MAX_REVISION, ChangeLog, LogSpan, RestorePoint, Segment, SegmentRecord
 from etcd_dr.domain.changes.payload import ChangeEvent, parse_payload
 from etcd_dr.domain.changes.selection import resolve_history
 from etcd_dr.domain.database import KeyVersion, parse_record_key
 from etcd_dr.domain.protobuf import MalformedProtobuf
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.revision_bump import revision_of
+from etcd_dr.domain.snapshots.revision_bump import RevisionHistory, revision_of
 from etcd_dr.domain.snapshots.selection import AtRevision
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count
@@ -193,12 +194,19 @@ class LoggedKeys:
             *(replace(gap, adjacent_snapshots=None) for gap in gaps[_MAX_COMPARED_GAPS:]),
         ]
 
+    def history_with(self, revision: int) -> RevisionHistory | None:
+        """Return the history that contains a revision, and warn if it was abandoned. Raises RevisionAmbiguous."""
+        history = resolve_history(self.catalog, self.log, AtRevision(revision))
+        if history and (warning := describe_abandoned(self.catalog, self.log, history.snapshots[0], revision)):
+            self.warn(warning)
+        return history
+
     def at_revision(self, revision: int) -> Iterator[HistoryWindow]:
         """Yield the key history up to `revision`, or yield nothing if the change log lacks that revision.
 
         Raises RevisionAmbiguous if the cluster's history has diverged and the revision number occurs more than once.
         """
-        resolve_history(self.catalog, self.log, AtRevision(revision))
+        self.history_with(revision)
         if (restore_point := self.log.at_revision(revision, self._bases)) is not None:
             with open_logged(restore_point, dependencies=self.dependencies) as database:
                 yield HistoryWindow.of(database)

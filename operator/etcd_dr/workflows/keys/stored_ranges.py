@@ -12,12 +12,10 @@ from datetime import datetime
 from functools import cached_property
 
 from etcd_dr.domain.changes.change_log import LogSpan
-from etcd_dr.domain.changes.selection import resolve_history
 from etcd_dr.domain.database import KeyVersion, parse_record_key
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.timeline import ObservedChange
 from etcd_dr.domain.snapshots.revision_bump import RevisionHistory, histories_with, revision_of, share_history
-from etcd_dr.domain.snapshots.selection import AtRevision
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.etcd import DatabaseHistory
 from etcd_dr.ports.files import ScratchSpace
@@ -131,7 +129,7 @@ class StoredRanges:
 
     def containing(self, revision: int) -> Iterator[RangeSource]:
         """Yield the sources that may have the state at a revision. Raises RevisionAmbiguous if it was reused."""
-        history = resolve_history(self._logged.catalog, self._logged.log, AtRevision(revision))
+        history = self._logged.history_with(revision)
         snapshots = [snapshot for snapshot in self._snapshots if not (history and history.excludes(snapshot, revision))]
         for span, bases in reversed(self._spans_with_bases):
             earlier = [base for base in bases if revision_of(base) < revision <= span.last]

@@ -52,6 +52,7 @@ def test_reports_an_assumed_time_zone() -> None:
     selection = select_restore_point(CATALOG, LOG, parse_time_selector("2026-08-20 12:05"))
 
     assert "12:05:00Z (assuming UTC)" in selection.note
+    assert not selection.is_warning
 
 
 def test_end_of_the_log_can_be_selected_on_a_machine_with_a_slow_clock() -> None:
@@ -143,6 +144,42 @@ def test_uses_an_earlier_history_if_no_other_history_reached_the_revision() -> N
 
     assert selection.restore_point.snapshot == FIRST
     assert selection.restore_point.revision == 1100
+
+
+@pytest.mark.parametrize("log", [LOG, ChangeLog.of([])], ids=["change log", "snapshots only"])
+@pytest.mark.parametrize("by", [None, minute(119)], ids=["no time", "before the first snapshot after the restore"])
+@pytest.mark.parametrize("revision", [1400, 1450, 1600])
+def test_warns_about_an_abandoned_history(log: ChangeLog, by: datetime | None, revision: int) -> None:
+    restored = restored_snapshot(minute(120), revision=1010, restored_from=1000)
+
+    selection = select_restore_point(catalog_of(FIRST, SECOND, restored), log, AtRevision(revision, by=by))
+
+    assert selection.is_warning
+    assert "is from an abandoned history" in selection.note
+
+
+@pytest.mark.parametrize(
+    ("restored_from", "by", "is_warning"),
+    [
+        pytest.param(1000, minute(130), True, id="abandoned at that time"),
+        pytest.param(1000, minute(10), False, id="current at that time"),
+        pytest.param(1200, minute(130), False, id="shared by both histories"),
+        pytest.param(2_000_000, minute(130), False, id="revision bump"),
+    ],
+)
+def test_warns_only_if_the_history_was_replaced(restored_from: int, by: datetime, is_warning: bool) -> None:
+    restored = restored_snapshot(minute(120), revision=restored_from + 10, restored_from=restored_from)
+
+    selection = select_restore_point(catalog_of(FIRST, restored), LOG, AtRevision(1100, by=by))
+
+    assert selection.restore_point.revision == 1100
+    assert selection.is_warning is is_warning
+
+
+@pytest.mark.parametrize("log", [LOG, ChangeLog.of([])], ids=["change log", "snapshots only"])
+@pytest.mark.parametrize("selector", [AtRevision(1300), AtTime(minute(30))])
+def test_warns_about_an_earlier_restore_point(log: ChangeLog, selector: AtRevision | AtTime) -> None:
+    assert select_restore_point(CATALOG, log, selector).is_warning
 
 
 def test_time_selects_a_history_whose_log_starts_before_its_first_snapshot() -> None:
