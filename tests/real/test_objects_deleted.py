@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from uuid import uuid4
@@ -18,12 +19,14 @@ import pytest
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
+from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.adapters.kubernetes.objects import KubernetesObjects
 from etcd_dr.domain.objects.blockers import diagnose_stuck_deletion
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectRestoreResult, PlannedObject
 from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.domain.objects.selector import ObjectSelector, parse_names
-from etcd_dr.errors import ResourceMissing
+from etcd_dr.errors import ApiDenied, ResourceMissing
+from etcd_dr.hints import hint_commands
 from etcd_dr.ports.kubernetes import KubernetesObject
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions
 from etcd_dr.workflows.objects.restore import ObjectRestorePorts, restore_objects
@@ -87,6 +90,8 @@ def test_one_command_restores_a_deleted_namespace(
     assert result.status == 1, result.err
     assert [item["name"] for item in result.document["left_out"]] == ["migrate"]
     assert {item["outcome"] for item in result.document["results"]} <= {"created", "exists"}
+    assert [item for item in result.document["results"] if item["way_on"]] == []
+    assert f"token Secret ({namespace}/web-api)" in result.err
     [created_count] = re.findall(r"(\d+) objects created in [\d.]+s", result.err)
     assert int(created_count) >= 30
     settle(server, namespace)
@@ -340,3 +345,54 @@ def test_diagnoses_the_api_service_and_finalizer_that_block_a_deletion(
     finally:
         api.delete(f"{services}/v1beta1.metrics.k8s.io")
         api.merge(f"{namespace_path}/configmaps/a", {"metadata": {"finalizers": None}})
+
+
+def test_reports_an_unbound_pvc_and_the_tokens_of_a_recreated_service_account(
+    kube_cluster: KubeApiserver, api: KubernetesApi, stock_program: Callable[[str], Path], tmp_path: Path
+) -> None:
+    """The user administers the namespace and can read volumes, but cannot bind them."""
+    namespace = kube_cluster.make_namespace("unbound")
+    claims = f"/api/v1/namespaces/{namespace}/persistentvolumeclaims"
+
+    def run(command: str) -> None:
+        kubectl = [stock_program("kubectl"), f"--kubeconfig={kube_cluster.admin_kubeconfig}", "-n", namespace]
+        subprocess.run([*kubectl, *shlex.split(command)[1:]], check=True, timeout=120, capture_output=True)
+
+    def wait_until_bound() -> None:
+        wait_while(lambda: None if api.get(f"{claims}/data")["status"]["phase"] == "Bound" else "the PVC is unbound")
+
+    size = {"storage": "1Gi"}
+    access = {"accessModes": ["ReadWriteOnce"], "storageClassName": "unbound"}
+    volume = {**access, "capacity": size, "hostPath": {"path": "/unused"}}
+    api.create("/api/v1/persistentvolumes", {"metadata": {"name": "unbound"}, "spec": volume})
+    api.create(claims, {"metadata": {"name": "data"}, "spec": {**access, "resources": {"requests": size}}})
+    for account in ("ci", "owner"):
+        run(f"kubectl create serviceaccount {account}")
+    run(f"kubectl create rolebinding owner --clusterrole=cluster-admin --serviceaccount={namespace}:owner")
+    run("kubectl create clusterrole unbound --verb=get --resource=persistentvolumes")
+    run(f"kubectl create clusterrolebinding unbound --clusterrole=unbound --serviceaccount={namespace}:owner")
+    old_token = kube_cluster.service_account_kubeconfig(namespace, "ci")
+    wait_until_bound()
+    run("kubectl delete pvc/data serviceaccount/ci")
+    cli = kube_command_line(
+        kube_cluster, tmp_path, kubeconfig=kube_cluster.service_account_kubeconfig(namespace, "owner")
+    )
+    restore = partial(cli, "objects", "restore", "-n", namespace, "--before-deletion", "--yes", "-q", "-o", "json")
+
+    result = restore()
+
+    assert result.status == 1, result.err
+    assert api.get(f"{claims}/data")["status"]["phase"] == "Pending"
+    assert restore().status == 1
+    [warning] = result.document["warnings"]
+    assert f"{namespace}/ci" in result.err
+    with closing(open_api(kubeconfig=old_token)) as client, pytest.raises(ApiDenied, match="Unauthorized"):
+        client.get("/api")
+
+    [next_step] = [item["way_on"] for item in result.document["results"] if item["way_on"]]
+    for command in (*hint_commands(next_step), *hint_commands(warning)):
+        run(command)
+    wait_until_bound()
+    repeated = restore()
+    assert repeated.status == 0
+    assert repeated.document["warnings"] == []

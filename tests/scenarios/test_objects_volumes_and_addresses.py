@@ -21,6 +21,7 @@ from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectResto
 from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.hints import hint_commands
+from etcd_dr.workflows.objects.claims import verify_claims
 from fakes.object_server import api_error
 from fakes.objects import owned_object, stored_object
 
@@ -83,7 +84,7 @@ def test_command_to_bind_a_volume_is_given_if_patching_is_forbidden(shop: Object
     result = shop.execute(plan)[PVC_NAME]
 
     [command] = hint_commands(result.next_step)
-    assert ObjectRestoreReport("here", (result.planned,), (result,)).exit_status == 0
+    assert ObjectRestoreReport("here", (result.planned,), (result,)).exit_status == 1
     assert command.startswith("kubectl patch pv v1 -p ")
     assert shop.live(PVC_REFERENCE)["metadata"]["uid"] in command
 
@@ -115,6 +116,62 @@ def test_reverted_volume_keeps_its_current_claim_ref(shop: ObjectRestoreHarness)
 
 
 UNBOUND_PVC = stored_object(PVC_REFERENCE, spec={"accessModes": ["ReadWriteOnce"]})
+
+
+def restore_and_verify_claim(
+    shop: ObjectRestoreHarness, claim: StoredObject = PVC, allowed: RestoreApproval | None = None
+) -> ObjectRestoreReport:
+    plan = shop.plan(claim, allowed=allowed)
+    written = list(shop.execute(plan).values())
+    results = verify_claims(
+        written, server=shop.server, pause=shop.pause, report_progress=shop.progress_messages.append
+    )
+    return ObjectRestoreReport("snapshot", plan, results)
+
+
+def test_waits_until_the_restored_pvc_is_bound(shop: ObjectRestoreHarness) -> None:
+    create_volume(shop)
+    shop.pause = lambda _: shop.live(PVC_REFERENCE).update(status={"phase": "Bound"})
+
+    assert restore_and_verify_claim(shop).exit_status == 0
+
+
+def test_fails_if_the_restored_pvc_is_never_bound(shop: ObjectRestoreHarness) -> None:
+    create_volume(shop)
+
+    report = restore_and_verify_claim(shop)
+
+    assert report.exit_status == 1
+    assert list(hint_commands(report.results[0].next_step)) == ["kubectl describe pvc data-db-0 -n shop"]
+
+
+def test_fails_if_the_restored_pvc_cannot_be_read(shop: ObjectRestoreHarness) -> None:
+    create_volume(shop)
+    shop.after_writes(2, lambda: shop.server.fail(FORBIDDEN, call="get", kind="PersistentVolumeClaim"))
+
+    report = restore_and_verify_claim(shop)
+
+    assert report.exit_status == 1
+    assert "cannot verify" in report.results[0].detail
+
+
+def test_fails_if_no_empty_volume_is_provisioned(shop: ObjectRestoreHarness) -> None:
+    assert restore_and_verify_claim(shop, allowed=RestoreApproval.EMPTY_VOLUMES).exit_status == 1
+
+
+@pytest.mark.parametrize("annotations", [{}, {"volume.kubernetes.io/storage-provisioner": "csi.example.com"}])
+def test_repeated_restore_fails_while_the_pvc_is_pending(
+    shop: ObjectRestoreHarness, annotations: dict[str, str]
+) -> None:
+    shop.create(PVC_REFERENCE, spec={})
+    shop.live(PVC_REFERENCE)["metadata"]["annotations"] = annotations
+    shop.live(PVC_REFERENCE)["status"] = {"phase": "Pending"}
+
+    assert restore_and_verify_claim(shop).exit_status == 1
+
+
+def test_pvc_that_never_had_a_volume_does_not_need_one(shop: ObjectRestoreHarness) -> None:
+    assert restore_and_verify_claim(shop, UNBOUND_PVC).exit_status == 0
 
 
 def test_stateful_set_waits_for_its_pvcs(shop: ObjectRestoreHarness) -> None:

@@ -192,3 +192,4 @@ class ObjectRestoreDocument(JsonDocument):
     plan: list[PlannedObjectDocument]
     results: list[RestoredObjectDocument]
     left_out: list[OmittedObjectDocument]
+    warnings: list[str]

@@ -231,6 +231,17 @@ def _finalizer_hint(finalizer: str, target: _KubectlTarget, *, index: int = 0) -
     )
 
 
+def explain_unbound_pvc(*, claim: str, namespace: str) -> ObjectBlocker:
+    return ObjectBlocker(
+        "the PVC is not bound to a volume",
+        hint(
+            f"PVC {claim} needs a volume. If its StorageClass uses WaitForFirstConsumer, start a pod that uses the "
+            "PVC. Otherwise, find the cause in its events:",
+            ShellCommand(f"kubectl describe pvc {claim} -n {namespace}"),
+        ),
+    )
+
+
 def explain_recreated_pvc(
     *, claim: str, namespace: str, old_volume: str, new_volume: str, stateful_set: tuple[str, int] | None = None
 ) -> ObjectBlocker:

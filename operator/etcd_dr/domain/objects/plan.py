@@ -10,6 +10,7 @@ from enum import StrEnum
 
 from etcd_dr.domain.objects.blockers import add_kubectl_options
 from etcd_dr.domain.objects.body import ObjectField
+from etcd_dr.domain.objects.preparation import VOLUME_NAME
 from etcd_dr.domain.objects.readable import FieldChange
 from etcd_dr.domain.objects.rules import RestoreApproval, creation_stage, is_adopted, stateful_set_pvc_names
 from etcd_dr.domain.objects.stored import SPEC, ObjectIdentity, StoredObject
@@ -70,6 +71,13 @@ class PlannedObject:
     next_step: str = ""
     is_recreated: bool = False
     """Whether the live object has a different UID, which means that the original and its contents were deleted."""
+    gets_empty_volume: bool = False
+
+    @property
+    def needs_volume(self) -> bool:
+        """Whether the object is a PVC that had a volume in the source."""
+        is_pvc = self.stored.builtin_kind == "PersistentVolumeClaim"
+        return is_pvc and (self.gets_empty_volume or bool(self.stored.body.text(SPEC, VOLUME_NAME)))
 
     @property
     def identity(self) -> ObjectIdentity:
@@ -115,7 +123,7 @@ class ObjectRestoreResult:
     required_approval: RestoreApproval | None = None
     next_step: str = ""
     is_unbound: bool = False
-    """The PVC exists, but the user has no permission to bind its volume. This does not affect the exit status."""
+    """Whether the object is a PVC that is not known to have a volume. If so, `next_step` is set."""
 
     def as_deleted_again(self, detail: str) -> ObjectRestoreResult:
         return replace(self, outcome=ObjectOutcome.DELETED_AGAIN, detail=detail)
@@ -233,10 +241,8 @@ class ObjectRestoreReport:
         successful restore therefore also exits with 0.
         """
         outcomes = {result.outcome for result in self.results}
-        # A completed object can still need attention, for example a PVC that was recreated on an empty volume.
-        needs_attention = any(
-            result.next_step and result.outcome.is_done and not result.is_unbound for result in self.results
-        )
+        # A completed object can still need attention, for example a PVC that has no volume or the wrong volume.
+        needs_attention = any(result.next_step and result.outcome.is_done for result in self.results)
         has_failed = not outcomes.isdisjoint(
             (ObjectOutcome.FAILED, ObjectOutcome.DELETED_AGAIN, ObjectOutcome.CHANGED_SINCE)
         )

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from etcd_dr.domain.objects.blockers import ObjectBlocker, explain_recreated_pvc
+from etcd_dr.domain.objects.blockers import ObjectBlocker, explain_recreated_pvc, explain_unbound_pvc
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
 from etcd_dr.domain.objects.deletions import CRD_RESOURCE
 from etcd_dr.domain.objects.finished_tasks import completion_evidence
@@ -233,7 +233,7 @@ class _ObjectPlanner:
                 "the object is terminating and will be recreated after the deletion finishes",
                 is_awaiting_deletion=True,
             )
-        planned = self._plan_existing(stored, live, resource)
+        planned = _flag_unbound_pvc(self._plan_existing(stored, live, resource), live)
         was_recreated = stored.uid not in ("", live["metadata"].get("uid"))
         return replace(planned, is_recreated=was_recreated)
 
@@ -375,7 +375,9 @@ class _ObjectPlanner:
         planned = self._create_if_allowed(stored, RestoreApproval.EMPTY_VOLUMES, reason)
         if planned.required_approval:
             return planned
-        return PlannedObject(with_empty_volume(stored), ObjectAction.CREATE, "the PVC gets a new, empty volume")
+        return PlannedObject(
+            with_empty_volume(stored), ObjectAction.CREATE, "the PVC gets a new, empty volume", gets_empty_volume=True
+        )
 
     def _find_missing_pvc(self, stored: StoredObject) -> str:
         """Return the name of a required PVC that is missing from both the cluster and the plan, or "".
@@ -507,6 +509,16 @@ class _ObjectPlanner:
         return PlannedObject(
             stored, ObjectAction.ASK, f"{summary}the object must be deleted and recreated", RestoreApproval.REPLACE
         )
+
+
+def _flag_unbound_pvc(planned: PlannedObject, live: KubernetesObject) -> PlannedObject:
+    """Add a next step for an existing PVC that the restore would otherwise leave without a volume."""
+    if not planned.needs_volume or planned.action.writes or planned.next_step:
+        return planned
+    if (live.get("status") or {}).get("phase") not in ("Pending", "Lost"):
+        return planned
+    unbound = explain_unbound_pvc(claim=planned.stored.name, namespace=planned.stored.namespace)
+    return replace(planned, action=ObjectAction.CHANGED, reason=unbound.cause, next_step=unbound.next_step)
 
 
 def _is_terminating(live: KubernetesObject) -> bool:

@@ -10,6 +10,7 @@
 4. If an object was edited after the plan was made, it is not overwritten. Instead, the user is asked to confirm a new
    plan for that object. This is repeated at most a few times.
 5. After `RECHECK_DELAY_SECONDS`, each created object is checked to confirm that it still exists.
+6. Each restored PVC is checked to confirm that it is bound to a volume.
 
 Only changes that were shown to the user are written, and an object is never written twice. It is therefore safe for a
 GitOps tool to restore objects at the same time, and an interrupted restore can be continued by running it again.
@@ -44,6 +45,7 @@ from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.kubernetes import KubernetesObject, ObjectServer
 from etcd_dr.workflows.objects.call_pool import CallPool, CompletedCall
+from etcd_dr.workflows.objects.claims import verify_claims
 from etcd_dr.workflows.objects.draft import RestoreDraft
 from etcd_dr.workflows.objects.find import MatchedObjects
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, plan_restore
@@ -372,12 +374,15 @@ def restore_and_verify(
             "check "
             "for unexpected deletions"
         )
-        try:
+    try:
+        if created_count:
             ports.pause(RECHECK_DELAY_SECONDS)
-        except Cancelled as error:
-            error.next_step = (
-                "Objects that were already created have been kept. To verify that they still exist, run the same "
-                "command again."
-            )
-            raise
-    return replace(done, results=recheck_created(done.results, server=ports.server))
+        results = recheck_created(done.results, server=ports.server)
+        results = verify_claims(results, server=ports.server, pause=ports.pause, report_progress=ports.report_progress)
+    except Cancelled as error:
+        error.next_step = (
+            "Objects that were already created have been kept. To verify that they still exist, run the same "
+            "command again."
+        )
+        raise
+    return replace(done, results=results)
