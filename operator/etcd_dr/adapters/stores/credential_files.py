@@ -10,6 +10,7 @@ last valid credentials remain in use.
 
 from __future__ import annotations
 
+import re
 import shlex
 import threading
 from collections.abc import Callable, Sequence
@@ -17,12 +18,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Generic, TypeVar
 
+from etcd_dr.config.fields import STRAY_CHARACTERS
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
 T = TypeVar("T")
 _MAX_READ_ATTEMPTS = 3
+_ASSIGNMENT = re.compile(r"\A(?:export\s+)?(?:AWS|AZURE)_[A-Z_]+\s*=", re.IGNORECASE)
+_STRAY_CHARACTERS = STRAY_CHARACTERS.replace("`", "") + "\u200c\u200d\u200e\u200f\u2060\u00ad\u00ab\u00bb"
+"""Characters that pasting can add around a value. A backtick is excluded, because a password can end with one."""
 _FileVersions = list[tuple[int, ...]]
 
 
@@ -87,8 +92,29 @@ def read_text(path: Path) -> str:
     return as_utf8(path.read_bytes()).decode().strip()
 
 
+def strip_stray_characters(text: str) -> str:
+    """Remove the whitespace, quotation marks and invisible characters that surround a pasted value."""
+    text = text.strip(_STRAY_CHARACTERS)
+    return text.strip("`") if text.startswith("`") and text.endswith("`") else text
+
+
+def extract_value(text: str) -> str:
+    """Return a credential without stray characters, and without a leading variable name such as `AWS_NAME=`."""
+    return strip_stray_characters(_ASSIGNMENT.sub("", strip_stray_characters(text)))
+
+
+def raise_if_unprintable(value: str, path: Path) -> None:
+    for character in value:
+        if not character.isprintable():
+            raise ConfigError(
+                f"the credential contains an invisible character (U+{ord(character):04X})",
+                subject=str(path),
+                next_step="Copy the value from its original source again, and save it as plain text.",
+            )
+
+
 def read_single_value(path: Path) -> str:
-    value = read_text(path).strip("\"'")
+    value = extract_value(read_text(path))
     if not value or any(character.isspace() for character in value):
         raise ConfigError(
             "the credential file must contain a single value without whitespace"
@@ -100,4 +126,5 @@ def read_single_value(path: Path) -> str:
                 ShellCommand(f"wc -c {shlex.quote(str(path))}"),
             ),
         )
+    raise_if_unprintable(value, path)
     return value

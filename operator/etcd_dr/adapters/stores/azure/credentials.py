@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import os
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -16,13 +17,18 @@ from urllib.parse import parse_qs
 
 from azure.core.utils import parse_connection_string
 
-from etcd_dr.adapters.stores.credential_files import CredentialFiles, read_single_value, should_use_files
-from etcd_dr.config.fields import STRAY_CHARACTERS
+from etcd_dr.adapters.stores.credential_files import CredentialFiles, extract_value, read_single_value, should_use_files
 from etcd_dr.config.stores.azure import ACCOUNT_NAME, PUBLIC_CLOUD_SUFFIX, AzureSection
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import EventSink
 
 SECRET_VARIABLES = "AZURE_STORAGE_CONNECTION_STRING, AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN"  # noqa: S105
+_CONNECTION_SETTING = re.compile(
+    r"(DefaultEndpointsProtocol|AccountName|AccountKey|SharedAccessSignature|EndpointSuffix"
+    r"|(Blob|Queue|Table|File|Dfs|Web)(Secondary)?Endpoint)=[\w.~:/?&=%+,\[\]-]+",
+    re.IGNORECASE | re.ASCII,
+)
+_SAS_PARAMETER = re.compile(r"[a-z-]+=[\w.~:/%+,-]*=*", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +101,7 @@ def _read_environment(section: AzureSection) -> AccountAccess | None:
 
 
 def _variable(name: str) -> str:
-    return os.environ.get(name, "").strip(STRAY_CHARACTERS)
+    return extract_value(os.environ.get(name, ""))
 
 
 def _parse_connection_string(section: AzureSection, text: str, *, source: str) -> AccountAccess:
@@ -105,8 +111,18 @@ def _parse_connection_string(section: AzureSection, text: str, *, source: str) -
         next_step="Copy the complete connection string from the Azure portal. In a shell, enclose it in single "
         "quotes, because it contains semicolons.",
     )
+    settings = [setting.strip() for setting in text.rstrip(";").split(";")]
+    for position, setting in enumerate(settings, start=1):
+        # If a damaged BlobEndpoint were ignored, the requests would go to the public cloud.
+        if not _CONNECTION_SETTING.fullmatch(setting):
+            raise ConfigError(
+                f"invalid connection string: setting {position} has an unknown name or an invalid value",
+                subject=source,
+                next_step="Copy only the connection string from the Azure portal, without a variable name or "
+                "quotation marks.",
+            )
     try:
-        values = parse_connection_string(text.rstrip(";"))
+        values = parse_connection_string(";".join(settings))
         protocol = values.get("defaultendpointsprotocol", "https")
         suffix = values.get("endpointsuffix", PUBLIC_CLOUD_SUFFIX)
         endpoint = values.get("blobendpoint") or f"{protocol}://{values['accountname']}.blob.{suffix}"
@@ -157,5 +173,11 @@ def _validate_secrets(access: AccountAccess) -> AccountAccess:
             subject=access.source,
             next_step="Copy the complete token. In a shell, enclose it in single quotes, because it contains "
             "ampersands.",
+        )
+    if not all(_SAS_PARAMETER.fullmatch(parameter) for parameter in sas_token.split("&") if parameter):
+        raise ConfigError(
+            "invalid SAS token: a parameter contains an unexpected character",
+            subject=access.source,
+            next_step="Copy only the token, without a variable name or quotation marks.",
         )
     return replace(access, sas_token=sas_token)

@@ -21,7 +21,12 @@ from google.auth.credentials import AnonymousCredentials, Signing, with_scopes_i
 from google.auth.exceptions import GoogleAuthError
 from google.oauth2 import service_account
 
-from etcd_dr.adapters.stores.credential_files import CredentialFiles, read_text, should_use_files
+from etcd_dr.adapters.stores.credential_files import (
+    CredentialFiles,
+    read_text,
+    should_use_files,
+    strip_stray_characters,
+)
 from etcd_dr.config.stores import GcsSection
 from etcd_dr.errors import ConfigError, StoreError
 from etcd_dr.hints import ShellCommand, hint
@@ -62,14 +67,14 @@ def _watch_file(path: Path) -> Callable[[], Any]:
 
 
 def _load_file(path: Path) -> Any:
-    text = read_text(path)
+    text = strip_stray_characters(read_text(path))
     try:
         # If scopes are passed here, the SDK makes a request to look up the project of a federated identity.
         credentials, _ = google.auth.load_credentials_from_dict(json.loads(text))
     except (GoogleAuthError, ValueError, TypeError, AttributeError) as error:
         reason = "is not valid JSON" if isinstance(error, json.JSONDecodeError) else "has missing or invalid fields"
         raise ConfigError(
-            f"the Google Cloud credentials file {reason}",
+            f"the Google Cloud credentials file {reason if text else 'is empty'}",
             subject=str(path),
             next_step=hint(
                 "Specify an unmodified service account key or Workload Identity Federation configuration. To create "

@@ -9,7 +9,14 @@ from pathlib import Path
 
 from botocore.credentials import Credentials, ReadOnlyCredentials
 
-from etcd_dr.adapters.stores.credential_files import CredentialFiles, read_single_value, read_text, should_use_files
+from etcd_dr.adapters.stores.credential_files import (
+    CredentialFiles,
+    raise_if_unprintable,
+    read_single_value,
+    read_text,
+    should_use_files,
+    strip_stray_characters,
+)
 from etcd_dr.config.stores import S3Section
 from etcd_dr.errors import ConfigError
 
@@ -69,7 +76,9 @@ def _read_keys(section: S3Section) -> _Keys:
             subject=str(path),
             next_step="Put only the access key after the equals sign, and move any comment to a separate line.",
         )
-    return access_key, secret_key, _first_value(values, _TOKEN_NAMES)
+    session_token = _first_value(values, _TOKEN_NAMES)
+    raise_if_unprintable(f"{access_key}{secret_key}{session_token or ''}", path)
+    return access_key, secret_key, session_token
 
 
 def _first_value(values: dict[str, str], names: tuple[str, ...]) -> str | None:
@@ -89,13 +98,13 @@ def _read_profile(path: Path, profile: str) -> dict[str, str]:
             next_step="Write the lines `aws_access_key_id = …` and `aws_secret_access_key = …` to the file.",
         ) from error
     section_name = profile if parser.has_section(profile) else "\1"
-    return {name: _unquote(value) for name, value in parser.items(section_name)}
+    return {strip_stray_characters(name): _unquote(value) for name, value in parser.items(section_name)}
 
 
 def _unquote(value: str) -> str:
     if quoted := _QUOTED_VALUE.fullmatch(value):
         return quoted[2]
-    return _COMMENT.sub("", value).strip()
+    return strip_stray_characters(_COMMENT.sub("", value))
 
 
 def uses_credential_files(section: S3Section) -> bool:
