@@ -35,7 +35,7 @@ from etcd_dr.config.durations import parse_duration
 from etcd_dr.config.fields import Section
 from etcd_dr.config.helm_values import CREDENTIAL_ASSIGNMENTS, DEFAULT_SECRET_KEYS
 from etcd_dr.config.model import Config, LeaseSection, NotificationSection, PageSection
-from etcd_dr.config.stores import AzureSection, S3Section, StoreSection
+from etcd_dr.config.stores import AzureSection, GcsSection, S3Section, StoreSection
 from tools.chart_schema import FOREIGN_VALUE_NAMES, find_section_type, sections_with_defaults
 
 CHECKS = Path(__file__).resolve().parents[1] / "charts" / "etcd-dr" / "files" / "checks.yaml"
@@ -437,16 +437,18 @@ _CONSTRAINTS: dict[type[Section], list[dict[str, Any]]] = {
             "has both credentials_file and access_key_file; specify only one of them",
         ),
     ],
+    GcsSection: [{"together": ["object_lock_mode", "object_lock_for"]}],
     AzureSection: [
         _when({first: _SET}, {second: _UNSET}, f"has both {first} and {second}; specify only one of them")
         for first, second in combinations(CREDENTIAL_ASSIGNMENTS["azure"], 2)
     ]
     + [
+        {"together": ["object_lock_mode", "object_lock_for"]},
         _when(
             {"endpoint": _SET},
             {"endpoint": "^[^?;=#]*$"},
             "has parameters or credentials in endpoint; remove them, and use sas_token_file or connection_string_file",
-        )
+        ),
     ],
     NotificationSection: [
         _when({"url": _SET}, {"url_file": _UNSET}, "has both url and url_file; specify only one of them"),
@@ -561,8 +563,8 @@ _FORMAT_OVERRIDES: dict[str, Any] = {
     "encryption": {"recipients": "recipient"},
     "stores": {
         "s3": {"object_lock_for": "whole_days"},
-        "azure": {"container": "azure_container", "account": "azure_account"},
-        "gcs": {"bucket": "gcs_bucket"},
+        "azure": {"container": "azure_container", "account": "azure_account", "object_lock_for": "whole_days"},
+        "gcs": {"bucket": "gcs_bucket", "object_lock_for": "whole_days"},
     },
 }
 """Explicit formats for the fields whose format cannot be detected by testing example values.

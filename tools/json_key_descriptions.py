@@ -105,7 +105,8 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "`before-recovery`)"
         ),
         "unsigned": "snapshots without a trusted signature; they are not included in `snapshots`",
-        "hidden": "snapshots hidden by delete markers, newest first, with `snapshot_id`, `taken_at` and `hidden_at`",
+        "hidden": "hidden snapshots, newest first, with `snapshot_id`, `taken_at` and `hidden_at` (for a previous "
+        "version in Azure, the earliest possible time)",
         "hidden_warning": (
             "null, or the warning about `hidden` or `hidden_check_failure`: `code`, `summary`, `next_step`"
         ),
@@ -161,7 +162,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
     "drill list": {"drills": "the latest drill of each snapshot, newest first"},
     "snapshot undelete": {
         "snapshots": "the snapshots that were restored (or would be, with `--dry-run`), newest first",
-        "objects": "the keys of all objects whose delete markers were removed, or would be",
+        "objects": "the keys of all objects that were undeleted, or would be",
     },
     "config check": {"asked_store": "with `--store`: `url`, `seen`, `advice`"},
     "config show": {"settings.from": "the source of the setting: an environment variable, the file or the default"},

@@ -1,7 +1,7 @@
 """The `ObjectStore` contract, for the fake, a directory, S3 servers, and the Azure and GCS emulators.
 
 `Traits` records how each backend differs. The tests also assert known limitations, so that they detect when a backend
-gains a feature. See also test_versioning.py, test_object_lock.py and test_lifecycle.py.
+gains a feature. See also test_object_states.py, test_versioning.py, test_object_lock.py and test_lifecycle.py.
 """
 
 from __future__ import annotations

@@ -122,8 +122,8 @@ def test_undelete_removes_all_markers_and_is_idempotent(
         bucket.add_delete_marker(KEY)
     [hidden] = store.list_hidden("")
 
-    store.remove_delete_markers(hidden)
-    store.remove_delete_markers(hidden)
+    store.undelete(hidden)
+    store.undelete(hidden)
 
     assert store.get(KEY, limit_bytes=10) == b"first"
     assert list(store.list_hidden("")) == []
@@ -134,7 +134,7 @@ def test_undelete_keeps_an_object_that_was_written_after_the_listing(store: S3Ob
     [hidden] = store.list_hidden("")
     store.put(KEY, b"second", if_absent=False)
 
-    store.remove_delete_markers(hidden)
+    store.undelete(hidden)
 
     assert store.get(KEY, limit_bytes=10) == b"second"
 

@@ -238,6 +238,9 @@ class FakeObjectStore:
         with self._mutex:
             self._require_capacity(key, 1)
 
+    def check_deletable(self, folder: str) -> None:
+        self._begin("check_deletable", validate_folder(folder, store=self.url()))
+
     def begin_upload(self, key: str) -> _FakeUpload:
         self._begin("begin_upload", validate_key(key, store=self.url()))
         return self._open_upload(key, started_at=self._now())

@@ -197,7 +197,7 @@ def test_missing_bucket_is_an_error_and_not_an_empty_store(
     assert result.error["code"] == "store.misconfigured"
 
 
-def test_config_check_reports_that_lifecycle_rules_were_not_checked(
+def test_config_check_reports_whether_lifecycle_rules_were_checked(
     cli: CommandLine, bucket: CloudBucket, tmp_path: Path
 ) -> None:
     (tmp_path / "etcd-dr.yaml").write_text(json.dumps({"stores": [{"name": "cloud", bucket.kind: bucket.settings}]}))
@@ -205,11 +205,8 @@ def test_config_check_reports_that_lifecycle_rules_were_not_checked(
     checked_store = run_json(cli, "config", "check", "--store", "cloud")["asked_store"]
 
     assert checked_store["url"] == f"{bucket.root_url}/"
-    assert "lifecycle rules were not checked" in checked_store["seen"]
+    assert ("lifecycle rules were not checked" in checked_store["seen"]) == (bucket.kind == "azure")
 
 
-def test_undelete_does_not_claim_that_there_is_nothing_to_restore(cli: CommandLine, bucket: CloudBucket) -> None:
-    result = cli("snapshot", "undelete", "--store", bucket.url(PREFIX), "-o", "json")
-
-    assert result.status != 0
-    assert {"azure": "az storage blob list", "gcs": "gcloud storage ls"}[bucket.kind] in result.error["next_step"]
+def test_undelete_finds_nothing_in_an_empty_bucket(cli: CommandLine, bucket: CloudBucket) -> None:
+    assert run_json(cli, "snapshot", "undelete", "--store", bucket.url(PREFIX))["objects"] == []

@@ -168,17 +168,6 @@ def test_upload_succeeds_if_the_final_response_is_lost(
     assert read_body(store) == BODY
 
 
-def test_upload_fails_if_the_store_keeps_only_some_of_a_part(
-    store: GcsObjectStore, gateway: ScriptedEndpoint, relay: Callable[..., None]
-) -> None:
-    gateway.script = [relay, lambda request: request.reply(308, {"Range": "bytes=0-262143"}, b"")]
-
-    with pytest.raises(StoreError):
-        upload_body(store)
-
-    assert list(store.list("")) == []
-
-
 def test_failed_upload_raises_from_write_and_cannot_be_committed(
     settings: dict[str, Any], gateway: ScriptedEndpoint, relay: Callable[..., None]
 ) -> None:

@@ -244,7 +244,7 @@ def test_missing_permission_to_remove_a_marker_is_reported(bucket: ServedBucket)
     hidden = HiddenObject("etcd/data", 1, "v1", modified_at=now, hidden_at=now, marker_ids=("m1",))
 
     with pytest.raises(StoreDenied) as raised:
-        bucket.open(denies_version_deletion).remove_delete_markers(hidden)
+        bucket.open(denies_version_deletion).undelete(hidden)
 
     assert raised.value.context["action"] == "s3:DeleteObjectVersion"
 
@@ -254,6 +254,6 @@ def test_new_object_that_replaced_a_null_marker_is_not_deleted(bucket: ServedBuc
     hidden = HiddenObject("etcd/index", 1, "v1", modified_at=now, hidden_at=now, marker_ids=("null",))
     bucket.objects[hidden.key] = (b"new", {})
 
-    bucket.open().remove_delete_markers(hidden)
+    bucket.open().undelete(hidden)
 
     assert hidden.key in bucket.objects

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand
 
 
 def delete_object_command(url: str) -> ShellCommand:
@@ -25,25 +25,14 @@ def delete_object_command(url: str) -> ShellCommand:
             return ShellCommand(f"aws s3 rm {shlex.quote(url)}")
 
 
-def manual_undelete_hint(folder_url: str) -> str | None:
-    """Return how to find deleted objects that etcd-dr cannot see, or None if the provider keeps no such objects."""
-    scheme, _, path = folder_url.partition("://")
-    match scheme:
+def describe_delete_permission(url: str) -> str:
+    """Return the provider's name for the permission to delete objects."""
+    match url.partition("://")[0]:
+        case "file":
+            return "write access to the directory"
         case "az":
-            container, _, prefix = path.partition("/")
-            commands = [
-                (
-                    f"az storage blob list --account-name ACCOUNT --container-name {shlex.quote(container)} "
-                    f"--prefix {shlex.quote(prefix)} --include dv --num-results '*'"
-                )
-            ]
+            return "the role Storage Blob Data Contributor, or the SAS permission d"
         case "gs":
-            pattern = shlex.quote(f"{folder_url}**")
-            commands = [f"gcloud storage ls --soft-deleted {pattern}", f"gcloud storage ls --all-versions {pattern}"]
+            return "storage.objects.delete"
         case _:
-            return None
-    return hint(
-        "If soft delete or versioning is enabled, deleted snapshots may still be recoverable. List the objects:",
-        *map(ShellCommand, commands),
-        "To restore them, see `etcd-dr docs undelete-snapshots`.",
-    )
+            return "s3:DeleteObject (with Object Lock, also s3:DeleteObjectVersion)"

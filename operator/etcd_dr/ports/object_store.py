@@ -57,13 +57,15 @@ class StoreGuarantees:
     """The capabilities of a store, as determined by probing it.
 
     `put_if_absent` means that if writers race to create a key, exactly one succeeds. `detail` is a human-readable
-    summary of the probe. `can_write` is false for read-only credentials.
+    summary of the probe. `can_write` is false for read-only credentials. `can_delete` is false if the probe showed
+    that deletions are denied. Otherwise, `check_deletable` decides.
     """
 
     put_if_absent: bool
     object_lock: bool
     detail: str
     can_write: bool = True
+    can_delete: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,28 +184,40 @@ class ObjectStore(Protocol):
 
 @runtime_checkable
 class BucketStore(Protocol):
-    """Additional operations for object stores that support versioning and lifecycle rules."""
+    """Additional operations for object stores that can keep deleted objects and have lifecycle rules.
+
+    If a store cannot determine a result, it raises StoreError with a hint. It never returns an empty result instead.
+    """
 
     def is_versioned(self) -> bool | None:
-        """Return whether versioning has ever been enabled, or None if the credentials do not permit the check."""
+        """Return whether the bucket has ever kept deleted objects, or None if only a listing can show that."""
 
     def list_versioned_folders(self, prefix: str) -> Iterator[str]:
-        """Yield the folder names directly under `prefix`, even if delete markers hide all objects in a folder."""
+        """Yield the folder names directly under `prefix`, even if all objects in a folder are hidden."""
 
     def list_hidden(self, prefix: str) -> Iterator[HiddenObject]:
-        """Yield the objects under `prefix` that are hidden by delete markers, in key order."""
+        """Yield the deleted objects under `prefix` that the store still keeps, in key order."""
 
     def get_hidden(self, hidden: HiddenObject, *, limit_bytes: int) -> bytes:
-        """Read an object hidden by a delete marker. Raises StoreError if it exceeds `limit_bytes`."""
+        """Read a hidden object. Raises StoreError if it is soft-deleted or exceeds `limit_bytes`."""
 
-    def remove_delete_markers(self, hidden: HiddenObject) -> None:
-        """Undelete an object by removing its delete markers. This operation is idempotent."""
+    def undelete(self, hidden: HiddenObject) -> None:
+        """Make a hidden object visible again, unless its key is in use. Its modification time may change."""
 
     def lifecycle_actions(self) -> tuple[LifecycleAction, ...]:
         """Return the bucket's enabled lifecycle actions that expire or archive objects.
 
-        An action is omitted if its tag filter does not match the objects that etcd-dr writes.
+        An action is omitted if it cannot match the objects that etcd-dr writes. If no permission would make the rules
+        readable, the StoreError has `is_unsupported` in its context.
         """
+
+
+@runtime_checkable
+class DeletionProbe(Protocol):
+    """A check for `config check`, which the adapter of every store type implements."""
+
+    def check_deletable(self, folder: str) -> None:
+        """Raise StoreDenied if the credentials cannot delete objects in `folder`. No stored object is affected."""
 
 
 class ReadableStore(Protocol):

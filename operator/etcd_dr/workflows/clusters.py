@@ -152,7 +152,7 @@ def find_clusters(store: ObjectStore, *, prefix: str) -> tuple[str, ...]:
 
 
 def _find_hidden_clusters(store: ObjectStore, *, prefix: str) -> tuple[str, ...]:
-    """Return the cluster names in a versioned bucket, including clusters that are hidden by delete markers.
+    """Return the cluster names in a versioned bucket, including clusters whose objects are all hidden.
 
     This function is used if the store appears to be empty.
     """

@@ -11,7 +11,7 @@ from typing import Any
 
 from azure.core.credentials import AzureNamedKeyCredential
 from azure.core.exceptions import AzureError, ResourceExistsError
-from azure.storage.blob import BlobServiceClient
+from azure.storage.blob import BlobServiceClient, generate_container_sas
 
 from etcd_dr.adapters.stores.azure.container import API_VERSION
 from real.peers.server import Server
@@ -68,6 +68,11 @@ class Azurite(Server):
         path = directory / "azure-account-key"
         path.write_text(f"{ACCOUNT_KEY}\n")
         return {"container": container, "account": ACCOUNT, "endpoint": self.endpoint, "account_key_file": str(path)}
+
+    def container_token(self, container: str, permission: str) -> str:
+        return generate_container_sas(
+            ACCOUNT, container, ACCOUNT_KEY, permission=permission, expiry="2099-01-01T00:00:00Z"
+        )
 
     def add_object(self, container: str, key: str, body: bytes, **options: Any) -> None:
         """Write a blob directly, as another program would."""

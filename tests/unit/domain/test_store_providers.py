@@ -2,7 +2,7 @@
 
 import pytest
 
-from etcd_dr.domain.store_providers import delete_object_command, manual_undelete_hint
+from etcd_dr.domain.store_providers import delete_object_command
 from etcd_dr.hints import hint
 
 
@@ -17,8 +17,3 @@ from etcd_dr.hints import hint
 )
 def test_delete_command_uses_the_tool_of_the_provider(url, command):
     assert hint("Run:", delete_object_command(url)).splitlines()[-1].strip() == command
-
-
-@pytest.mark.parametrize("url", ["s3://backups/v1/prod/", "file:///backups/v1/prod/"])
-def test_s3_and_directories_need_no_manual_undelete(url):
-    assert manual_undelete_hint(url) is None

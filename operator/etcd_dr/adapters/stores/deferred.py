@@ -6,8 +6,11 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from threading import Lock
 
+from etcd_dr.domain.retention.lifecycle import LifecycleAction
+from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.errors import EtcdDrError, StoreError, StoreMisconfigured
 from etcd_dr.ports.object_store import (
+    BucketStore,
     ObjectStore,
     OnOmitted,
     PresignedUrl,
@@ -77,9 +80,35 @@ class DeferredObjectStore:
     def abort_unfinished(self, upload: UnfinishedUpload) -> None:
         self._open().abort_unfinished(upload)
 
+    def is_versioned(self) -> bool | None:
+        store = self._open()
+        return store.is_versioned() if isinstance(store, BucketStore) else False
+
+    def list_versioned_folders(self, prefix: str) -> Iterator[str]:
+        return self._open_bucket().list_versioned_folders(prefix)
+
+    def list_hidden(self, prefix: str) -> Iterator[HiddenObject]:
+        return self._open_bucket().list_hidden(prefix)
+
+    def get_hidden(self, hidden: HiddenObject, *, limit_bytes: int) -> bytes:
+        return self._open_bucket().get_hidden(hidden, limit_bytes=limit_bytes)
+
+    def undelete(self, hidden: HiddenObject) -> None:
+        self._open_bucket().undelete(hidden)
+
+    def lifecycle_actions(self) -> tuple[LifecycleAction, ...]:
+        store = self._open()
+        return store.lifecycle_actions() if isinstance(store, BucketStore) else ()
+
     def close(self) -> None:
         if self._store is not None:
             self._store.close()
+
+    def _open_bucket(self) -> BucketStore:
+        store = self._open()
+        if not isinstance(store, BucketStore):
+            raise TypeError("only buckets have hidden objects")
+        return store
 
     def _open(self) -> ObjectStore:
         with self._lock:

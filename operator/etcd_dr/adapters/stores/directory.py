@@ -27,6 +27,7 @@ from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_folder, validate_key, validate_prefix
+from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME
 from etcd_dr.domain.layout import format_compact_time, parse_compact_time
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
@@ -358,6 +359,18 @@ class DirectoryObjectStore(FileTree):
                 self.create_with_parents(path, lambda folder, name: os.open(name, _CREATE_FLAGS, 0o600, dir_fd=folder))
             )
             self.remove(path)
+
+    def check_deletable(self, folder: str) -> None:
+        parents = validate_folder(folder, store=self.url()).split("/")[:-1]
+        # A folder that does not exist yet will belong to this user.
+        with (
+            self.translate_errors(folder),
+            contextlib.suppress(FileNotFoundError),
+            self.open_directory(parents) as parent,
+        ):
+            with contextlib.suppress(FileExistsError):
+                os.close(os.open(DELETE_CHECK_NAME, _CREATE_FLAGS, 0o600, dir_fd=parent))
+            os.unlink(DELETE_CHECK_NAME, dir_fd=parent)
 
     def begin_upload(self, key: str) -> DirectoryUpload:
         validate_key(key, store=self.url())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from etcd_dr.errors import ObjectExists, StoreError
+from etcd_dr.hints import ShellCommand, hint
 
 
 def object_exists_error(url: str) -> ObjectExists:
@@ -27,4 +28,12 @@ def object_replaced_error(url: str) -> StoreError:
         "the object was replaced during the download",
         subject=url,
         next_step="Try again, and check whether another client is writing to this bucket.",
+    )
+
+
+def soft_deleted_error(url: str) -> StoreError:
+    return StoreError(
+        "the object is soft-deleted and cannot be read",
+        subject=url,
+        next_step=hint("Restore the deleted objects:", ShellCommand("etcd-dr snapshot undelete")),
     )

@@ -1,13 +1,15 @@
-"""Tests whether a store enforces create-only writes."""
+"""Tests whether a store enforces create-only writes and allows deletions."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 
 from etcd_dr.errors import ObjectExists, ObjectLocked, StoreDenied, StoreError
 from etcd_dr.ports.context import TokenSource
 from etcd_dr.ports.object_store import StoreGuarantees
+
+DELETE_CHECK_NAME = ".etcd-dr-delete-check"
+"""The name that `check_deletable` deletes. It is not a valid key, so it never refers to stored data."""
 
 
 def probe_key(prefix: str, tokens: TokenSource) -> str:
@@ -16,12 +18,17 @@ def probe_key(prefix: str, tokens: TokenSource) -> str:
 
 
 def probe_guarantees(
-    key: str, *, create: Callable[[str], object], delete: Callable[[str], object], object_lock: bool, lock_detail: str
+    key: str,
+    *,
+    create: Callable[[str], object],
+    delete: Callable[[str], object],
+    describe_locking: Callable[[], tuple[bool, str]],
 ) -> StoreGuarantees:
     """Create the object `key` twice, delete it, and return the store's capabilities.
 
     `create` must send a create-only write. A denied write is reported as read-only access, so the caller must first
-    check that the credentials are valid.
+    check that the credentials are valid. `describe_locking` returns whether new objects are locked, and the reason. It
+    is called before the object is deleted.
     """
     try:
         create(key)
@@ -31,6 +38,7 @@ def probe_guarantees(
         is_enforced = True
     except StoreDenied:
         detail = "conditional writes were not tested because these credentials are not allowed to write the test object"
+        object_lock, lock_detail = describe_locking()
         return StoreGuarantees(
             put_if_absent=False, object_lock=object_lock, detail=f"{detail}; {lock_detail}", can_write=False
         )
@@ -38,9 +46,15 @@ def probe_guarantees(
         detail = "conditional writes are supported (a second write to the same key was rejected)"
     else:
         detail = "the store ignores conditional writes, so concurrent writers can overwrite each other's objects"
-    with suppress(StoreError):
+    object_lock, lock_detail = describe_locking()
+    can_delete = True
+    try:
         delete(key)
-    return StoreGuarantees(put_if_absent=is_enforced, object_lock=object_lock, detail=f"{detail}; {lock_detail}")
+    except StoreError as error:
+        can_delete = not isinstance(error, StoreDenied)
+    return StoreGuarantees(
+        put_if_absent=is_enforced, object_lock=object_lock, detail=f"{detail}; {lock_detail}", can_delete=can_delete
+    )
 
 
 def _is_rejected(create: Callable[[str], object], existing_key: str) -> bool:

@@ -1,4 +1,4 @@
-"""The `snapshot list` warning about snapshots that are hidden by delete markers."""
+"""The `snapshot list` warning about hidden snapshots."""
 
 from __future__ import annotations
 

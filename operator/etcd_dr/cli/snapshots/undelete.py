@@ -1,4 +1,4 @@
-"""The `etcd-dr snapshot undelete` command, which restores snapshots that are hidden by delete markers.
+"""The `etcd-dr snapshot undelete` command, which restores hidden snapshots.
 
 The command only adds restore points, so it does not prompt for confirmation.
 """
@@ -39,7 +39,7 @@ def undelete_snapshots(invocation: Invocation, options: SnapshotUndeleteCommand)
         if plan is None:
             yield f"nothing to restore: {url} keeps no object versions"
         elif not plan.objects:
-            yield f"nothing to restore: no snapshot in {url} is hidden by a delete marker"
+            yield f"nothing to restore: no snapshot in {url} is hidden"
         else:
             yield from _plan_page(invocation, plan, now=now, dry_run=options.dry_run)
 
@@ -58,7 +58,11 @@ def undelete_snapshots(invocation: Invocation, options: SnapshotUndeleteCommand)
 def _plan_page(invocation: Invocation, plan: UndeletePlan, *, now: datetime, dry_run: bool) -> Page:
     if plan.snapshots:
         rows = (
-            (snapshot.snapshot_id, format_table_age(snapshot.taken_at, now=now), format_timestamp(snapshot.hidden_at))
+            (
+                snapshot.snapshot_id,
+                format_table_age(snapshot.taken_at, now=now),
+                format_timestamp(snapshot.hidden_at) if snapshot.has_exact_time else "unknown",
+            )
             for snapshot in reversed(plan.snapshots)
         )
         yield table(("ID", "AGE", "DELETED AT"), rows, right=("AGE",))

@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from datetime import timedelta
 from pathlib import Path
-from typing import ClassVar, Self
+from typing import ClassVar, Literal, Self
 from urllib.parse import unquote, urlsplit
 
 from pydantic import Field, field_validator, model_validator
 
-from etcd_dr.config.durations import PositiveDuration
+from etcd_dr.config.durations import Duration, PositiveDuration
 from etcd_dr.config.fields import STRAY_CHARACTERS, FilePath
-from etcd_dr.config.stores.bucket import BucketSection, validate_endpoint
+from etcd_dr.config.stores.bucket import BucketSection, validate_endpoint, validate_object_lock
 
 PUBLIC_CLOUD_SUFFIX = "core.windows.net"
 ACCOUNT_NAME = re.compile(r"[a-z0-9]{3,24}")
@@ -58,6 +58,13 @@ class AzureSection(BucketSection):
     """File that contains only a SAS token. Reloaded when it changes."""
     connection_string_file: FilePath | None = None
     """File that contains only a connection string. Reloaded when it changes."""
+    object_lock_mode: Literal["GOVERNANCE", "COMPLIANCE"] | None = None
+    """Set an unlocked (GOVERNANCE) or locked (COMPLIANCE) immutability policy on every blob. The container must
+    support version-level immutability."""
+    object_lock_for: Duration | None = None
+    """Retention period for `object_lock_mode`, in whole days."""
+    object_lock_legal_hold: bool = False
+    """Place a legal hold on every blob, which prevents deletion until the hold is removed."""
     block_size_bytes: int = Field(default=4 * _MIB, ge=64 * 1024, le=64 * _MIB)
     """Amount of data that one request uploads or downloads. A blob has at most 50,000 blocks."""
     transfer_threads: int = Field(default=4, ge=1, le=16)
@@ -119,6 +126,7 @@ class AzureSection(BucketSection):
 
     @model_validator(mode="after")
     def _check(self) -> Self:
+        validate_object_lock(self.object_lock_mode, self.object_lock_for)
         if len(self.credential_paths) > 1:
             raise ValueError("specify only one of account_key_file, sas_token_file and connection_string_file")
         match = _AZURE_HOST.fullmatch(urlsplit(self.endpoint or "").hostname or "")

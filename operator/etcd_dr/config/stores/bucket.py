@@ -22,7 +22,10 @@ from etcd_dr.domain.text import singular_or_plural
 
 
 class BucketSection(StoreTypeSection):
-    """Base class for the settings of a bucket or container. Subclasses must have a `call_timeout` field."""
+    """Base class for the settings of a bucket or container.
+
+    Subclasses must have the fields `call_timeout`, `object_lock_mode`, `object_lock_for` and `object_lock_legal_hold`.
+    """
 
     kind: ClassVar[str]
     """The name of the field in `StoreSection`."""
@@ -39,6 +42,11 @@ class BucketSection(StoreTypeSection):
     def credential_paths(self) -> tuple[Path, ...]:
         """The configured credential files. If there are none, the SDK's default credential chain is used."""
         raise NotImplementedError
+
+    @property
+    def locks_objects(self) -> bool:
+        settings = dict(self)
+        return bool(settings["object_lock_mode"] or settings["object_lock_legal_hold"])
 
     @classmethod
     def url_settings(cls) -> tuple[str, ...]:
@@ -99,3 +107,10 @@ def validate_endpoint(text: str | None) -> str | None:
     if corrected := suggest_ipv6_brackets(text):
         raise ValueError(f"an IPv6 address must be enclosed in brackets: {corrected}")
     return text
+
+
+def validate_object_lock(mode: str | None, period: timedelta | None) -> None:
+    if (mode is None) != (period is None):
+        raise ValueError("object_lock_mode and object_lock_for must be specified together")
+    if period is not None and (not period or period % timedelta(days=1)):
+        raise ValueError("object_lock_for must be a whole number of days, such as 30d")

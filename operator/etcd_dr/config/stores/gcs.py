@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from datetime import timedelta
 from pathlib import Path
-from typing import ClassVar
+from typing import ClassVar, Literal, Self
 
-from pydantic import Field, field_validator
+from pydantic import Field, field_validator, model_validator
 
-from etcd_dr.config.durations import PositiveDuration
+from etcd_dr.config.durations import Duration, PositiveDuration
 from etcd_dr.config.fields import STRAY_CHARACTERS, CorrectableValue, FilePath
-from etcd_dr.config.stores.bucket import BucketSection, validate_endpoint
+from etcd_dr.config.stores.bucket import BucketSection, validate_endpoint, validate_object_lock
 
 _MIB = 1 << 20
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9._-]{1,220}[a-z0-9]")
@@ -38,6 +38,13 @@ class GcsSection(BucketSection):
     """CA bundle to trust in addition to the system's CAs, for a private endpoint or a proxy."""
     credentials_file: FilePath | None = None
     """Service account key or Workload Identity Federation configuration, in JSON format. Reloaded when it changes."""
+    object_lock_mode: Literal["GOVERNANCE", "COMPLIANCE"] | None = None
+    """Set an unlocked (GOVERNANCE) or locked (COMPLIANCE) retention on every object. The bucket must have object
+    retention and Object Versioning enabled."""
+    object_lock_for: Duration | None = None
+    """Retention period for `object_lock_mode`, in whole days."""
+    object_lock_legal_hold: bool = False
+    """Place a temporary hold on every object, which prevents deletion until the hold is removed."""
     part_size_bytes: int = Field(default=16 * _MIB, ge=_MIB // 4, le=1 << 30, multiple_of=_MIB // 4)
     """Size of each request of an upload, as a multiple of 256 KiB. An upload keeps up to three parts in memory."""
     connect_timeout: PositiveDuration = timedelta(seconds=5)
@@ -80,6 +87,11 @@ class GcsSection(BucketSection):
     def _check_endpoint(cls, text: str | None) -> str | None:
         # The Go SDK expects the API's path in the endpoint, but the Python SDK appends it.
         return validate_endpoint(text and text.rstrip("/").removesuffix("/storage/v1"))
+
+    @model_validator(mode="after")
+    def _check(self) -> Self:
+        validate_object_lock(self.object_lock_mode, self.object_lock_for)
+        return self
 
     @property
     def credential_paths(self) -> tuple[Path, ...]:

@@ -12,7 +12,7 @@ from pydantic import Field, field_validator, model_validator
 
 from etcd_dr.config.durations import Duration, PositiveDuration
 from etcd_dr.config.fields import STRAY_CHARACTERS, CorrectableValue, FilePath, Text
-from etcd_dr.config.stores.bucket import BucketSection, validate_endpoint
+from etcd_dr.config.stores.bucket import BucketSection, validate_endpoint, validate_object_lock
 
 _MIB = 1 << 20
 _AWS_HOST = re.compile(r"s3(?:[.-](?P<region>[a-z0-9-]+))?\.amazonaws\.com")
@@ -137,10 +137,7 @@ class S3Section(BucketSection):
 
     @model_validator(mode="after")
     def _check(self) -> Self:
-        if (self.object_lock_mode is None) != (self.object_lock_for is None):
-            raise ValueError("object_lock_mode and object_lock_for must be specified together")
-        if self.object_lock_for is not None and (not self.object_lock_for or self.object_lock_for % timedelta(days=1)):
-            raise ValueError("object_lock_for must be a whole number of days, such as 30d")
+        validate_object_lock(self.object_lock_mode, self.object_lock_for)
         if (self.access_key_file is None) != (self.secret_key_file is None):
             raise ValueError("access_key_file and secret_key_file must be specified together")
         if self.session_token_file is not None and self.access_key_file is None:
@@ -156,10 +153,6 @@ class S3Section(BucketSection):
     @property
     def uses_path_style(self) -> bool:
         return self.endpoint is not None if self.path_style is None else self.path_style
-
-    @property
-    def locks_objects(self) -> bool:
-        return self.object_lock_mode is not None or self.object_lock_legal_hold
 
     @property
     def credential_paths(self) -> tuple[Path, ...]:

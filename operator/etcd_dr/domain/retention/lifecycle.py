@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from math import ceil
 
-from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.layout import DATA_NAME, MANIFEST_NAME, ClusterLayout
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.text import escape_unprintable, format_count, format_size
 
@@ -34,10 +34,12 @@ class LifecycleAction:
     """The target storage class of a transition, or None for an expiration."""
     larger_than_bytes: int | None = None
     smaller_than_bytes: int | None = None
+    suffix: str = ""
+    created_before: datetime | None = None
 
     @property
-    def has_size_filter(self) -> bool:
-        return self.larger_than_bytes is not None or self.smaller_than_bytes is not None
+    def has_object_filter(self) -> bool:
+        return any((self.larger_than_bytes, self.smaller_than_bytes, self.suffix, self.created_before))
 
     def matches_folder(self, folder: str) -> bool:
         """Return whether the lifecycle rule's prefix could match an object in `folder`.
@@ -48,7 +50,14 @@ class LifecycleAction:
             return True
         return self.prefix.startswith(folder) and self.prefix[len(folder)].isdigit()
 
-    def matches_size(self, size_bytes: int) -> bool:
+    def matches_new_objects(self, now: datetime) -> bool:
+        """Return whether the object filters could match a snapshot of unknown size that is saved now."""
+        has_suffix = any(f"/{name}".endswith(self.suffix) for name in (DATA_NAME, MANIFEST_NAME))
+        return has_suffix and (self.created_before is None or now < self.created_before)
+
+    def matches_object(self, key: str, size_bytes: int, created_at: datetime) -> bool:
+        if not key.endswith(self.suffix) or (self.created_before is not None and created_at >= self.created_before):
+            return False
         if self.larger_than_bytes is not None and size_bytes <= self.larger_than_bytes:
             return False
         return self.smaller_than_bytes is None or size_bytes < self.smaller_than_bytes
@@ -72,6 +81,8 @@ class LifecycleProblem:
     summary: str
     next_step: str
     rule_id: str | None = None
+    is_fixable: bool = True
+    """False if the provider does not let etcd-dr read the rules, whatever its permissions."""
 
 
 def retained_snapshots(
@@ -126,7 +137,7 @@ def _max_ages(policy: RetentionPolicy, interval: timedelta | None) -> Iterator[t
 def conflicting_actions(actions: Iterable[LifecycleAction], retained: RetainedObjects) -> list[LifecycleAction]:
     """Return the lifecycle actions that would delete or archive objects before their retention period ends.
 
-    This function ignores the actions' object size filters.
+    This function ignores the actions' object filters.
     """
     return [
         action
@@ -137,14 +148,6 @@ def conflicting_actions(actions: Iterable[LifecycleAction], retained: RetainedOb
 
 def _is_too_early(action: LifecycleAction, max_age: timedelta | None) -> bool:
     return action.after_days is None or max_age is None or action.after_days < max_age / _DAY
-
-
-def matches_any_size(action: LifecycleAction, sizes_bytes: Collection[int]) -> bool:
-    """Return whether the lifecycle action's size filter matches any of the given object sizes.
-
-    Returns True if no objects are stored yet, because future objects may match.
-    """
-    return not sizes_bytes or any(map(action.matches_size, sizes_bytes))
 
 
 def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> LifecycleProblem:
@@ -177,6 +180,10 @@ def _format_filter(action: LifecycleAction, folder: str) -> str:
         conditions.append(f"larger than {format_size(action.larger_than_bytes)}")
     if action.smaller_than_bytes is not None:
         conditions.append(f"smaller than {format_size(action.smaller_than_bytes)}")
+    if action.suffix:
+        conditions.append(f"with the suffix {escape_unprintable(action.suffix)}")
+    if action.created_before is not None:
+        conditions.append(f"created before {action.created_before:%Y-%m-%d}")
     return f" (objects {' and '.join(conditions)})" if conditions else ""
 
 

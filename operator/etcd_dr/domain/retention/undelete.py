@@ -1,9 +1,9 @@
 """Selects the deleted objects for `snapshot undelete` to restore.
 
-In a versioned bucket without Object Lock, etcd-dr's own deletions also leave delete markers, and must not be undone.
+With versioning or soft delete, etcd-dr's own deletions also leave hidden objects, and must not be undone.
 This applies to removed snapshots, discarded uploads, removed pins, pruned change log segments, schedule slot claims,
 backlog records and released recovery locks. Snapshots are identified by their removal records, and the rest by name
-and deletion time.
+and deletion time. If that time is unknown, every object that could protect or restore data is selected.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import timedelta
 
 from etcd_dr.domain.changes.change_log import Segment, SegmentName
 from etcd_dr.domain.changes.retention import redundant_segments
 from etcd_dr.domain.layout import AWAITED_PREFIX, MANIFEST_NAME, PIN_NAME, ClusterLayout, SnapshotId
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.hidden import HiddenObject, HiddenSnapshot
+from etcd_dr.domain.snapshots.hidden import HiddenObject, HiddenSnapshot, first_deletion_time
 
 _FOLDER_DELETION_TIME = timedelta(minutes=1)
 """The longest time that deleting all objects in one snapshot folder is expected to take."""
@@ -84,21 +84,22 @@ def _snapshot_objects(
         pin = folder.pop(PIN_NAME, None)
         yield from folder.values()
         if pin is not None and folder:
-            deleted_at = min(hidden.hidden_at for hidden in folder.values())
-            if pin.hidden_at >= deleted_at - _FOLDER_DELETION_TIME:
+            deleted_at = first_deletion_time(folder.values())
+            if deleted_at is None or pin.hidden_at is None or pin.hidden_at >= deleted_at - _FOLDER_DELETION_TIME:
                 yield pin
 
 
 def _records(
     layout: ClusterLayout, hidden_objects: Iterable[HiddenObject], snapshot_ids: set[str]
 ) -> Iterator[HiddenObject]:
-    cluster_records = {layout.marker, layout.newest, layout.index, layout.maintenance}
+    cluster_records = {layout.newest, layout.index, layout.maintenance}
+    prefixes = (layout.undo, layout.marker.removesuffix(".json"))  # The marker has extensions.
     for hidden in hidden_objects:
         key = hidden.key
         is_recovery_record = key.startswith(layout.recoveries) and "/" in key.removeprefix(layout.recoveries)
         removed_id = key.removeprefix(layout.removed).removesuffix(".json")
         is_removal_record = key.startswith(layout.removed) and removed_id not in snapshot_ids
-        if key in cluster_records or is_recovery_record or is_removal_record or key.startswith(layout.undo):
+        if key in cluster_records or is_recovery_record or is_removal_record or key.startswith(prefixes):
             yield hidden
 
 
@@ -108,26 +109,36 @@ def _segments(
     """Yield the deleted change log segments that should be restored.
 
     Skips segments that duplicate a segment in `listed`, or that were deleted more than `_CLUSTER_DELETION_TIME` before
-    the first unexpected deletion.
+    the first unexpected deletion. Without deletion times, skips all duplicates and the segments that precede every
+    snapshot.
     """
     hidden_segments = dict(_parse_segments(layout, hidden_objects))
     merged_into = dict(redundant_segments([*listed, *hidden_segments]))
     unique = {segment: hidden for segment, hidden in hidden_segments.items() if segment not in merged_into}
-    deletion_times = [snapshot.hidden_at for snapshot in catalog.hidden]
-    deletion_times += _unexplained_deletions(unique, listed, catalog)
-    if not deletion_times:
+    unexpected: list[HiddenObject | HiddenSnapshot] = [
+        *catalog.hidden,
+        *_unexplained_deletions(unique, listed, catalog),
+    ]
+    if not unexpected:
         return
-    started_at = min(deletion_times) - _CLUSTER_DELETION_TIME
+    started_at = first_deletion_time(unexpected)
+    snapshot_times = [snapshot.taken_at for snapshot in catalog.hidden]
+    snapshot_times += [snapshot.taken_at for snapshot in catalog.all_snapshots]
+    oldest_at = min(snapshot_times, default=None)
     for segment, hidden in hidden_segments.items():
-        is_redundant = segment in merged_into and merged_into[segment] not in hidden_segments
-        if hidden.hidden_at >= started_at and not is_redundant:
+        if started_at is None or hidden.hidden_at is None:
+            is_needed = segment in unique and (oldest_at is None or segment.name.until >= oldest_at)
+        else:
+            is_redundant = segment in merged_into and merged_into[segment] not in hidden_segments
+            is_needed = hidden.hidden_at >= started_at - _CLUSTER_DELETION_TIME and not is_redundant
+        if is_needed:
             yield hidden
 
 
 def _unexplained_deletions(
     hidden_segments: dict[Segment, HiddenObject], listed: Sequence[Segment], catalog: Catalog
-) -> Iterator[datetime]:
-    """Yield the times of change log deletions that the retention policy does not explain.
+) -> Iterator[HiddenObject]:
+    """Yield the segments whose deletion the retention policy does not explain.
 
     The policy always deletes a recording's oldest segments first, and never deletes changes made after the newest
     verified snapshot.
@@ -142,7 +153,7 @@ def _unexplained_deletions(
     for segment, hidden in hidden_segments.items():
         leaves_gap = segment.name > oldest_listed.get(segment.recording_id, segment.name)
         if leaves_gap or (newest_at is not None and segment.name.until > newest_at):
-            yield hidden.hidden_at
+            yield hidden
 
 
 def _parse_segments(

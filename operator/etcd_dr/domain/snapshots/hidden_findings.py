@@ -1,4 +1,4 @@
-"""Findings about snapshots hidden by delete markers, shared by all commands."""
+"""Findings about hidden snapshots, shared by all commands."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from collections.abc import Sequence
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.evaluation import BackupEvaluation
-from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
+from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot, first_deletion_time
 from etcd_dr.domain.text import format_count, format_timestamp, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 
 def evaluate_hidden(catalog: Catalog) -> BackupEvaluation | None:
-    """Return a finding if snapshots are hidden by delete markers, or if that check failed."""
+    """Return a finding if snapshots are hidden, or if that check failed."""
     if catalog.hidden_check_failure is not None and not (catalog.stores and catalog.hidden):
         return evaluate_check_failure(catalog.hidden_check_failure)
     if not catalog.hidden:
@@ -53,20 +53,18 @@ def hidden_warnings(catalog: Catalog | None, *, is_critical: bool) -> tuple[str,
 
 
 def _summarize(hidden: Sequence[HiddenSnapshot]) -> str:
-    since = format_timestamp(min(snapshot.hidden_at for snapshot in hidden))
+    deleted_at = first_deletion_time(hidden)
+    when = "an unknown time" if deleted_at is None else format_timestamp(deleted_at)
     newest_id = hidden[-1].snapshot_id
     if len(hidden) == 1:
-        return f"snapshot {newest_id} is hidden by delete markers (deleted at {since})"
-    return (
-        f"{format_count(len(hidden), 'snapshot')} are hidden by delete markers (first deleted at {since}, newest: "
-        f"{newest_id})"
-    )
+        return f"snapshot {newest_id} is hidden (deleted at {when})"
+    return f"{format_count(len(hidden), 'snapshot')} are hidden (first deleted at {when}, newest: {newest_id})"
 
 
 def evaluate_check_failure(failure: HiddenCheckFailure) -> BackupEvaluation:
     return BackupEvaluation(
         Severity.WARNING if failure.is_versioned else Severity.INFO,
-        f"cannot check whether delete markers hide snapshots: {failure.reason}",
+        f"cannot check for hidden snapshots: {failure.reason}",
         failure.next_step,
         code="store.versions_unknown",
     )

@@ -267,7 +267,7 @@ def _no_match_error(catalog: Catalog, text: str) -> EtcdDrError:
             return unreadable_error(catalog, entry)
     for hidden in catalog.hidden:
         if hidden.snapshot_id.lower().startswith(text) or hidden.snapshot_id.rpartition("-")[2].startswith(text):
-            return _not_found(catalog, f"snapshot {hidden.snapshot_id} is hidden by delete markers")
+            return _not_found(catalog, f"snapshot {hidden.snapshot_id} is hidden because it was deleted")
     for uncommitted in catalog.uncommitted:
         if uncommitted.name.lower().startswith(text):
             return _not_found(
@@ -351,7 +351,9 @@ def _latest(catalog: Catalog, *, verified: bool) -> SnapshotSelection:
     if selected is not None:
         return SnapshotSelection(selected, note=describe_skipped(catalog, after=selected))
     if not verified or catalog.newest is None:
-        problem = "all snapshots are hidden by delete markers" if catalog.hidden else "no complete snapshot was found"
+        problem = (
+            "all snapshots are hidden because they were deleted" if catalog.hidden else "no complete snapshot was found"
+        )
         raise _not_found(catalog, problem)
 
     if len(catalog.snapshots) == 1:
@@ -394,9 +396,7 @@ def describe_skipped(catalog: Catalog, *, after: Snapshot, until: datetime | Non
     ]
     if hidden:
         notes.append(
-            hint(
-                f"delete markers hide {format_count(len(hidden), 'newer snapshot')} (newest: {hidden[-1]}).", _UNDELETE
-            )
+            hint(f"deletions hide {format_count(len(hidden), 'newer snapshot')} (newest: {hidden[-1]}).", _UNDELETE)
         )
     lost_ids = catalog.lost_ids.difference(hidden)
     missing = sorted(

@@ -1,4 +1,4 @@
-"""Finds snapshots that are hidden by delete markers in a versioned bucket.
+"""Finds deleted snapshots that a bucket still keeps because of versioning or soft delete.
 
 Snapshot folders and removal records are listed first (one request per 1,000 entries). Any incomplete folders that
 etcd-dr did not delete are then examined.
@@ -13,7 +13,7 @@ from dataclasses import replace
 from etcd_dr.domain.layout import COMPANIONS_NAME, DATA_NAME, MANIFEST_NAME, SnapshotId
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog, RemovedSnapshot
-from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenObject, HiddenSnapshot
+from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenObject, HiddenSnapshot, first_deletion_time
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES
 from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.ports.object_store import BucketStore
@@ -28,7 +28,7 @@ A page has 1,000 versions, and a deleted snapshot has about five objects and fiv
 
 
 def with_hidden_snapshots(archive: Archive, catalog: Catalog, folders: Sequence[SnapshotFolder]) -> Catalog:
-    """Return a copy of the catalog that also lists the snapshots that are hidden by delete markers.
+    """Return a copy of the catalog that also lists the hidden snapshots.
 
     `folders` contains the snapshot folders from which the catalog was built. Store errors are recorded in the catalog
     instead of being raised, because the visible snapshots are still usable.
@@ -58,7 +58,7 @@ def check_version_listing(archive: Archive) -> HiddenCheckFailure | None:
 
 
 def has_hidden_manifest(archive: Archive, snapshot_id: SnapshotId) -> bool:
-    """Return whether a snapshot's manifest is hidden by a delete marker.
+    """Return whether a snapshot's manifest is hidden.
 
     Such a snapshot can be mistaken for an interrupted upload. Returns False if permission to list object versions is
     denied. Raises StoreError for other failures.
@@ -112,18 +112,22 @@ def _complete_folders(catalog: Catalog, folders: Iterable[SnapshotFolder]) -> se
 def _hidden_snapshot(
     name: str, hidden: Mapping[str, HiddenObject], listed: SnapshotFolder | None
 ) -> HiddenSnapshot | None:
-    """Return the hidden snapshot, or None if removing the delete markers would not restore a complete snapshot."""
+    """Return the hidden snapshot, or None if undeleting its objects would not restore a complete snapshot."""
     for required in (MANIFEST_NAME, DATA_NAME):
         if required not in hidden and (listed is None or listed.find(required) is None):
             return None
-    times = [hidden[part].hidden_at for part in (MANIFEST_NAME, DATA_NAME, COMPANIONS_NAME) if part in hidden]
-    return HiddenSnapshot(name, SnapshotId.parse(name).taken_at, min(times)) if times else None
+    parts = [hidden[part] for part in (MANIFEST_NAME, DATA_NAME, COMPANIONS_NAME) if part in hidden]
+    if not parts:
+        return None
+    deleted_at = first_deletion_time(parts)
+    hidden_at = deleted_at or min(part.modified_at for part in parts)
+    return HiddenSnapshot(name, SnapshotId.parse(name).taken_at, hidden_at, has_exact_time=deleted_at is not None)
 
 
 def _removed_by_etcd_dr(archive: Archive, bucket: BucketStore, catalog: Catalog, names: set[str]) -> set[str]:
     """Return the snapshot IDs in `names` that have a removal record.
 
-    Records hidden by delete markers are included. If trusted signers are configured, signatures are verified so that a
+    Hidden records are included. If trusted signers are configured, signatures are verified so that a
     forged record cannot conceal the loss of a snapshot. To reduce requests, this is done only for snapshots that are in
     `catalog.vanished` or are newer than `catalog.newest`.
     """
@@ -163,10 +167,4 @@ def _removed_by_etcd_dr(archive: Archive, bucket: BucketStore, catalog: Catalog,
 
 
 def _describe_failure(error: StoreError, *, is_versioned: bool | None) -> HiddenCheckFailure:
-    permission = error.context.get("action")
-    if not isinstance(error, StoreDenied) or not permission:
-        return HiddenCheckFailure(error.code, error.message, error.next_step, is_versioned)
-    next_step = f"Grant {permission} on the bucket."
-    if is_versioned is None:
-        next_step = f"Grant s3:GetBucketVersioning and {permission} on the bucket."
-    return HiddenCheckFailure(error.code, f"access denied ({permission})", next_step, is_versioned)
+    return HiddenCheckFailure(error.code, error.message, error.next_step, is_versioned)

@@ -13,13 +13,12 @@ from etcd_dr.domain.retention.lifecycle import (
     RetainedObjects,
     conflicting_actions,
     describe_conflict,
-    matches_any_size,
     retained_changes,
     retained_snapshots,
 )
 from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.errors import StoreDenied, StoreError
-from etcd_dr.ports.object_store import BucketStore
+from etcd_dr.errors import StoreError
+from etcd_dr.ports.object_store import BucketStore, ObjectStore
 from etcd_dr.workflows.archive import Archive
 
 
@@ -34,8 +33,8 @@ def check_lifecycle(
     """Return the conflicts between the bucket's lifecycle rules and a cluster's retention settings.
 
     If the rules cannot be checked, the result contains an entry that explains why. `interval` is the longest time
-    between two scheduled snapshots. The check normally takes one request. If a conflicting rule filters by object size,
-    the objects are also listed.
+    between two scheduled snapshots. The check normally takes one request. If a conflicting rule filters by size, suffix
+    or creation date, the objects are also listed.
     """
     if not isinstance(archive.store, BucketStore):
         return ()
@@ -53,23 +52,31 @@ def check_lifecycle(
     return tuple(first_per_rule.values())
 
 
+def check_lifecycle_access(store: ObjectStore) -> LifecycleProblem | None:
+    """Return the reason why the store's lifecycle rules cannot be read, if any."""
+    try:
+        if isinstance(store, BucketStore):
+            store.lifecycle_actions()
+    except StoreError as error:
+        return _describe_failure(error)
+    return None
+
+
 def _find_conflicts(
     archive: Archive, actions: Sequence[LifecycleAction], retained: RetainedObjects
 ) -> Iterator[LifecycleProblem]:
     conflicts = conflicting_actions(actions, retained)
-    sizes_bytes: set[int] = set()
-    if any(action.has_size_filter for action in conflicts):
-        sizes_bytes = {entry.size_bytes for entry in archive.store.list(retained.folder)}
+    needs_listing = any(action.has_object_filter for action in conflicts)
+    entries = list(archive.store.list(retained.folder)) if needs_listing else []
     for action in conflicts:
-        if matches_any_size(action, sizes_bytes):
+        if entries:
+            matches = any(action.matches_object(entry.key, entry.size_bytes, entry.modified_at) for entry in entries)
+        else:
+            matches = action.matches_new_objects(archive.context.clock.now())
+        if matches:
             yield describe_conflict(action, retained)
 
 
 def _describe_failure(error: StoreError) -> LifecycleProblem:
-    reason = error.message
-    next_step = error.next_step
-    if isinstance(error, StoreDenied) and (permission := error.context.get("action")):
-        reason = f"access denied ({permission})"
-        next_step = f"Grant {permission} on the bucket."
-    summary = f"cannot check whether a lifecycle rule of the bucket deletes snapshots: {reason}"
-    return LifecycleProblem(UNKNOWN, summary, next_step)
+    summary = f"cannot check whether a lifecycle rule of the bucket deletes snapshots: {error.message}"
+    return LifecycleProblem(UNKNOWN, summary, error.next_step, is_fixable=not error.context.get("is_unsupported"))

@@ -1,14 +1,15 @@
-"""Restores hidden snapshots by removing delete markers. No object version is changed or deleted."""
+"""Restores hidden snapshots. No object version is changed or deleted."""
 
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from posixpath import dirname
 
 from etcd_dr.domain.retention.undelete import UndeletePlan, plan_undelete
 from etcd_dr.domain.snapshots.hidden import HiddenObject
-from etcd_dr.domain.store_providers import manual_undelete_hint
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
+from etcd_dr.hints import hint
 from etcd_dr.ports.object_store import BucketStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import list_changes
@@ -25,10 +26,6 @@ def prepare_undelete(archive: Archive) -> UndeletePlan | None:
     """
     bucket = archive.store
     url = bucket.url(archive.layout.root)
-    if next_step := manual_undelete_hint(url):
-        raise StoreError(
-            "cannot check for deleted snapshots: this command supports only S3 stores", subject=url, next_step=next_step
-        )
     if not isinstance(bucket, BucketStore) or bucket.is_versioned() is False:
         return None
     catalog = read_catalog(archive)
@@ -43,23 +40,37 @@ def prepare_undelete(archive: Archive) -> UndeletePlan | None:
 
 
 def undelete(archive: Archive, plan: UndeletePlan) -> None:
-    """Remove the planned delete markers. To resume after a failure, create a new plan."""
+    """Undelete the planned objects. To resume after a failure, create a new plan.
+
+    If a single object cannot be restored, for example because it is archived, its snapshot's manifest stays hidden. The
+    error is raised after the other snapshots are restored.
+    """
     bucket = archive.store
     if not isinstance(bucket, BucketStore):
-        raise TypeError("delete markers exist only in buckets")
+        raise TypeError("only buckets have hidden objects")
+    errors_by_folder: dict[str, StoreError] = {}
 
     def restore(hidden: HiddenObject) -> None:
         archive.context.raise_if_cancelled()
-        bucket.remove_delete_markers(hidden)
+        try:
+            bucket.undelete(hidden)
+        except (StoreDenied, StoreUnreachable):
+            raise
+        except StoreError as error:
+            errors_by_folder.setdefault(dirname(hidden.key), error)
 
     with ThreadPoolExecutor(_PARALLEL_REQUESTS, thread_name_prefix="undelete") as pool:
         for batch in plan.batches:
-            list(pool.map(restore, batch))
+            list(pool.map(restore, [hidden for hidden in batch if dirname(hidden.key) not in errors_by_folder]))
+    if errors_by_folder:
+        error = errors_by_folder[max(errors_by_folder)]
+        error.next_step = hint(error.next_step, "Then run this command again. The unaffected snapshots were restored.")
+        raise error
     _raise_if_still_hidden(archive, bucket, plan)
 
 
 def _raise_if_still_hidden(archive: Archive, bucket: BucketStore, plan: UndeletePlan) -> None:
-    """Raise StoreError if any object in the plan is still hidden by a delete marker.
+    """Raise StoreError if any object in the plan is still hidden.
 
     This check is needed because SeaweedFS 4.48 reports success but does not remove a marker whose version ID is "null".
     """
@@ -67,9 +78,9 @@ def _raise_if_still_hidden(archive: Archive, bucket: BucketStore, plan: Undelete
     remaining = [hidden.key for hidden in bucket.list_hidden(archive.layout.root) if hidden.key in planned_keys]
     if remaining:
         raise StoreError(
-            f"delete markers still hide {len(remaining)} of {format_count(len(planned_keys), 'object')}, "
+            f"the store still hides {len(remaining)} of {format_count(len(planned_keys), 'object')}, "
             f"such as {remaining[0]}",
             subject=archive.store.url(archive.layout.root),
-            next_step="Stop any client that is still deleting objects, then run the command again. If the store keeps "
-            "the markers, copy the previous version of each object with the store's own tools.",
+            next_step="Stop any client that is still deleting objects, then run the command again. If the objects stay "
+            "hidden, copy the previous version of each object with the store's own tools.",
         )

@@ -283,17 +283,8 @@ def test_creating_an_existing_immutable_blob_is_a_conflict(service: BlobService,
         open_store().put("data", b"x", if_absent=True)
 
 
-@pytest.mark.parametrize(
-    ("header", "has_advice"),
-    [
-        ("x-ms-has-immutability-policy", True),
-        ("x-ms-has-legal-hold", True),
-        ("x-ms-immutable-storage-with-versioning-enabled", False),
-    ],
-)
-def test_detects_an_immutable_container(
-    service: BlobService, open_store: OpenStore, header: str, has_advice: bool
-) -> None:
+@pytest.mark.parametrize("header", ["x-ms-has-immutability-policy", "x-ms-has-legal-hold"])
+def test_detects_an_immutable_container(service: BlobService, open_store: OpenStore, header: str) -> None:
     properties = success(headers={header: "true"})
     locked = failure(409, "BlobImmutableDueToPolicy")
     service.responses = [properties, success(201), locked, success(), locked, properties]
@@ -303,7 +294,14 @@ def test_detects_an_immutable_container(
 
     assert guarantees.object_lock
     assert guarantees.put_if_absent
-    assert bool(store.advice()) is has_advice
+    assert store.advice()
+
+
+def test_account_without_versions_lists_only_soft_deleted_blobs(service: BlobService, open_store: OpenStore) -> None:
+    service.responses = [failure(400, "FeatureNotYetSupportedForHierarchicalNamespaceAccounts"), listing()]
+
+    assert list(open_store().list_hidden("")) == []
+    assert "versions" not in service.requests[-1].path
 
 
 def test_listing_follows_the_marker_of_an_empty_page(service: BlobService, open_store: OpenStore) -> None:

@@ -11,7 +11,7 @@ from etcd_dr.ports.object_store import StoreGuarantees
 
 def probe(write_results: list[Exception | None], *, delete: Mock) -> StoreGuarantees:
     create = Mock(side_effect=write_results)
-    return probe_guarantees("probe", create=create, delete=delete, object_lock=False, lock_detail="no lock")
+    return probe_guarantees("probe", create=create, delete=delete, describe_locking=lambda: (False, "no lock"))
 
 
 @pytest.mark.parametrize(("second_write", "is_enforced"), [(ObjectExists("exists"), True), (None, False)])
@@ -38,6 +38,11 @@ def test_credentials_that_can_create_but_not_overwrite_are_not_read_only() -> No
 
 def test_probe_succeeds_if_its_object_cannot_be_deleted() -> None:
     assert probe([None, ObjectLocked("locked")], delete=Mock(side_effect=ObjectLocked("locked"))).put_if_absent
+
+
+@pytest.mark.parametrize(("error", "can_delete"), [(StoreDenied("denied"), False), (ObjectLocked("locked"), True)])
+def test_only_a_denied_deletion_is_attributed_to_the_credentials(error: Exception, can_delete: bool) -> None:
+    assert probe([None, ObjectExists("exists")], delete=Mock(side_effect=error)).can_delete is can_delete
 
 
 def test_outage_is_an_error() -> None:

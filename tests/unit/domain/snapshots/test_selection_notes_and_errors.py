@@ -102,7 +102,7 @@ def test_date_output_assumes_utc_only_if_it_has_no_time_zone(text: str, assumpti
 def test_hidden_snapshot_must_be_undeleted_first(text: str) -> None:
     error = not_found_error(with_hidden(catalog_of(MONDAY), TUESDAY), parse_selector(text))
 
-    assert f"{TUESDAY.id} is hidden by delete markers" in error.message
+    assert f"{TUESDAY.id} is hidden" in error.message
     assert hint_commands(error.next_step) == ["etcd-dr snapshot undelete"]
 
 

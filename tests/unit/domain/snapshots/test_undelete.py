@@ -25,7 +25,7 @@ NEWEST_IS_HIDDEN = replace(catalog_of(OLD), hidden=(HiddenSnapshot(str(NEWEST.id
 SNAPSHOT_KEYS = [LAYOUT.manifest(NEWEST.id), LAYOUT.data(NEWEST.id), LAYOUT.companions(NEWEST.id)]
 
 
-def hidden(key: str, at: datetime = DELETED_AT) -> HiddenObject:
+def hidden(key: str, at: datetime | None = DELETED_AT) -> HiddenObject:
     return HiddenObject(key, 1000, "version", modified_at=OLD.taken_at, hidden_at=at, marker_ids=("marker",))
 
 
@@ -39,6 +39,8 @@ def restored_keys(catalog: Catalog, objects: Sequence[HiddenObject], listed: Seq
         (LAYOUT.marker, DELETED_AT, True),
         (LAYOUT.pin(NEWEST.id), DELETED_AT, True),
         (LAYOUT.pin(NEWEST.id), EARLIER, False),
+        (LAYOUT.pin(NEWEST.id), None, True),
+        (f"{LAYOUT.root}cluster-1.json", DELETED_AT, True),
         (LAYOUT.pin(OLD.id), DELETED_AT, False),
         (f"{LAYOUT.verifications(OLD.id)}stored.json", DELETED_AT, True),
         (f"{LAYOUT.recoveries}20260801-a/plan.json", DELETED_AT, True),
@@ -49,7 +51,7 @@ def restored_keys(catalog: Catalog, objects: Sequence[HiddenObject], listed: Seq
         (LAYOUT.removal_record(OLD.id), EARLIER, False),
     ],
 )
-def test_objects_that_are_restored_with_a_snapshot(key: str, at: datetime, is_restored: bool) -> None:
+def test_objects_that_are_restored_with_a_snapshot(key: str, at: datetime | None, is_restored: bool) -> None:
     objects = [*map(hidden, SNAPSHOT_KEYS), hidden(key, at)]
 
     assert restored_keys(NEWEST_IS_HIDDEN, objects) == {*SNAPSHOT_KEYS, *([key] if is_restored else [])}
@@ -89,3 +91,13 @@ def test_nothing_is_restored_after_normal_operation() -> None:
     listed = segment(NEWEST, until="2026-08-20T01:00:00Z")
 
     assert restored_keys(catalog_of(OLD, NEWEST), [hidden(pruned), hidden(merged)], [listed]) == set()
+
+
+def test_without_deletion_times_every_useful_segment_is_restored() -> None:
+    before_all_snapshots = segment(snapshot("2026-08-01T00:00:00Z"), until="2026-08-02T00:00:00Z").key(LAYOUT)
+    old = segment(OLD, until="2026-08-11T00:00:00Z").key(LAYOUT)
+    merged = segment(NEWEST, until="2026-08-20T00:00:10Z").key(LAYOUT)
+    recent = segment(NEWEST, until="2026-08-20T01:00:00Z").key(LAYOUT)
+    objects = [hidden(key, None) for key in (before_all_snapshots, old, merged, recent)]
+
+    assert restored_keys(NEWEST_IS_HIDDEN, objects) == {old, recent}

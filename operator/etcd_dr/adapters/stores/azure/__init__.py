@@ -7,10 +7,11 @@ current version of a blob, so the account's soft delete and versioning settings 
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import PurePosixPath
+from typing import TypeVar
 
 from azure.storage.blob import BlobPrefix, BlobProperties, ContainerProperties
 
@@ -18,19 +19,35 @@ from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_fol
 from etcd_dr.adapters.stores.azure.commands import REHYDRATE_COMMAND, REHYDRATE_TEXT, format_blob_options
 from etcd_dr.adapters.stores.azure.container import BlobContainer, is_directory
 from etcd_dr.adapters.stores.azure.download import BlobDownload
+from etcd_dr.adapters.stores.azure.immutability import advise_on_locking, describe_locking
 from etcd_dr.adapters.stores.azure.upload import BlockUpload
-from etcd_dr.adapters.stores.errors import object_too_large_error
-from etcd_dr.adapters.stores.probe import probe_guarantees, probe_key
+from etcd_dr.adapters.stores.azure.versions import parse_hidden_objects
+from etcd_dr.adapters.stores.errors import object_too_large_error, soft_deleted_error
+from etcd_dr.adapters.stores.previous_versions import upload_previous_version
+from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME, probe_guarantees, probe_key
 from etcd_dr.config.stores import AzureSection
+from etcd_dr.domain.retention.lifecycle import LifecycleAction
 from etcd_dr.domain.snapshots.archived import ArchiveState
+from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.domain.timestamps import format_rfc3339_exact
-from etcd_dr.errors import ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreUnreachable
+from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import OnOmitted, PresignedUrl, StoreEntry, StoreGuarantees, UnfinishedUpload
 from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
 
 _PAGE_SIZE = 1000
+_EntryT = TypeVar("_EntryT")
+
+
+def _with_deleted_blobs(list_entries: Callable[..., Iterator[_EntryT]]) -> Iterator[_EntryT]:
+    """Run a listing that includes soft-deleted blobs, and previous versions if the account can have them."""
+    try:
+        yield from list_entries("deleted", "versions")
+    except StoreError as error:
+        if error.context.get("code") != "FeatureNotYetSupportedForHierarchicalNamespaceAccounts":
+            raise
+        yield from list_entries("deleted")
 
 
 class AzureObjectStore:
@@ -68,20 +85,14 @@ class AzureObjectStore:
             raise
         except StoreError:
             return ""
-        has_policy = properties.has_immutability_policy and not properties.immutable_storage_with_versioning_enabled
-        if not (has_policy or properties.has_legal_hold):
-            return ""
-        return (
-            "a container-level immutability policy or legal hold prevents etcd-dr from releasing the recovery lock "
-            "and from updating records such as the snapshot index. Use version-level immutability instead."
-        )
+        return advise_on_locking(self._container.section, properties)
 
     def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
         self._validate_key(key)
         if if_absent:
-            return self._container.create(key, body)
+            return self._container.create(key, body, **self._container.lock_options())
         with self._container.blob("write", key) as blob:
-            response = blob.upload_blob(body, overwrite=True, validate_content=True)
+            response = blob.upload_blob(body, overwrite=True, validate_content=True, **self._container.lock_options())
         return StoreEntry(key, len(body), response["last_modified"])
 
     def check_writable(self, key: str) -> None:
@@ -96,11 +107,18 @@ class AzureObjectStore:
         with suppress(StoreError):
             self._container.discard_blocks(check_key)
 
+    def check_deletable(self, folder: str) -> None:
+        self._container.delete(validate_folder(folder, store=self.url()) + DELETE_CHECK_NAME)
+
     def begin_upload(self, key: str) -> BlockUpload:
         return BlockUpload(self._container, self._validate_key(key))
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
-        with closing(BlobDownload(self._container, self._validate_key(key), is_large=False)) as download:
+        return self._read_small(key, limit_bytes=limit_bytes)
+
+    def _read_small(self, key: str, *, limit_bytes: int, version_id: str = "") -> bytes:
+        self._validate_key(key)
+        with closing(BlobDownload(self._container, key, is_large=False, version_id=version_id)) as download:
             if download.size_bytes > limit_bytes:
                 raise object_too_large_error(self.url(key), size_bytes=download.size_bytes, limit_bytes=limit_bytes)
             return b"".join(download.chunks())
@@ -128,10 +146,7 @@ class AzureObjectStore:
                 on_omitted(blob.name)
 
     def list_folders(self, prefix: str) -> Iterator[str]:
-        with self._container.client("list", validate_folder(prefix, store=self.url())) as client:
-            entries = client.walk_blobs(prefix or None, results_per_page=_PAGE_SIZE)
-            folders = [entry.name[len(prefix) : -1] for entry in entries if isinstance(entry, BlobPrefix)]
-        names = [name for name in dict.fromkeys(folders) if is_valid_segment(name)]
+        names = list(self._list_folder_names(prefix))
         if names and self._is_directory(prefix + names[0]):  # A hierarchical namespace keeps empty directories.
             occupied = {blob.name[len(prefix) :].partition("/")[0] for blob in self._list_files(prefix)}
             names = [name for name in names if name in occupied]
@@ -158,6 +173,50 @@ class AzureObjectStore:
 
     def abort_unfinished(self, upload: UnfinishedUpload) -> None:
         self._container.discard_blocks(self._validate_key(upload.key))
+
+    def is_versioned(self) -> bool | None:
+        """Return None, because only Azure Resource Manager reports whether versioning is enabled."""
+        return None
+
+    def list_versioned_folders(self, prefix: str) -> Iterator[str]:
+        return _with_deleted_blobs(partial(self._list_folder_names, prefix))
+
+    def list_hidden(self, prefix: str) -> Iterator[HiddenObject]:
+        return parse_hidden_objects(_with_deleted_blobs(partial(self._list_files, prefix)))
+
+    def get_hidden(self, hidden: HiddenObject, *, limit_bytes: int) -> bytes:
+        if hidden.is_soft_deleted:
+            raise soft_deleted_error(self.url(hidden.key))
+        return self._read_small(hidden.key, limit_bytes=limit_bytes, version_id=hidden.version_id)
+
+    def undelete(self, hidden: HiddenObject) -> None:
+        key = self._validate_key(hidden.key)
+        if hidden.is_soft_deleted:
+            with suppress(ObjectExists), self._container.blob("undelete", key) as blob:
+                blob.undelete_blob()
+        if not hidden.version_id:
+            return
+        # Undelete Blob restores a version only as a previous version.
+        try:
+            with closing(BlobDownload(self._container, key, is_large=True, version_id=hidden.version_id)) as download:
+                upload_previous_version(self, key, download.chunks())
+        except StoreError as error:
+            if error.context.get("code") == "BlobArchived":  # The usual hint applies only to a current version.
+                error.next_step = f"Use Azure's tools to restore the version {hidden.version_id} to an online tier."
+            raise
+
+    def lifecycle_actions(self) -> tuple[LifecycleAction, ...]:
+        account = self._container.current_access().account or "ACCOUNT"
+        group = f"$(az storage account show --name {account} --query resourceGroup --output tsv)"
+        raise StoreError(
+            "Azure does not provide the rules through the Blob service",
+            subject=self.url(),
+            next_step=hint(
+                "Make sure that no rule deletes or archives the current versions (baseBlob) in this store:",
+                ShellCommand(f'az storage account management-policy show --account-name {account} -g "{group}"'),
+            ),
+            context={"is_unsupported": True},
+        )
 
     def close(self) -> None:
         self._container.close()
@@ -192,6 +251,12 @@ class AzureObjectStore:
         except (ObjectMissing, StoreDenied):
             return False
 
+    def _list_folder_names(self, prefix: str, *include: str) -> Iterator[str]:
+        with self._container.client("list", validate_folder(prefix, store=self.url())) as client:
+            entries = client.walk_blobs(prefix or None, include=list(include) or None, results_per_page=_PAGE_SIZE)
+            folders = [entry.name[len(prefix) : -1] for entry in entries if isinstance(entry, BlobPrefix)]
+        yield from filter(is_valid_segment, dict.fromkeys(folders))
+
     def _list_files(self, prefix: str, *include: str) -> Iterator[BlobProperties]:
         with self._container.client("list", validate_prefix(prefix, store=self.url())) as client:
             for blob in client.list_blobs(prefix or None, include=["metadata", *include], results_per_page=_PAGE_SIZE):
@@ -206,22 +271,18 @@ class AzureObjectStore:
             # A container SAS cannot read the container's properties. A listing shows whether the credentials are valid.
             with self._container.client("list", self._prefix) as client:
                 next(client.list_blobs(key), None)
-            has_lock = False
-            lock_detail = "these credentials cannot read the container's immutability settings"
-        else:
-            has_lock = bool(
-                properties.has_immutability_policy
-                or properties.has_legal_hold
-                or properties.immutable_storage_with_versioning_enabled
-            )
-            lock_detail = f"immutable storage {'is enabled' if has_lock else 'was not detected'} on the container"
-        return probe_guarantees(
-            key,
-            create=partial(self._container.create, body=b""),
-            delete=self._container.delete,
-            object_lock=has_lock,
-            lock_detail=lock_detail,
-        )
+            properties = None
+
+        def describe() -> tuple[bool, str]:
+            is_locked = False
+            # Only a new blob shows a default policy that is set on the account.
+            if properties is None or properties.immutable_storage_with_versioning_enabled:
+                with suppress(ObjectMissing, StoreDenied):
+                    is_locked = self._container.properties(key).immutability_policy.expiry_time is not None
+            return describe_locking(self._container.section, properties, is_probe_locked=is_locked)
+
+        create = partial(self._container.create, body=b"")
+        return probe_guarantees(key, create=create, delete=self._container.delete, describe_locking=describe)
 
     def _raise_if_locked(self, key: str, blob: BlobProperties) -> None:
         """Check for version-level immutability, under which a deletion would succeed and hide the protected version."""

@@ -19,6 +19,7 @@ from requests import Session
 
 from etcd_dr.adapters.stores.azure.credentials import AccountAccess, select_access
 from etcd_dr.adapters.stores.azure.failures import DELEGATE, SDK_ERRORS, translate_error
+from etcd_dr.adapters.stores.azure.immutability import lock_options
 from etcd_dr.adapters.stores.azure.retries import BlobRetryPolicy
 from etcd_dr.adapters.stores.ca_bundle import read_ca_bundle
 from etcd_dr.adapters.stores.errors import object_exists_error
@@ -76,6 +77,9 @@ class BlobContainer:
         """Yield the SDK's client for one blob, and translate its errors."""
         with self._service(action, key) as service:
             yield service.get_blob_client(self.section.container, key)
+
+    def lock_options(self) -> dict[str, Any]:
+        return lock_options(self.section, self.context.clock.now())
 
     def properties(self, key: str) -> BlobProperties:
         with self.blob("read", key) as blob:
@@ -184,7 +188,7 @@ class BlobContainer:
                 service = self._connection[1]
             yield service
         except SDK_ERRORS as error:
-            failure = translate_error(error, access, container=self.section.container, key=key, action=action)
+            failure = translate_error(error, access, section=self.section, key=key, action=action)
             if failure.retryable and not was_cancelled:  # Cleanup that starts after cancellation expects a StoreError.
                 self.context.raise_if_cancelled()
             raise failure from None  # The SDK's error can contain a SAS signature.

@@ -23,12 +23,14 @@ _CHUNK_BYTES = 1 << 20
 class BlobDownload:
     """A download that reads up to `transfer_threads` ranges ahead. `call_timeout` applies unless `is_large` is set."""
 
-    def __init__(self, container: BlobContainer, key: str, *, is_large: bool) -> None:
+    def __init__(self, container: BlobContainer, key: str, *, is_large: bool, version_id: str = "") -> None:
         self._container = container
         self._section = container.section
         self._key = key
         self._stopped = threading.Event()
         self._options: dict[str, Any] = {"decompress": False, "transfer_stopped": self._stopped if is_large else None}
+        if version_id:
+            self._options["version_id"] = version_id
         with container.blob("read", key) as blob:
             first = blob.download_blob(**self._options)
             self._etag = container.require_file(key, first.properties).etag

@@ -16,6 +16,7 @@ from etcd_dr.adapters.connection_diagnosis import classify_tls_error
 from etcd_dr.adapters.stores.azure.commands import REHYDRATE_COMMAND, REHYDRATE_TEXT, format_blob_options
 from etcd_dr.adapters.stores.azure.credentials import SECRET_VARIABLES, AccountAccess
 from etcd_dr.adapters.stores.errors import object_exists_error, object_replaced_error
+from etcd_dr.config.stores import AzureSection
 from etcd_dr.errors import ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreMisconfigured, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
 
@@ -121,8 +122,11 @@ _BY_CODE = {
 }
 
 
-def translate_error(error: Exception, access: AccountAccess, *, container: str, key: str, action: str) -> StoreError:
+def translate_error(
+    error: Exception, access: AccountAccess, *, section: AzureSection, key: str, action: str
+) -> StoreError:
     """Return the etcd-dr error for a failed request. `action` is a verb, such as "read", "create" or "delete"."""
+    container = section.container
     url = f"az://{container}/{key}"
     response = getattr(error, "response", None)
     status = response.status_code if response is not None else 0
@@ -140,7 +144,7 @@ def translate_error(error: Exception, access: AccountAccess, *, container: str, 
         "container": container,
         "endpoint": access.endpoint,
         "expiry": f" The SAS token's expiry time is {expiry[0]}." if expiry else "",
-        "grant": _describe_grant(access, action),
+        "grant": _describe_grant(access, action, locks_objects=section.locks_objects),
         "reason": reason,
         "source": access.source,
     }
@@ -184,12 +188,17 @@ def _classify(error: Exception, *, status: int, code: str) -> _Explanation:
     return _REJECTED if status in (401, 403) else _OTHER
 
 
-def _describe_grant(access: AccountAccess, action: str) -> str:
+def _describe_grant(access: AccountAccess, action: str, *, locks_objects: bool) -> str:
+    sets_lock = locks_objects and action in ("create", "write")
+    if sets_lock and not access.uses_identity:
+        return "Use a SAS token for this container with the permissions rwdl and i (set immutability policy)."
     if not access.uses_identity:
         return "Use a SAS token for this container with the permissions read, write, delete and list (rwdl)."
     if action == DELEGATE:
         return "Assign the role Storage Blob Delegator on the storage account to the identity."
     role = "Reader" if action in ("read", "list") else "Contributor"
+    if sets_lock:
+        role = "Owner"
     return (
         f"Assign the role Storage Blob Data {role} on the container to the identity. A new role assignment can take "
         "several minutes to apply."

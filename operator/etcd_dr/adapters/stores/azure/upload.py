@@ -51,7 +51,7 @@ class BlockUpload:
                 self._wait(max_pending=0)
                 entry = self._container.create_with(self._key, self._commit_blocks, size_bytes=self._size_bytes)
             else:
-                entry = self._container.create(self._key, self._buffer.getvalue(), transfer_stopped=self._stopped)
+                entry = self._container.create(self._key, self._buffer.getvalue(), **self._commit_options())
         self._blocks.clear()
         self._release()
         return entry
@@ -95,8 +95,11 @@ class BlockUpload:
 
     def _commit_blocks(self, blob: BlobClient, metadata: dict[str, str]) -> Mapping[str, Any]:
         return blob.commit_block_list(
-            self._blocks, metadata=metadata, match_condition=MatchConditions.IfMissing, transfer_stopped=self._stopped
+            self._blocks, metadata=metadata, match_condition=MatchConditions.IfMissing, **self._commit_options()
         )
+
+    def _commit_options(self) -> dict[str, Any]:
+        return {"transfer_stopped": self._stopped, **self._container.lock_options()}
 
     def _release(self) -> None:
         self._stopped.set()

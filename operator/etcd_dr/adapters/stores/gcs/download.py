@@ -16,13 +16,13 @@ _CHUNK_BYTES = 1024 * 1024
 
 
 class GcsDownload:
-    def __init__(self, client: GcsClient, key: str, options: GcsRequestOptions) -> None:
+    def __init__(self, client: GcsClient, key: str, options: GcsRequestOptions, generation: str | None = None) -> None:
         self._client = client
         self._key = key
         self._options = options
         self._position = 0
         with client.translate_errors(key):
-            self._response = options["retry"](self._request)()
+            self._response = options["retry"](self._request)(generation)
             headers = self._response.headers
             self._generation = headers.get("X-Goog-Generation")
             length = headers.get("X-Goog-Stored-Content-Length") or headers.get("Content-Length")
@@ -44,7 +44,7 @@ class GcsDownload:
     def close(self) -> None:
         self._response.close()
 
-    def _request(self, generation: str | None = None) -> Any:
+    def _request(self, generation: str | None) -> Any:
         headers = {"Accept-Encoding": "gzip"}  # otherwise, the store decompresses objects with that Content-Encoding
         if self._position:
             headers["Range"] = f"bytes={self._position}-"

@@ -115,6 +115,8 @@ def _classify_response(response: Response, bucket: str) -> GcsFailure:
                 "a VM, also check its access scopes. To show the granted roles, run:",
                 ShellCommand(f"gcloud storage buckets get-iam-policy gs://{bucket}"),
             )
+            if "storage.objects.setRetention" in response.text:
+                next_step = "To let etcd-dr lock new objects, grant roles/storage.objectAdmin on the bucket."
             return GcsFailure(StoreDenied, f"access denied ({reason})", next_step)
         case 404 | 410 if "/upload/" in response.url:
             return GcsFailure(StoreError, f"the store discarded the upload ({reason})", "Run the command again.")

@@ -1,6 +1,6 @@
-"""Streams an object to the SDK's resumable upload, which runs in a background thread.
+"""Streams an object to a resumable upload, which runs in a background thread.
 
-The SDK completes an upload when its input ends, and only `commit` ends the input. An upload that is aborted,
+An upload completes when its input ends, and only `commit` ends the input. An upload that is aborted,
 garbage-collected or still open when the process exits therefore never becomes visible. The SDK's `BlobWriter` is not
 used, because it commits the partial object when it is garbage-collected.
 """

@@ -23,6 +23,7 @@ from typing import Any
 
 from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_folder, validate_prefix
 from etcd_dr.adapters.stores.errors import object_too_large_error
+from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME
 from etcd_dr.adapters.stores.s3.archive import parse_archive_state
 from etcd_dr.adapters.stores.s3.bucket import (
     UNSUPPORTED_STATUSES,
@@ -66,6 +67,22 @@ def _is_listing_unavailable(error: StoreError) -> bool:
 def _is_unsupported(error: StoreError) -> bool:
     is_rejected = error.context.get("status") in {404, *UNSUPPORTED_STATUSES}
     return is_rejected and not isinstance(error, StoreDenied) and error.context.get("code") != "NoSuchBucket"
+
+
+@contextmanager
+def _requires_bucket_permissions(permissions: str) -> Iterator[None]:
+    """Replace the general hint for denied access with the permissions that an optional check requires."""
+    try:
+        yield
+    except StoreDenied as error:
+        if error.context.get("code") not in _ACCESS_DENIED_CODES:
+            raise
+        raise StoreDenied(
+            f"access denied ({error.context['action']})",
+            subject=error.subject,
+            next_step=f"Grant {permissions} on the bucket.",
+            context=error.context,
+        ) from error
 
 
 def _expires_noncurrent_versions(rules: Sequence[Mapping[str, Any]], folder: str) -> bool:
@@ -152,7 +169,8 @@ class S3ObjectStore(S3BucketWriter):
 
     def lifecycle_actions(self) -> tuple[LifecycleAction, ...]:
         try:
-            rules = self._read_lifecycle_rules()
+            with _requires_bucket_permissions("s3:GetLifecycleConfiguration"):
+                rules = self._read_lifecycle_rules()
         except StoreError as error:
             if _is_unsupported(error):
                 return ()
@@ -163,6 +181,7 @@ class S3ObjectStore(S3BucketWriter):
                 subject=self.url(),
                 next_step="Open your storage provider's console and check the lifecycle rules against the retention "
                 "policy.",
+                context={"is_unsupported": True},
             )
         return tuple(action for rule in rules for action in parse_rule(rule, object_tags=self.section.tags))
 
@@ -186,7 +205,8 @@ class S3ObjectStore(S3BucketWriter):
             "list_object_versions", validate_folder(prefix, store=self.url()), _VERSION_TOKEN_FIELDS, Delimiter="/"
         )
         try:
-            yield from _folder_names(pages, prefix)
+            with _requires_bucket_permissions("s3:GetBucketVersioning and s3:ListBucketVersions"):
+                yield from _folder_names(pages, prefix)
         except StoreError as error:
             # A store without versions may deny GetBucketVersioning instead of reporting that it has none.
             if self._is_known_versioned or not _is_unsupported(error):
@@ -200,7 +220,7 @@ class S3ObjectStore(S3BucketWriter):
         reader = S3ObjectReader(self, self._validate_key(hidden.key), is_large=False, version_id=hidden.version_id)
         return self._read_small(reader, hidden.key, limit_bytes=limit_bytes)
 
-    def remove_delete_markers(self, hidden: HiddenObject) -> None:
+    def undelete(self, hidden: HiddenObject) -> None:
         key = self._validate_key(hidden.key)
         # While versioning is suspended, a new object takes over the version ID "null" from a delete marker.
         if "null" in hidden.marker_ids:
@@ -221,6 +241,20 @@ class S3ObjectStore(S3BucketWriter):
                     next_step="Run the command again with credentials that have s3:DeleteObjectVersion on this prefix.",
                     context={**error.context, "action": "s3:DeleteObjectVersion"},
                 ) from error
+
+    def check_deletable(self, folder: str) -> None:
+        """Delete a key that does not exist, and then the delete marker that this adds in a versioned bucket.
+
+        The probe object cannot show this permission, because a policy may allow deletions only in the probe's folder.
+        """
+        key = validate_folder(folder, store=self.url()) + DELETE_CHECK_NAME
+        with contextlib.suppress(ObjectMissing):
+            if marker_id := self.call("delete_object", key=key).get("VersionId"):
+                try:
+                    self.call("delete_object", key=key, VersionId=marker_id)
+                except StoreDenied:
+                    if self._has_object_lock():  # Only then does `delete` remove versions.
+                        raise
 
     def begin_upload(self, key: str) -> S3Upload:
         return S3Upload(self, self._validate_key(key))

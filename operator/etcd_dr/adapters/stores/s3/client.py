@@ -98,6 +98,7 @@ def _parse_listing_contents(
                 "Key": element.findtext(key, ""),
                 "Size": int(element.findtext(size, "")),
                 "LastModified": parse_time(element.findtext(modified, "")),
+                "StorageClass": element.findtext(f"{namespace}StorageClass", "STANDARD"),
             }
             for element in page.findall(contents)
         ]
