@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 from pyrage import x25519
 
+from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryUpload
 from etcd_dr.cli.cluster_access import open_cluster
@@ -401,6 +402,7 @@ def test_job_continues_in_a_copy_if_the_main_store_fails(user: Workstation) -> N
     user.undo(second_id)
 
     assert (user.directory / "copy/v1/prod/undo" / first_id / "finished.json").exists()
+    assert (user.root / "undo" / first_id / "finished.json").exists()
     assert (user.root / "undo" / second_id / "finished.json").exists()
     assert user.etcd.values() == BEFORE
 
@@ -414,6 +416,31 @@ def test_result_is_saved_in_a_copy_if_the_main_store_fails_during_the_restore(us
     (user.directory / "unmounted").rename(user.directory / "main")
     with user.open() as store:
         assert [job.status for job in store.list_jobs()] == [UndoJobStatus.FINISHED]
+
+
+@pytest.mark.parametrize("lost", ["main", "copy"])
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_restore_can_be_undone_from_any_one_store(user: Workstation, lost: str, is_killed: bool) -> None:
+    user.cluster["copies"] = [{"store": "copy"}]
+    user.is_killed_before_finishing = is_killed
+    restore_id = user.restore()
+    shutil.rmtree(user.directory / lost)
+
+    user.undo(restore_id)
+
+    assert user.etcd.values() == BEFORE
+    assert user.stderr.getvalue().count(f"--to {lost}") == 1
+
+
+def test_result_of_a_canceled_restore_reaches_every_store(user: Workstation) -> None:
+    user.cluster["copies"] = [{"store": "copy"}]
+    switch = CancellationSwitch()
+    user.context = user.context.with_cancellation(switch)
+    user.before_writing(b"/shop/empty", lambda: switch.cancel("SIGINT"))
+
+    restore_id = user.restore()
+
+    assert len(list(user.directory.glob(f"*/v1/prod/undo/{restore_id}/finished.json"))) == 2
 
 
 def test_cleanup_of_interrupted_uploads_keeps_undo_records(user: Workstation) -> None:

@@ -79,6 +79,11 @@ class SegmentRemovalDocument(JsonDocument):
         )
 
 
+class UndoRemovalDocument(JsonDocument):
+    id: str
+    size_bytes: int
+
+
 class RemainingCopiesDocument(JsonDocument):
     id: str
     stores: list[str]
@@ -89,6 +94,7 @@ class StorePruneDocument(JsonDocument):
     decisions: tuple[RetentionDecisionDocument, ...] = ()
     uploads: tuple[InterruptedUploadDocument, ...] = ()
     changes: tuple[SegmentRemovalDocument, ...] = ()
+    undo_records: tuple[UndoRemovalDocument, ...] = ()
     unreadable: tuple[str, ...] = ()
     freed_bytes: int = 0
     remaining_copies: tuple[RemainingCopiesDocument, ...] = ()
@@ -101,6 +107,7 @@ class SnapshotPruneDocument(JsonDocument):
     decisions: tuple[RetentionDecisionDocument, ...]
     uploads: tuple[InterruptedUploadDocument, ...]
     changes: tuple[SegmentRemovalDocument, ...]
+    undo_records: tuple[UndoRemovalDocument, ...]
     unreadable: tuple[str, ...]
     freed_bytes: int
     stores: tuple[StorePruneDocument, ...] = only_with_copies()

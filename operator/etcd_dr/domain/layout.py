@@ -21,6 +21,8 @@ AWAITED_PREFIX = "awaited-"
 ATTESTATION_NAME = "vouched.json"
 COMPANIONS_NAME = "companions"
 VERIFICATIONS_FOLDER = "proofs/"
+UNDO_RECORD_NAME = "record.json"
+UNDO_OUTCOME_NAME = "finished.json"
 DEFAULT_CLUSTER_NAME = "default"
 
 _TIME = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
@@ -166,7 +168,7 @@ class ClusterLayout:
         return f"{self.undo}{undo_id}/{DATA_NAME}"
 
     def undo_record(self, undo_id: str) -> str:
-        return f"{self.undo}{undo_id}/record.json"
+        return f"{self.undo}{undo_id}/{UNDO_RECORD_NAME}"
 
     def undo_outcome(self, undo_id: str) -> str:
-        return f"{self.undo}{undo_id}/finished.json"
+        return f"{self.undo}{undo_id}/{UNDO_OUTCOME_NAME}"

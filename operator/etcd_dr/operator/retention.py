@@ -141,7 +141,7 @@ class StorePruner:
                     protected_id=protected_id,
                     is_full=is_saving and now() >= self._next_early_retention_at,
                 )
-        if outcome is not None and (outcome.removed or outcome.changes):
+        if outcome is not None and (outcome.removed or outcome.changes or outcome.undo_records):
             is_freed = True
         if not is_freed:
             self._next_cleanup_at = now() + _CLEANUP_RETRY_SECONDS

@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
 
+from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.invocation import Invocation
@@ -36,6 +37,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.keys import KeyClient
 from etcd_dr.wiring.toolset import ConfiguredToolset
+from etcd_dr.workflows.copies.undo import distribute_undo_job
 from etcd_dr.workflows.keys.apply import KeyApplyResult
 from etcd_dr.workflows.keys.past import PastRange
 from etcd_dr.workflows.keys.plan import KeyRestorePlan
@@ -71,6 +73,7 @@ class UndoStore:
         self._optional_client = client
         self._stack = stack
         self._can_save = True
+        self._incomplete_stores: set[str] = set()
 
     @property
     def cluster_name(self) -> str:
@@ -194,9 +197,24 @@ class UndoStore:
             archive = self._access.archive
             origin = UndoOrigin(request, whoami(), pinned, resumes, undoes)
             saved = save_undo(archive, plan, origin, encoder=self._toolset.encoder)
-            if saved.archive.name != archive.name:
-                self._warn(f"cannot use store {archive.name}, so the undo record was saved in {saved.archive.name}.")
+            self._copy_to_all_stores(saved, self._context)
         return saved
+
+    def _copy_to_all_stores(self, saved: SavedUndo, context: Context) -> None:
+        """Copy the job's records. A store that fails causes one warning, because any one store is sufficient."""
+        archive = self._access.archive.with_context(context)
+        if not archive.copies:
+            return
+        try:
+            errors = distribute_undo_job(archive, (*saved.record.resumes, saved.id))
+        except StoreError as error:
+            errors = {store.name: error for store in archive.per_store if store.name != saved.archive.name}
+        for store in sorted(errors.keys() - self._incomplete_stores):
+            self._incomplete_stores.add(store)
+            self._warn(
+                f"cannot copy undo record {saved.id} to {store}: {errors[store].message}. After you fix the store, run:",
+                ShellCommand(f"etcd-dr snapshot copy --to {store}"),
+            )
 
     def command(self, saved: SavedUndo) -> ShellCommand:
         """Return the command that reverts the job."""
@@ -219,6 +237,8 @@ class UndoStore:
                 "but it is listed as unfinished.",
                 error.next_step,
             )
+        else:
+            self._copy_to_all_stores(saved, self._context.with_cancellation(CancellationSwitch()))
 
     @contextmanager
     def _require_record_if_destructive(self, plan: KeyRestorePlan) -> Iterator[None]:
@@ -246,7 +266,7 @@ class UndoStore:
                 "--recipient PUBLIC-KEY to encrypt the saved values, or --no-encryption.",
             )
 
-    def _warn(self, *sentences: str) -> None:
+    def _warn(self, *sentences: str | ShellCommand) -> None:
         self._invocation.warn(self._invocation.hints.complete(hint(*sentences)))
 
     @property

@@ -39,6 +39,7 @@ from etcd_dr.documents.retention import (
     SegmentRemovalDocument,
     SnapshotPruneDocument,
     StorePruneDocument,
+    UndoRemovalDocument,
 )
 from etcd_dr.domain.changes.retention import windows_lost_without
 from etcd_dr.domain.clock_skew import format_table_age
@@ -75,6 +76,10 @@ class _StorePrune:
             archive, self.catalog, policy=self.policy, changes=_change_log_settings(target), other_pins=self.other_pins
         )
         self.swept = sweep_uploads(archive, grace=target.upload_grace, dry_run=False)
+
+    @property
+    def has_deletions(self) -> bool:
+        return bool(self.outcome.removed or self.outcome.changes or self.outcome.undo_records or self.swept.removed)
 
     @property
     def failure(self) -> StoreError | None:
@@ -231,7 +236,7 @@ def _plan(
 
 
 def _confirm(invocation: Invocation, runs: Sequence[_StorePrune], *, yes: bool) -> None:
-    sentences = [_describe_plan(run) for run in runs if run.outcome.removed or run.swept.removed or run.outcome.changes]
+    sentences = [_describe_plan(run) for run in runs if run.has_deletions]
     if sentences:
         confirm(invocation, ". ".join(sentences), cluster=runs[0].access.cluster, yes=yes)
 
@@ -241,6 +246,8 @@ def _describe_plan(run: _StorePrune) -> str:
     text = f"{format_count(len(planned.removed), 'snapshot')} ({format_size(planned.freed_bytes)})"
     if run.swept.removed:
         text += f" and {format_count(len(run.swept.removed), 'interrupted upload')}"
+    if planned.undo_records:
+        text += f" and {format_count(len(planned.undo_records), 'undo record')}"
     if planned.changes:
         text += f" and {format_size(sum(removal.size_bytes for removal in planned.changes))} of the change log"
     return f"{text} of cluster {run.access.cluster} will be permanently deleted{from_store(run.access.archive)}"
@@ -267,6 +274,7 @@ def _prune_document(
         decisions=first.decisions,
         uploads=first.uploads,
         changes=first.changes,
+        undo_records=first.undo_records,
         unreadable=first.unreadable,
         freed_bytes=first.freed_bytes,
         stores=stores,
@@ -287,6 +295,9 @@ def _store_document(run: _StorePrune, remaining: Mapping[SnapshotId, list[str]])
         ),
         uploads=tuple(run.uploads),
         changes=tuple(map(SegmentRemovalDocument.of, outcome.changes)),
+        undo_records=tuple(
+            UndoRemovalDocument(id=undo.id, size_bytes=undo.size_bytes) for undo in outcome.undo_records
+        ),
         unreadable=tuple(entry.name for entry in outcome.plan.unreadable),
         freed_bytes=outcome.freed_bytes,
         remaining_copies=tuple(
@@ -314,6 +325,8 @@ def _store_page(invocation: Invocation, run: _StorePrune, remaining: Mapping[Sna
     for removal in outcome.changes:
         until = f"{removal.segments[-1].name.until:%Y-%m-%d %H:%M} UTC"
         yield f"change log up to {until} ({format_size(removal.size_bytes)}): remove: {removal.reason}"
+    for undo in outcome.undo_records:
+        yield f"undo record {undo.id} ({format_size(undo.size_bytes)}): remove: older than all remaining snapshots"
     for entry in outcome.plan.unreadable:
         yield f"{entry.name}: skipped: {entry.reason}"
     if run.failure is not None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future, wait
 from dataclasses import dataclass, field
 from functools import partial
@@ -14,6 +14,7 @@ from etcd_dr.workflows.copies.chain import copy_removal_history
 from etcd_dr.workflows.copies.changes import copy_changes
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome, CopyProblem
 from etcd_dr.workflows.copies.snapshots import copy_snapshots
+from etcd_dr.workflows.copies.undo import copy_undo_records
 from etcd_dr.workflows.lanes import Lanes
 
 _CANCELLATION_POLL_SECONDS = 0.2
@@ -58,25 +59,34 @@ def sync_store(
     dry_run: bool = False,
     with_removal_history: bool = False,
 ) -> StoreSync:
-    """Copy the snapshots, the change log and finished recoveries, or just the snapshots in `only`.
+    """Copy the snapshots, the change log and the other records, or just the snapshots in `only`.
 
     The snapshots in `only` are copied even if the destination has deleted them or does not retain them.
     """
-    # Imported here so that a snapshot without copies does not load the recovery models.
-    from etcd_dr.workflows.copies.recoveries import copy_recoveries  # noqa: PLC0415
-
     sync = StoreSync(destination.archive.name)
     try:
         sync.add(copy_snapshots(sources, destination, only=only, dry_run=dry_run))
         if only is None:
             usable = [source for source in sources if source.name not in sync.outcome.source_errors]
             sync.add(copy_changes(usable, destination, dry_run=dry_run))
-            sync.add(copy_recoveries(usable, destination, dry_run=dry_run))
+            for step in copy_other_records(usable, destination, dry_run=dry_run):
+                sync.add(step)
             if with_removal_history and not dry_run and not sync.outcome.source_errors:
                 sync.add(copy_removal_history(usable, destination))
     except EtcdDrError as error:
         sync.error = error
     return sync
+
+
+def copy_other_records(
+    sources: Sequence[Archive], destination: CopyDestination, *, dry_run: bool = False
+) -> Iterator[CopyOutcome]:
+    """Copy each kind of record that belongs neither to a snapshot nor to the change log, and yield its outcome."""
+    # Imported here so that a snapshot without copies does not load the recovery models.
+    from etcd_dr.workflows.copies.recoveries import copy_recoveries  # noqa: PLC0415
+
+    yield copy_recoveries(sources, destination, dry_run=dry_run)
+    yield copy_undo_records(sources, destination, dry_run=dry_run)
 
 
 def distribute(source: Archive, destinations: Sequence[CopyDestination]) -> list[StoreSync]:

@@ -13,6 +13,7 @@ from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo import UndoOutcome, UndoRecord
 from etcd_dr.domain.keys.undo_data import UndoEntry, parse_undo_data
 from etcd_dr.domain.keys.undo_jobs import UndoJob, UndoRun, group_jobs
+from etcd_dr.domain.layout import UNDO_OUTCOME_NAME
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES
 from etcd_dr.errors import (
     EtcdDrError,
@@ -30,15 +31,16 @@ from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.files import ScratchFile, ScratchSpace
 from etcd_dr.workflows.archive import Archive, LoadedRecord, ParallelReader
 from etcd_dr.workflows.fallback import read_all_stores, try_each_store
-from etcd_dr.workflows.snapshots.folders import parse_folder_name
 from etcd_dr.workflows.transfer import BLOCK_BYTES
+from etcd_dr.workflows.undo_folders import MAX_OUTCOME_BYTES, list_undo_folders
 
-MAX_OUTCOME_BYTES = 64 << 20
 _INVALID_RECORD_HINT = hint(
     "The old values may still be in etcd's history or in a backup. Specify a time before the restore:",
     ShellCommand("etcd-dr keys diff --prefix PREFIX --at TIME"),
 )
-_INVALID_OUTCOME_HINT = "Delete this object. The restore then counts as interrupted, and can still be undone."
+_INVALID_OUTCOME_HINT = (
+    "Delete this object from each store. The restore then counts as interrupted, and can still be undone."
+)
 _Record = TypeVar("_Record", UndoRecord, UndoOutcome)
 
 
@@ -83,7 +85,7 @@ class UndoCatalog:
             message,
             subject=undo_id,
             next_step=hint(
-                "Use the same store as the restore did. To list its undo records, run:",
+                "The record may have been pruned, or may be in another store. To list the undo records, run:",
                 ShellCommand("etcd-dr keys undo"),
             ),
         )
@@ -132,16 +134,11 @@ def _merge(
 
 def _read_store(store: Archive) -> _StoreUndoRecords:
     layout = store.layout
-    record_keys = {}
-    outcome_keys = {}
-    for entry in store.store.list(layout.undo):
-        undo_id = entry.key.removeprefix(layout.undo).partition("/")[0]
-        if parse_folder_name(undo_id) is None:
-            continue
-        if entry.key == layout.undo_record(undo_id):
-            record_keys[undo_id] = entry.key
-        elif entry.key == layout.undo_outcome(undo_id):
-            outcome_keys[undo_id] = entry.key
+    folders = list_undo_folders(store).values()
+    record_keys = {folder.id: layout.undo_record(folder.id) for folder in folders if folder.is_committed}
+    outcome_keys = {
+        folder.id: layout.undo_outcome(folder.id) for folder in folders if UNDO_OUTCOME_NAME in folder.sizes
+    }
     return _StoreUndoRecords(
         _read_records(store, UndoRecord, record_keys, MAX_MANIFEST_BYTES),
         _read_records(store, UndoOutcome, outcome_keys, MAX_OUTCOME_BYTES),

@@ -36,11 +36,11 @@ from etcd_dr.workflows.fallback import call_store
 from etcd_dr.workflows.keys.apply import KeyApplyResult
 from etcd_dr.workflows.keys.plan import KeyRestorePlan
 from etcd_dr.workflows.keys.undo_deletions import find_unrecorded_deletions
-from etcd_dr.workflows.keys.undo_read import MAX_OUTCOME_BYTES
 from etcd_dr.workflows.markers import read_combined_marker
 from etcd_dr.workflows.snapshots.claim import claim_prefix
 from etcd_dr.workflows.store_writes import STORE_FAILURES, write_to_each_store
 from etcd_dr.workflows.transfer import BLOCK_BYTES, SnapshotUploader
+from etcd_dr.workflows.undo_folders import MAX_OUTCOME_BYTES
 
 _DESCRIPTION = "the undo record"
 

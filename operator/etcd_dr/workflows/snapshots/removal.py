@@ -242,7 +242,7 @@ def delete_objects(archive: Archive, removal: RemovedSnapshot, *, spares_pinned:
     store = archive.store
     snapshot_id = SnapshotId.parse(removal.id)
     object_sizes = {stored.key: stored.size_bytes for stored in store.list(archive.layout.folder(snapshot_id))}
-    lock = _find_lock(store, list(object_sizes), now=removal.removed_at)
+    lock = find_lock(store, list(object_sizes), now=removal.removed_at)
     if lock is not None:
         return SnapshotDeletion(snapshot_id, 0, lock)
 
@@ -279,7 +279,7 @@ def delete_objects(archive: Archive, removal: RemovedSnapshot, *, spares_pinned:
     return SnapshotDeletion(snapshot_id, sum(object_sizes.values()))
 
 
-def _find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> DeletionLock | None:
+def find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> DeletionLock | None:
     """Return the object lock that expires last among the given objects, or None if no object is locked.
 
     Each object is queried separately, because store listings do not include lock information.
@@ -306,6 +306,12 @@ def _read_manifest(archive: Archive, key: str) -> bytes | None:
     with suppress(ObjectMissing):
         return archive.store.get(key, limit_bytes=MAX_MANIFEST_BYTES)
     return None
+
+
+def delete_committed_data(archive: Archive, record_key: str, data_key: str) -> DeletionLock | None:
+    """Delete a record and the data that it commits. If the data cannot be deleted, the record is written back."""
+    record = _read_manifest(archive, record_key)
+    return _delete_manifest_and_data(archive.store, record_key, data_key, record, lambda: None)
 
 
 def _delete_manifest_and_data(

@@ -1,8 +1,8 @@
-"""Prunes snapshots and change log segments according to the retention policy.
+"""Prunes snapshots, change log segments and undo records according to the retention policy.
 
 All deletions are planned before anything is deleted. If the data of the newest verified snapshot is missing or has the
 wrong size, nothing is pruned. Snapshots are deleted oldest first, and all stores are checked again for a pin just
-before each deletion. Segments are deleted last.
+before each deletion. Segments and undo records are deleted last.
 
 A locked snapshot is left intact and reported. Other deletion errors may affect only one snapshot, so pruning continues
 unless the store is unreachable or unreadable. The first such error is returned in `RetentionOutcome.failure`, and the
@@ -38,6 +38,8 @@ from etcd_dr.workflows.changes.read import list_changes
 from etcd_dr.workflows.snapshots.other_pins import OtherStorePins
 from etcd_dr.workflows.snapshots.pin_records import is_pinned
 from etcd_dr.workflows.snapshots.removal import DeletionLock, PinnedDuringDeletion, build_removal_record, delete_objects
+from etcd_dr.workflows.snapshots.undo_retention import prune_undo_records
+from etcd_dr.workflows.undo_folders import UndoFolder
 
 _NEWLY_PINNED = "pinned while pruning was in progress"
 
@@ -65,6 +67,7 @@ class RetentionOutcome:
     dry_run: bool
     failure: StoreError | None = None
     changes: tuple[SegmentRemoval, ...] = ()
+    undo_records: tuple[UndoFolder, ...] = ()
 
     @property
     def locked(self) -> tuple[UnprunedSnapshot, ...]:
@@ -112,7 +115,8 @@ def apply_retention(
         )
     other_pins = other_pins or OtherStorePins()
     if dry_run:
-        return replace(_preview_removals(plan, other_pins), changes=segments)
+        preview = replace(_preview_removals(plan, other_pins), changes=segments)
+        return _prune_undo_records(archive, catalog, policy, preview)
 
     if plan.removed or segments:
         _check_for_losses(archive, catalog, plan)
@@ -124,7 +128,20 @@ def apply_retention(
         outcome = replace(
             outcome, changes=pruned.removed, failure=outcome.failure or _failure_to_report(pruned, policy)
         )
-    return outcome
+    return _prune_undo_records(archive, catalog, policy, outcome)
+
+
+def _prune_undo_records(
+    archive: Archive, catalog: Catalog, policy: RetentionPolicy, outcome: RetentionOutcome
+) -> RetentionOutcome:
+    if policy.is_empty:
+        return outcome
+    pruned_ids = {decision.id for decision in outcome.removed}
+    pruned = prune_undo_records(archive, catalog, pruned_ids, dry_run=True)
+    if pruned.removed and not outcome.dry_run:
+        _check_for_losses(archive, catalog, outcome.plan)
+        pruned = prune_undo_records(archive, catalog, pruned_ids, dry_run=False)
+    return replace(outcome, undo_records=pruned.removed, failure=outcome.failure or pruned.failure)
 
 
 def _check_for_losses(archive: Archive, catalog: Catalog, plan: RetentionPlan) -> None:

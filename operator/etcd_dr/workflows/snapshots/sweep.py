@@ -1,6 +1,6 @@
-"""Cleans up after interrupted snapshot uploads.
+"""Cleans up after interrupted uploads of snapshots and undo records.
 
-Only snapshot folders that belong to this cluster and have valid names are considered. A folder is deleted only if it is
+Only folders that belong to this cluster and have valid names are considered. A folder is deleted only if it is
 older than the grace period, because an upload in progress looks the same as an interrupted upload. Just before a folder
 is deleted, it is checked again to confirm that it has no manifest.
 """
@@ -82,12 +82,12 @@ def sweep_uploads(archive: Archive, *, grace: timedelta, dry_run: bool = False) 
 
 
 def _find_unfinished_uploads(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
-    prefix = archive.layout.snapshots
-    for upload in archive.store.unfinished_uploads(prefix):
-        name = upload.key.removeprefix(prefix).partition("/")[0]
-        if parse_folder_name(name) is not None:
-            age = now - upload.started_at
-            yield Leftover(name, f"unfinished upload, started {_format_age(age)}", age > grace, upload=upload)
+    for prefix in (archive.layout.snapshots, archive.layout.undo):
+        for upload in archive.store.unfinished_uploads(prefix):
+            name = upload.key.removeprefix(prefix).partition("/")[0]
+            if parse_folder_name(name) is not None:
+                age = now - upload.started_at
+                yield Leftover(name, f"unfinished upload, started {_format_age(age)}", age > grace, upload=upload)
 
 
 def _find_uncommitted_folders(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
