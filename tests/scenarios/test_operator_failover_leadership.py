@@ -11,6 +11,7 @@ import pytest
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.changes.recording import RecordingState
 from etcd_dr.domain.operator.leadership import LeaseTimings
+from etcd_dr.errors import StoreDenied
 from etcd_dr.operator import changes, jobs, segments
 from etcd_dr.operator.changes import ChangeRecording
 from etcd_dr.operator.leadership import LeaseLeadership
@@ -78,6 +79,8 @@ def test_leader_keeps_its_lease_and_uploads_the_buffered_changes_after_the_outag
         before_outage = write_key(operator)
         advance_until(operator, lambda: recorder.status.state.revision == before_outage)
         operator.stores["main"].faults.is_unreachable = True
+        for copy in ("offsite", "vault"):
+            operator.stores[copy].fail_prefix(operator.layout.changes, StoreDenied("access denied"))
         during_outage = write_key(operator)
         advance_until(operator, lambda: recorder.status.state.failure and recorder.status.state.waiting_bytes)
 

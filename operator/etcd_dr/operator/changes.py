@@ -9,6 +9,7 @@ a time until it encounters a break in the history. A second thread uploads the c
   log stops growing.
 - Recording resumes at the end of the stored log. If etcd has compacted the required revisions or diverged from the log,
   a gap is reported. Recording then restarts from a snapshot, which is taken immediately if necessary.
+- If the main store fails, the recording continues in a copy (operator/segment_failover.py).
 - Received changes are buffered on disk and passed to `ChangeDigests` before the session switches to another member.
 - Reading pauses while the disk or the upload buffer is full. The unread changes remain available in etcd.
 """
@@ -30,6 +31,7 @@ from etcd_dr.errors import Cancelled, EtcdDrError, LocalStorageFull, RevisionUna
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import BackgroundLoop
 from etcd_dr.operator.scope import ClusterScope
+from etcd_dr.operator.segment_failover import SegmentFailover
 from etcd_dr.operator.segments import RecordingStatus, SegmentUploader
 from etcd_dr.operator.snapshots import SnapshotRunner
 from etcd_dr.ports.etcd import ChangeFeeds, EtcdConnector
@@ -53,6 +55,7 @@ _DEADLINE_SECONDS = 5.0
 _MIN_RETRY_SECONDS = 0.2
 _MAX_RETRY_SECONDS = 30.0
 _STOP_SECONDS = 5.0
+_FIRST_READ_POLLS = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +101,7 @@ class ChangeRecording(BackgroundLoop):
             configured_bytes if scope.target.scratch else min(configured_bytes, MAX_MEMORY_BUFFER_BYTES)
         )
         self._runs = runs
+        self._failover = SegmentFailover(scope, runs.is_store_fault)
         self._is_recording = False
         self._log_checked_at = -_ABANDONED_AFTER.total_seconds()
         on_error = partial(self.status.report_failure, side="reading")
@@ -118,7 +122,7 @@ class ChangeRecording(BackgroundLoop):
             return
         self._is_recording = True
         try:
-            with SegmentUploader(self.scope, self._runs, self.status) as uploader:
+            with SegmentUploader(self.scope, self._runs, self.status, self._failover) as uploader:
                 start: RecordingStart | None = self._first_start()
                 tried = {start.base_id} if start is not None else set()
                 while start is not None:
@@ -133,14 +137,22 @@ class ChangeRecording(BackgroundLoop):
         # Incoming changes have set the wake event, which would otherwise restart the loop without any delay.
         self.pause(_POLL_SECONDS)
 
+    def _wait_for_first_reads(self) -> None:
+        """Give every store a few seconds to respond, because a copy can be ahead of the main store after an outage."""
+        for _ in range(_FIRST_READ_POLLS):
+            if all(store.catalog is not None or store.read_failure for store in self.scope.state.stores):
+                return
+            self.pause(_POLL_SECONDS)
+
     def _first_start(self) -> RecordingStart:
         scope = self.scope
+        self._wait_for_first_reads()
         try:
-            log = read_resumable_log(scope.archive)
-            log_end = find_resume_point(scope.archive, log)
+            store = self._failover.choose_first_store()
+            log_end = find_resume_point(store.archive, read_resumable_log(store.archive))
             if log_end is not None:
                 return RecordingStart(log_end.end, log_end.base_snapshot_id, log_end.previous, log_end.until)
-            bases = usable_bases(scope.read_catalog())
+            bases = usable_bases(scope.read_catalog(store))
         except (*UNUSABLE_SEGMENT_ERRORS, StoreError) as error:
             self.status.report_failure(error, side="storing")
             return RecordingStart(includes_history=True)
@@ -148,7 +160,7 @@ class ChangeRecording(BackgroundLoop):
 
     def _next_start(self, tried: set[SnapshotId | None]) -> RecordingStart:
         try:
-            bases = usable_bases(self.scope.read_catalog())  # a recovery may have added a snapshot
+            bases = usable_bases(self.scope.read_combined_catalog())  # a recovery may have added a snapshot
         except StoreError:
             bases = ()
         if not bases or bases[-1].id in tried:
@@ -169,8 +181,9 @@ class ChangeRecording(BackgroundLoop):
         if now - self._log_checked_at < _ABANDONED_AFTER.total_seconds():
             return False
         self._log_checked_at = now
+        first, *others = (store.archive for store in self.scope.readable_stores or [self.scope.main])
         try:
-            newest = read_resumable_log(self.scope.archive).newest
+            newest = read_resumable_log(replace(first, copies=tuple(others))).newest
         except SnapshotDamaged:
             # A log with future timestamps is inconclusive. It is harmless if two replicas record at once.
             return True
@@ -406,7 +419,7 @@ class RecordingSession:
         if snapshot is None:
             return None
         comparison = snapshot.summary.changes
-        catalog = self._scope.main.condition.catalog
+        catalog = self._scope.state.catalog
         matching_times = [
             earlier.taken_at
             for earlier in (catalog.snapshots if catalog is not None else ())

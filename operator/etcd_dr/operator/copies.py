@@ -1,6 +1,6 @@
 """The jobs that keep one store up to date with the other stores of its cluster (see operator/copy_loops.py).
 
-The main store is a destination too, because it must receive the snapshots that went to a copy during an outage.
+The main store is a destination too, because it must receive the backups that went to a copy during an outage.
 
 These jobs do not hold a leadership term while they access a store, because a hanging request would then block the
 handover of the lease. They stop at the next chunk after leadership is lost. An overlap with the next leader is safe,
@@ -26,8 +26,8 @@ from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.workflows.copies.changes import copy_changes
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
-from etcd_dr.workflows.copies.recoveries import copy_recoveries
 from etcd_dr.workflows.copies.snapshots import copy_snapshots
+from etcd_dr.workflows.copies.sync import copy_other_records
 
 _IDLE_SECONDS = 3600.0
 """The time between runs if the cached catalogs show no change."""
@@ -185,13 +185,13 @@ class StoreCopier:
             self._snapshots.inputs = None
         if outcome.copied or outcome.repaired or outcome.records or set(outcome.present) - self._known_ids():
             self.scope.read_catalog(store)
-        return [outcome, copy_recoveries(sources, destination)]
+        usable = [source for source in sources if source.name not in outcome.source_errors]
+        return [outcome, *copy_other_records(usable, destination)]
 
     def _copy_changes_until(self, cancellation: Cancellation) -> None:
         if not self.scope.target.changes.enabled or cancellation.is_cancelled:
             return
-        # Only the main store receives new segments directly, so it does not react to the segments of the copies.
-        segment_count = None if self.store is self.scope.main else self.scope.segments_saved
+        segment_count = sum(store.segments_saved for store in self.scope.stores if store is not self.store)
         self._run_if_due(self._changes, (self._digests(), segment_count), partial(self._copy_changes, cancellation))
 
     def _copy_changes(self, cancellation: Cancellation) -> list[CopyOutcome]:
@@ -220,7 +220,7 @@ class StoreCopier:
         if task.retry_seconds:
             return others
         if task is self._changes:
-            return others if is_first else others[:1]
+            return [store for store in others if is_first or store in (others[0], self.scope.segment_store)]
         if is_first and others and self._clock.monotonic() >= self._collect_at:
             self._collect_at = self._clock.monotonic() + _IDLE_SECONDS
             return others

@@ -62,8 +62,13 @@ class CopyLoops:
             loop.join(max(0.0, deadline - time.monotonic()))
 
     def _read(self, store: StoreScope) -> float:
-        """Read a store on request. An unreadable store is retried sooner, so that it can catch up."""
-        if store in self._stale or store.condition.read_failure is not None:
+        """Read a store on request. An unreadable store is retried sooner, so that it can catch up.
+
+        While the main store is unreadable, the status of the change log comes from the listings of the copies, so they
+        are read just as often.
+        """
+        replaces_main = store.has_change_log and self._scope.main.condition.read_failure is not None
+        if store in self._stale or store.condition.read_failure is not None or replaces_main:
             self._stale.discard(store)
             self._scope.try_read_catalog(store)
         return _READ_RETRY_SECONDS

@@ -4,6 +4,9 @@ Recordings are uploaded in order, and each needs a base snapshot to which its ch
 snapshot but continues the stored change log without a gap, it is appended to that log. If there is a gap, the uploader
 uses a recent snapshot as the base or takes a new snapshot.
 
+After a switch to another store, that store may lack the base snapshot or earlier segments. The uploader then takes a
+snapshot there, so that the store alone can restore all later changes. The recording itself continues.
+
 Events are logged once per state transition, not on every retry.
 """
 
@@ -17,24 +20,26 @@ from math import inf
 from threading import Lock, RLock
 from typing import Any, Literal
 
-from etcd_dr.domain.changes.change_log import PreviousSegment, usable_bases
+from etcd_dr.domain.changes.change_log import PreviousSegment, Segment, usable_bases
 from etcd_dr.domain.changes.recording import RecordedEnd, RecordingGap, RecordingState
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.timestamps import format_rfc3339_exact
-from etcd_dr.errors import Cancelled, Failure, RevisionUnavailable
+from etcd_dr.errors import Cancelled, EtcdDrError, Failure, RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import BackgroundLoop
 from etcd_dr.operator.logs import log_failure, wrap_error
 from etcd_dr.operator.scope import ClusterScope
+from etcd_dr.operator.segment_failover import SegmentFailover
 from etcd_dr.operator.snapshots import SnapshotRunner, SnapshotRunOrigin
+from etcd_dr.operator.stores import StoreScope
 from etcd_dr.ports.operator import Term
-from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, read_resumable_log
+from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, read_change_log, read_resumable_log
 from etcd_dr.workflows.changes.record import find_resume_point
 from etcd_dr.workflows.changes.store import RecordedBatch, RecordingWriter
 
-RecordingSide = Literal["reading", "storing"]
+RecordingSide = Literal["reading", "storing", "snapshot"]
 
 _STORE_EVERY_SECONDS = 1.0
 _MAX_BACKOFF_SECONDS = 10.0
@@ -56,10 +61,16 @@ class SegmentUploader(BackgroundLoop):
     Changes still buffered when the thread stops are refetched from etcd when recording resumes.
     """
 
-    def __init__(self, scope: ClusterScope, runs: SnapshotRunner, status: RecordingStatus) -> None:
+    def __init__(
+        self, scope: ClusterScope, runs: SnapshotRunner, status: RecordingStatus, failover: SegmentFailover
+    ) -> None:
         self._scope = scope
         self._runs = runs
         self._status = status
+        self._failover = failover
+        self._last_store = scope.main
+        self._unconfirmed: Segment | None = None
+        """The newest segment, until `_last_store` is known to hold a base snapshot for it."""
         self._lock = Lock()
         self._writers: deque[RecordingWriter] = deque()
         super().__init__(
@@ -88,6 +99,8 @@ class SegmentUploader(BackgroundLoop):
         with self._scope.term(is_urgent=True) as term:
             if term is not None:
                 self._store_all(term, is_last=is_last)
+                if self._unconfirmed is not None and not is_last:
+                    self._ensure_base(self._last_store, self._unconfirmed, term)
 
     def _flush_and_close(self) -> None:
         try:
@@ -104,22 +117,26 @@ class SegmentUploader(BackgroundLoop):
         """Upload all buffered changes. At shutdown, `is_last` is set and slow steps are skipped."""
         while self._writers:
             writer = self._writers[0]
-            if writer.base_snapshot_id is None and writer.first_batch is not None and not is_last:
-                self._find_base(writer, writer.first_batch, term)
-            self._store_from(writer, term, is_last=is_last)
+            if (first := writer.first_batch) is not None:
+                upload = partial(self._store_from, writer=writer, first=first, term=term, is_last=is_last)
+                self._failover.run(upload, cluster_id=first.cluster_id)
             if not writer.is_done:
                 return
             with self._lock:
                 self._writers.popleft()
             writer.close()
 
-    def _store_from(self, writer: RecordingWriter, term: Term, *, is_last: bool) -> None:
+    def _store_from(
+        self, store: StoreScope, *, writer: RecordingWriter, first: RecordedBatch, term: Term, is_last: bool
+    ) -> None:
+        if writer.base_snapshot_id is None and not is_last:
+            self._find_base(store, writer, first, term)
         scope = self._scope
         status = self._status
         encoder = scope.tools(term.cancellation).encoder
-        store_next = partial(writer.store_next, scope.archive, encoder, merge=not is_last)
+        store_next = partial(writer.store_next, self._failover.archive_for_upload(store), encoder, merge=not is_last)
         while is_last or not term.cancellation.is_cancelled:
-            stored = self._runs.pruners[scope.main].retry_if_full(term, store_next)
+            stored = self._runs.pruners[store].retry_if_full(term, store_next)
             if stored is None:
                 break
             covered_until = status.state.covered_until
@@ -129,17 +146,48 @@ class SegmentUploader(BackgroundLoop):
             status.update(covered_until=stored.metadata.until, revision=stored.metadata.last)
             scope.count("changes_recorded", stored.changes)
             scope.count("changes_stored_bytes", stored.segment.size_bytes)
-            scope.on_segment_saved(stored.segment)
+            self._failover.on_segment_saved(store, stored.segment)
+            if store is not self._last_store or self._unconfirmed is not None:
+                self._last_store = store
+                self._unconfirmed = stored.segment
 
-    def _find_base(self, writer: RecordingWriter, first: RecordedBatch, term: Term) -> None:
-        scope = self._scope
-        now = self._scope.context.clock.monotonic
-        if now() < self._next_search_at:
+    def _ensure_base(self, store: StoreScope, segment: Segment, term: Term) -> None:
+        """Take a snapshot if the store cannot restore the segment by itself. A failure does not delay the uploads."""
+        if not self._start_search():
             return
-        self._next_search_at = now() + _BASE_SEARCH_INTERVAL_SECONDS
         try:
-            stored_log = read_resumable_log(scope.archive)
-            log_end = find_resume_point(scope.archive, stored_log)
+            if self._has_base(store, segment) or self._take_snapshot(store, term):
+                self._unconfirmed = None
+                self._snapshot_backoff = _MIN_SNAPSHOT_BACKOFF_SECONDS
+                self._status.report_success(side="snapshot")
+        except Cancelled:
+            raise
+        except EtcdDrError as error:
+            message = f"cannot save a base snapshot for the change log in {store.name}: {error.message}"
+            failure = RevisionUnavailable(message, next_step=error.next_step)
+            self._status.report_failure(failure, side="snapshot")
+
+    def _has_base(self, store: StoreScope, segment: Segment) -> bool:
+        snapshots = self._scope.read_catalog(store).snapshots
+        spans = read_change_log(store.archive).without_mismatches(snapshots).spans
+        return any(
+            span.recording_id == segment.recording_id and span.last >= segment.name.last and span.bases(snapshots)
+            for span in spans
+        )
+
+    def _start_search(self) -> bool:
+        """Return whether a search for a base snapshot may start now, and delay the next search if so."""
+        now = self._scope.context.clock.monotonic()
+        if now < self._next_search_at:
+            return False
+        self._next_search_at = now + _BASE_SEARCH_INTERVAL_SECONDS
+        return True
+
+    def _find_base(self, store: StoreScope, writer: RecordingWriter, first: RecordedBatch, term: Term) -> None:
+        if not self._start_search():
+            return
+        try:
+            log_end = find_resume_point(store.archive, read_resumable_log(store.archive))
         except UNUSABLE_SEGMENT_ERRORS:
             log_end = None  # already reported when the recording started
         if log_end is not None and _continues_log(log_end.end, first, last=writer.last_revision):
@@ -151,13 +199,13 @@ class SegmentUploader(BackgroundLoop):
                 previous=log_end.previous,
             )
             return
-        base = self._find_base_snapshot(first)
-        if base is None and self._take_snapshot(term):
-            base = self._find_base_snapshot(first)
+        base = self._find_base_snapshot(store, first)
+        if base is None and self._take_snapshot(store, term):
+            base = self._find_base_snapshot(store, first)
             if base is None:
                 raise RevisionUnavailable(
                     "cannot start recording changes from the new snapshot",
-                    subject=scope.store.url(),
+                    subject=store.archive.store.url(),
                     next_step=hint(
                         "The operator will retry with another snapshot. Check that all endpoints in etcd-dr.yaml "
                         "belong to the same cluster:",
@@ -172,7 +220,7 @@ class SegmentUploader(BackgroundLoop):
         self._attach(writer, base.id, until=base.taken_at, revision=revision_of(base))
         self._status.close_gap(base.taken_at)
 
-    def _take_snapshot(self, term: Term) -> bool:
+    def _take_snapshot(self, store: StoreScope, term: Term) -> bool:
         """Try to take a base snapshot for the change log, and return whether a snapshot was taken.
 
         Returns False if another snapshot is in progress or it is too early to retry. Because each snapshot reads the
@@ -184,7 +232,7 @@ class SegmentUploader(BackgroundLoop):
         is_busy = False
         min_delay = 0.0
         try:
-            is_busy = not self._runs.take_now(term, SnapshotRunOrigin("changes"), allows_failover=False)
+            is_busy = not self._runs.take_now(term, SnapshotRunOrigin("changes"), only_in=store)
             min_delay = _MIN_SNAPSHOT_INTERVAL_SECONDS
         finally:
             if not is_busy:
@@ -213,14 +261,14 @@ class SegmentUploader(BackgroundLoop):
             self._scope.digests.reset(base_id, after=writer.last_revision)
         self._status.update(recording_id=base_id, covered_until=until, revision=revision)
 
-    def _find_base_snapshot(self, first: RecordedBatch) -> Snapshot | None:
+    def _find_base_snapshot(self, store: StoreScope, first: RecordedBatch) -> Snapshot | None:
         """Return the earliest usable base snapshot for a change log recording, or None.
 
         The snapshot must have been taken after recording started, so that it shares the log's cluster history. A
         tolerance of a few seconds allows the scheduled snapshot taken at operator startup to be used.
         """
         since = first.since - _BASE_TIME_TOLERANCE
-        for snapshot in usable_bases(self._scope.read_catalog()):
+        for snapshot in usable_bases(self._scope.read_catalog(store)):
             if (
                 snapshot.taken_at >= since
                 and revision_of(snapshot) >= first.first - 1

@@ -117,13 +117,13 @@ class SnapshotRunner:
             if term is None and self._scope.schedule is not None:
                 self._publish_next_run(self._scope.schedule)
 
-    def take_now(self, term: Term, origin: SnapshotRunOrigin, *, allows_failover: bool = True) -> bool:
+    def take_now(self, term: Term, origin: SnapshotRunOrigin, *, only_in: StoreScope | None = None) -> bool:
         """Take an unscheduled snapshot, or return False if a snapshot is already running. Errors propagate."""
         with try_lock(self._snapshot_lock) as acquired:
-            if acquired and allows_failover:
-                self._with_failover(lambda store: self._save(store, term, origin))
+            if acquired and only_in is not None:
+                self._save(only_in, term, origin)
             elif acquired:
-                self._save(self._scope.main, term, origin)
+                self._with_failover(lambda store: self._save(store, term, origin))
         return acquired
 
     def take_on_demand(self, term: Term, origin: SnapshotRunOrigin) -> Snapshot:
@@ -145,7 +145,7 @@ class SnapshotRunner:
             try:
                 return save(store)
             except EtcdDrError as error:
-                if not scope.has_copies or not self._is_store_fault(store, error):
+                if not scope.has_copies or not self.is_store_fault(store, error):
                     raise
                 if store.condition.read_failure is None:
                     store.report_write_failure("snapshot", error)
@@ -337,8 +337,9 @@ class SnapshotRunner:
             fencing=term.fencing,
             platform=scope.target.platform,
         )
-        # The change log cannot be stored while the main store is unusable, so the manifest must not confirm the log.
-        hooks = replace(hooks, inspect=objects.count, changes=scope.digests if store is scope.main else None)
+        # The manifest must not confirm a change log that is still waiting for a store that has failed.
+        confirms_log = store in (scope.main, scope.segment_store)
+        hooks = replace(hooks, inspect=objects.count, changes=scope.digests if confirms_log else None)
         outcome = self.pruners[store].retry_if_full(
             term, lambda: take_snapshot(request, dependencies=ports, hooks=hooks), is_saving=True
         )
@@ -371,7 +372,8 @@ class SnapshotRunner:
         if self._failovers % _FAILURES_BEFORE_STEP_DOWN == 0 and not has_buffered_changes:
             scope.leadership.step_down(scope.cluster)
 
-    def _is_store_fault(self, store: StoreScope, error: EtcdDrError) -> bool:
+    def is_store_fault(self, store: StoreScope, error: EtcdDrError) -> bool:
+        """Return whether a failed write should be repeated in another store."""
         if isinstance(error, LocalStorageFull):
             return self.pruners[store].is_store_full(error)
         if isinstance(error, ForeignCluster):  # the data that the main store rejects must not enter a copy

@@ -54,6 +54,8 @@ class StoreScope:
         self.marker: ClusterMarker | None = None
         self.marker_failure: Failure | None = None
         self.segments: list[Segment] | None = None
+        self.segments_saved = 0
+        """The number of segments that this process has saved directly to this store."""
         self.changes_failure: Failure | None = None
         self.recovery: ProbeResult[MonitoredRecovery] = NOT_PROBED
         self.reading_since: datetime | None = None
@@ -157,7 +159,7 @@ class StoreScope:
 
     def _read(self) -> tuple[Catalog, Mapping[str, Any]]:
         clock = self.archive.context.clock
-        catalog = read_catalog(self.archive, extends_index=True)
+        catalog = read_catalog(self.archive, checks_access=True, extends_index=True)
         marker, self.marker_failure = try_read_marker(self.archive)
         self.marker = with_marker_extensions(self.archive, marker) if self.has_alternatives else marker
         fields = self.read_fields(self, catalog)

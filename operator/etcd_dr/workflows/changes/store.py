@@ -169,6 +169,8 @@ class _BatchGroup:
     batches: list[_BufferedBatch] = field(default_factory=list)
     stored_count: int = 0
     segments: list[Segment] = field(default_factory=list)
+    store_name: str = ""
+    """The store that received the last of `segments`."""
     is_complete: bool = False
 
     @property
@@ -190,6 +192,9 @@ class RecordingWriter:
 
     Consecutive segments form a group. When a group is complete, its segments are replaced with one merged segment,
     which links to the segment preceding the group.
+
+    If the store changes, the current group is uploaded again from its start, because the new store may not have
+    received a copy of its last segments.
 
     Nothing is uploaded while `base_snapshot_id` is None. If a temporary file cannot be read back, the writer sets
     `is_lost` and stops uploading. The caller can then refetch the lost changes from etcd.
@@ -293,6 +298,9 @@ class RecordingWriter:
                 for segment in group.segments:
                     if str(segment.name) != str(stored.segment.name):
                         archive.store.delete(segment.key(archive.layout))
+        elif group.segments and group.store_name != archive.name:
+            stored = self._store(group, batches, archive, encoder, previous=group.previous)
+            group.segments.append(stored.segment)
         elif pending:
             stored = self._store(group, pending, archive, encoder, previous=self._previous)
             group.segments.append(stored.segment)
@@ -302,6 +310,7 @@ class RecordingWriter:
         stored = replace(stored, changes=sum(buffered.metadata.changes for buffered in pending))
         with self._lock:
             group.stored_count = len(batches)
+            group.store_name = archive.name
         if is_complete:
             self._drop(group)
         return stored
