@@ -615,6 +615,21 @@ def test_finished_recovery_is_copied(main: MemoryStore, offsite: MemoryStore) ->
     assert outcome.records == 3
 
 
+@pytest.mark.parametrize(("last_kind", "is_filled"), [(EntryKind.FINISHED, True), (EntryKind.RESUMED, False)])
+def test_gap_in_a_journal_is_filled_only_if_the_other_entries_match(
+    main: MemoryStore, offsite: MemoryStore, last_kind: EntryKind, is_filled: bool
+) -> None:
+    write_recovery(main, EntryKind.BEGUN, EntryKind.INTENT, EntryKind.FINISHED)
+    write_recovery(offsite, EntryKind.BEGUN, EntryKind.INTENT, last_kind)
+    [missing] = [key for key in offsite.objects.keys if key.endswith("/000002.json")]
+    offsite.objects.lose(missing)
+
+    outcome = copy_recoveries([main.archive], CopyDestination(offsite.archive))
+
+    assert (missing in offsite.objects.keys) is is_filled
+    assert bool(outcome.problems) is not is_filled
+
+
 def test_store_that_missed_the_end_of_a_recovery_is_completed_and_unlocked(
     main: MemoryStore, offsite: MemoryStore
 ) -> None:

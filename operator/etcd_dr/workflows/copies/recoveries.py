@@ -1,7 +1,7 @@
 """Copies the records of finished recoveries between stores.
 
 A recovery writes its journal to every store that it can reach. This module completes the stores that were unreachable or
-were added later. Unfinished recoveries and the lock are never copied.
+were added later, and fills gaps in their journals. Unfinished recoveries and the lock are never copied.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from etcd_dr.workflows.copies.objects import (
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
 from etcd_dr.workflows.copies.ownership import read_sources, usable_sources
 from etcd_dr.workflows.journal.lock import has_finished_journal, read_lock, release_lock
-from etcd_dr.workflows.journal.store import StoreJournal
+from etcd_dr.workflows.journal.store import StoreJournal, read_remote_entries
 
 _PLAN_NAME = "plan.json"
 
@@ -44,20 +44,21 @@ def copy_recoveries(sources: Sequence[Archive], destination: CopyDestination, *,
     sources = usable_sources(sources, destination, outcome)
     listings = read_sources(sources, lambda source: (source, _list_records(source)), outcome)
     present = _list_records(archive)
-    for source, listing in listings:
-        for recovery_id, names in sorted(listing.items(), reverse=True):
-            if names <= present[recovery_id]:
-                continue
-            folder = path_of(archive, f"{archive.layout.recoveries}{recovery_id}/")
-            with reporting_problems(archive, folder, outcome):
-                for name in _records_to_copy(source, destination, recovery_id, names):
-                    if name in present[recovery_id]:
-                        continue
-                    if not dry_run:
-                        body = from_any_source([source], partial(_download, path=folder + name), outcome)
-                        put_verified(archive, folder + name, body)
-                    present[recovery_id].add(name)
-                    outcome.records += 1
+    offers = [(recovery_id, names, source) for source, listing in listings for recovery_id, names in listing.items()]
+    # The most complete source comes first, so that a source with a gap is not needed.
+    for recovery_id, names, source in sorted(offers, key=lambda offer: (offer[0], len(offer[1])), reverse=True):
+        if names <= present[recovery_id]:
+            continue
+        folder = path_of(archive, f"{archive.layout.recoveries}{recovery_id}/")
+        with reporting_problems(archive, folder, outcome):
+            for name in _records_to_copy(source, destination, recovery_id, names):
+                if name in present[recovery_id]:
+                    continue
+                if not dry_run:
+                    body = from_any_source([source], partial(_download, path=folder + name), outcome)
+                    put_verified(archive, folder + name, body)
+                present[recovery_id].add(name)
+                outcome.records += 1
     if present and not dry_run:
         _release_leftover_lock(archive)
     return outcome
@@ -100,7 +101,7 @@ def _records_to_copy(
                 return []
 
     existing = StoreJournal(destination.archive)
-    existing_entries = existing.entries(recovery_id)
+    existing_entries = read_remote_entries(existing, recovery_id, local=entries)
     if existing_entries != entries[: len(existing_entries)]:
         raise journal_damaged_error(
             f"the journal of recovery {recovery_id} differs from the journal in {journal.location}",
