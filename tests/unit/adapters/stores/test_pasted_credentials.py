@@ -50,6 +50,15 @@ def test_rejects_other_text_without_showing_the_secret(path: Path, setting: str,
     assert KEY not in f"{raised.value} {raised.value.next_step}"
 
 
+def test_unknown_setting_is_rejected_only_if_it_may_be_a_misspelled_endpoint(path: Path) -> None:
+    setting = "connection_string_file"
+    value = f"AccountName=prod;AccountKey={KEY}"
+
+    assert read_azure(path, setting, f"{value};Container=backups;QueueEndpoint=") == read_azure(path, setting, value)
+    with pytest.raises(ConfigError):
+        read_azure(path, setting, f"{value};BlobEndpiont=http://[::1]:1/prod")
+
+
 @pytest.mark.parametrize("template", STRAY_TEMPLATES)
 def test_ignores_stray_characters_in_an_s3_profile(path: Path, template: str) -> None:
     path.write_text(f"aws_access_key_id = id\naws_secret_access_key = {template.format(KEY)}", encoding="utf-8")
