@@ -17,7 +17,7 @@ from etcd_dr.config.stores.bucket import BucketSection, validate_endpoint, valid
 _MIB = 1 << 20
 _AWS_HOST = re.compile(r"s3(?:[.-](?P<region>[a-z0-9-]+))?\.amazonaws\.com")
 _VIRTUAL_HOST = re.compile(
-    r"(?P<bucket>[a-z0-9][a-z0-9.-]+?)\.(?P<server>s3[.-].+|storage\.googleapis\.com"
+    r"(?P<bucket>[a-z0-9][a-z0-9.-]{1,254}?)\.(?P<server>s3[.-].+|storage\.googleapis\.com"
     r"|[a-z0-9.-]+\.(?:r2\.cloudflarestorage|digitaloceanspaces"
     r"|linodeobjects|vultrobjects|your-objectstorage|aliyuncs|myqcloud)\.com|(?:localhost|\d+(?:\.\d+){3})(?=[:/]|$))"
 )
