@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 from pyrage import x25519
 
+from builders.command_line import CommandLine
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryUpload
@@ -49,6 +50,8 @@ from etcd_dr.workflows.keys.undo_save import SavedUndo
 from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from fakes.clock import FakeClock
 from fakes.context import fake_context
+from fakes.etcd import snapshot_file
+from fakes.etcd_database import EtcdDatabase
 from fakes.key_client import FakeKeyClient
 from fakes.signers import SigningUser
 
@@ -373,6 +376,19 @@ def test_only_a_destructive_plan_requires_a_recipient(user: Workstation) -> None
     del user.config["encryption"]
 
     assert_restore_can_only_create_keys(user)
+
+
+def test_store_with_unencrypted_snapshots_requires_no_recipient(user: Workstation) -> None:
+    del user.config["encryption"]
+    file = user.directory / "etcd.db"
+    file.write_bytes(snapshot_file(EtcdDatabase.with_keys(3).to_bytes()))
+    flags = ("--store", user.directory / "main", "--cluster", "prod", "--no-encryption")
+    assert CommandLine(user.directory)("snapshot", "import", file, *flags).status == 0
+
+    user.undo(user.restore())
+
+    assert user.etcd.values() == BEFORE
+    assert "also unencrypted" in user.stderr.getvalue()
 
 
 def test_only_a_destructive_plan_requires_the_store_directory(user: Workstation) -> None:

@@ -46,6 +46,8 @@ from etcd_dr.workflows.keys.undo_deletions import find_own_deletions
 from etcd_dr.workflows.keys.undo_plan import open_revert_plan
 from etcd_dr.workflows.keys.undo_read import UndoCatalog, decode_key_range, read_undo_catalog
 from etcd_dr.workflows.keys.undo_save import SavedUndo, UndoOrigin, check_undo_store, save_outcome, save_undo
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.encryption import can_skip_encryption
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,8 +299,13 @@ class UndoStore:
         encryption = target.encryption
         if encryption.enabled and not (encryption.recipients or encryption.recipients_files):
             # As in a recovery, a user who specifies only an identity encrypts to that identity.
-            recipients = derive_recipients(self._keys, None)
-            target = target.replace(encryption=encryption.model_copy(update={"recipients": recipients}))
+            update: dict[str, object] = {"recipients": derive_recipients(self._keys, None)}
+            if not encryption.identity_files and can_skip_encryption(
+                encryption, read_catalog(self._access.archive, newest=1, with_hidden=False)
+            ):
+                self._warn("the stored snapshots are unencrypted, so the undo record is also unencrypted.")
+                update = {"enabled": False}
+            target = target.replace(encryption=encryption.model_copy(update=update))
         return ConfiguredToolset(target, self._context)
 
     @cached_property
