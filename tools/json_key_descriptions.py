@@ -213,6 +213,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
     },
     "snapshot verify": {
         "verified.not_made": "verification levels that could not be checked, with `level`, `code` and `reason`",
+        "verified.error": "the store error or wrong key that left a part of the snapshot unverified, or null",
         "verified.not_recorded": "why the results could not be saved in the store, or null if they were saved",
         "verified.companions": (
             "the result of verifying the companion files, or null if the snapshot has no companion files"
@@ -229,8 +230,10 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
     "snapshot prune": {
         "decisions": "the retention decision for each snapshot, with all reasons",
         "decisions.spared_because": (
-            "why a snapshot that was due for deletion was kept: it was pinned in the meantime, or the store locks it"
+            "why a snapshot that was due for deletion was kept: it was pinned in the meantime, the store locks it, "
+            "or the pins in another store cannot be read"
         ),
+        "undo_records": "the expired undo records of `keys restore`",
         "uploads": "interrupted uploads, with `name`, `action` (remove, keep or locked) and `reason`",
         "changes": "the parts of the [change log](concepts/point-in-time-recovery.md) that are deleted",
     },

@@ -17,9 +17,11 @@ from etcd_dr.config.cluster import ChangesSection, RetentionSection
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.lifecycle import EXPIRES, UNKNOWN
+from etcd_dr.domain.snapshots.archived import ARCHIVED
 from etcd_dr.errors import ObjectLocked, StoreDenied, StoreError
 from etcd_dr.ports.object_store import BucketStore, ObjectStore
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.snapshots.access import find_read_failure
 from etcd_dr.workflows.snapshots.hidden import check_version_listing
 from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle
 from real.store_settings import PART_BYTES, system_context, upload
@@ -82,6 +84,7 @@ def test_archived_object_is_readable_or_reported_until_it_is_rehydrated(admin: S
     admin.archive(KEY)
 
     state = store.head(KEY).archived
+    archive = Archive(store, LAYOUT, system_context())
     assert [entry.archived for entry in store.list("")] == [state]
     if admin.kind not in ONLINE_ARCHIVES:
         with pytest.raises(StoreError) as raised:
@@ -89,7 +92,9 @@ def test_archived_object_is_readable_or_reported_until_it_is_rehydrated(admin: S
         assert raised.value.code == StoreError.code
         assert raised.value.next_step == state.next_step
         assert KEY in state.next_step
+        assert find_read_failure(archive, KEY).code == ARCHIVED
         admin.rehydrate(KEY)
+    assert find_read_failure(archive, KEY) is None
     assert store.head(KEY).archived is None
     assert read_all(store) == b"x"
 

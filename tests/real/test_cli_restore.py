@@ -69,6 +69,22 @@ def test_cluster_with_quorum_is_restored_only_with_roll_back(make_nodes: Callabl
     assert not has_key(nodes.cluster, b"/late")
 
 
+def test_unencrypted_store_is_restored_without_a_key(make_nodes: Callable[[int], LocalNodes]) -> None:
+    nodes = make_nodes(1)
+    nodes.wipe("m1")
+    nodes.document["encryption"] = {"enabled": True}
+    nodes.write()
+    assert nodes.cli("restore", "--yes").status == 78, "an explicit setting is never overridden"
+    del nodes.document["encryption"]
+    nodes.write()
+
+    result = nodes.cli("restore", "--yes", "--quiet")
+
+    assert result.status == 0, result.err
+    assert "saves unencrypted snapshots" in result.err
+    assert has_key(nodes.cluster, b"/registry/0")
+
+
 def test_specified_snapshot_is_restored_instead_of_the_newest(make_nodes: Callable[[int], LocalNodes]) -> None:
     nodes = make_nodes(1)
     [older] = nodes.cli("snapshot", "list", "-o", "json").document["snapshots"]

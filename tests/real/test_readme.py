@@ -26,6 +26,7 @@ from real.readme_sandbox import (
     INSTALL,
     PROTECT_WITH_HELM,
     RESTORE,
+    TEST_RECOVERY,
     TRY_IT,
     Sandbox,
     control_plane_node,
@@ -94,7 +95,9 @@ def test_commands_work_as_written(kube_etcd: EtcdBinaries, stock_program: Callab
 
         # The README tells the user to keep only the store's URL, its credentials and the key.
         node.succeed('kill "$(cat /run/etcd-dr.pid)"; rm -rf /etc/etcd-dr')
-        assert "This machine is ready to run a restore." in node.succeed(f"{RESTORE.rstrip()} --dry-run")
+        tested = node.succeed(TEST_RECOVERY)
+        assert "This machine is ready to run a restore." in tested
+        assert "recoverable now: yes\n" in tested
 
         damage_data(node)
         result = answer_prompts(node.command(RESTORE))

@@ -134,6 +134,7 @@ def assert_commands_warn(driver: RecoveryDriver, flags: list[str], warning: str,
     plan = driver.cli("recover", "plan", "--roll-back", *flags, "-q", "-o", "json")
     assert warning in plan.err
     assert warning in str(parse_plan_file(plan.out.encode(), subject="plan").chosen.reasons)
+    assert warning in str(driver.cli("restore", "--dry-run", *flags, "-q", "-o", "json").document["selection_warnings"])
     for command in (
         ["snapshot", "fetch", "--to", str(directory / "fetched.db")],
         ["snapshot", "verify"],

@@ -13,7 +13,7 @@ import pytest
 
 from real.kubeadm.sites import CREDENTIALS, RESTORE_ON_NODE, KubeadmSite, Site, SystemdSite
 from real.kubeadm.user import User
-from real.readme_sandbox import RESTORE
+from real.readme_sandbox import RESTORE, TEST_RECOVERY
 from real.tutorials import KUBEADM, SYSTEMD
 
 pytestmark = pytest.mark.timeout(1800)
@@ -44,8 +44,12 @@ def test_kubeadm_cluster_is_restored_with_one_command(
     site.cluster.kubectl("create", "configmap", "kept", "--from-literal=word=before")
     site.install_by_the_readme(stock_program("helm"))
     user, restore = restoring_user(site, on_node=on_node)
-    dry_run = user.run_in_terminal(f"{restore} --dry-run")
-    assert dry_run.status == 0, dry_run.output
+    tested = user.run_in_terminal("set -e\n" + (TEST_RECOVERY if on_node else TEST_RECOVERY.replace("sudo -E ", "")))
+    assert tested.status == 0, tested.output
+    assert "recoverable now: yes" in tested.output
+    site.cluster.kubectl(
+        "-n", "kube-system", "exec", "deployment/etcd-dr", "--", "etcd-dr", "readiness"
+    )  # exits with 0
     site.destroy_etcd_data()
 
     result = user.run_in_terminal(restore)

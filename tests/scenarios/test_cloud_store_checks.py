@@ -95,6 +95,17 @@ def test_undeletes_only_the_snapshot_that_another_client_deleted(admin: StoreAdm
     run_json(cli, "snapshot", "verify", "--all")
 
 
+@on_both_clouds
+def test_verification_fails_if_the_latest_snapshot_is_hidden(admin: StoreAdmin) -> None:
+    admin.keep_deleted_objects()
+    cli = configure(admin)
+    _, latest = import_snapshots(cli, 2)
+    for entry in list(admin.store.list(f"{LAYOUT.snapshots}{latest}/")):
+        admin.delete_by_name(entry.key)
+
+    assert cli("snapshot", "verify", "--level", "intact").status == 66
+
+
 @on_azure
 def test_archived_version_does_not_block_the_other_snapshots(admin: StoreAdmin) -> None:
     admin.keep_deleted_objects()

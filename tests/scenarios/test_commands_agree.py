@@ -91,6 +91,22 @@ def test_reports_that_the_newest_snapshot_is_damaged(operator: OperatorHarness) 
     )
 
 
+def test_reports_that_the_newest_snapshot_is_archived(operator: OperatorHarness) -> None:
+    operator.store.archive(operator.layout.data(operator.catalog.newest.id))
+
+    assert_all_commands_report(
+        operator, findings={"snapshot.archived"}, readiness={"snapshot.archived"}, kit_checks={"key"}
+    )
+
+
+def test_reports_that_access_to_the_newest_snapshot_is_denied(operator: OperatorHarness) -> None:
+    operator.store.fail_prefix(operator.layout.data(operator.catalog.newest.id), StoreDenied("access denied"))
+
+    assert_all_commands_report(
+        operator, findings={"snapshot.inaccessible"}, readiness={"snapshot.inaccessible"}, kit_checks={"key"}
+    )
+
+
 def test_reports_a_store_without_snapshots(operator: OperatorHarness) -> None:
     for key in operator.store.keys:
         if key.startswith(operator.layout.snapshots):
@@ -188,7 +204,7 @@ def test_reports_an_rpo_violation(operator: OperatorHarness) -> None:
 def test_commands_that_query_the_members_agree(
     operator: OperatorHarness, stopped_members: list[str], findings: set[str], readiness: set[str]
 ) -> None:
-    """`readiness` and `kit check` do not query the members. `doctor` adds findings from the nodes."""
+    """`readiness` and `kit check` do not evaluate the members' health. `doctor` adds findings from the nodes."""
     commands = StatusCommands(operator)
     for name in stopped_members:
         operator.cluster[name].stop()

@@ -98,7 +98,7 @@ def test_unreachable_store_is_reported_and_contacted_only_once(recovery: Recover
     recovery.store.calls.clear()
     notes = []
 
-    outcome = recovery.run(ports=replace(recovery.recovery_ports(), note=notes.append))
+    outcome = recovery.run(ports=replace(recovery.recovery_ports(), warn=notes.append))
 
     assert len(recovery.store.calls) == 1
     assert "store main" in notes[0]

@@ -533,6 +533,7 @@ config:
       account_key_file: file
       sas_token_file: file
       connection_string_file: file
+      object_lock_for: whole_days
       connect_timeout: positive_duration
       read_timeout: positive_duration
       call_timeout: positive_duration
@@ -552,6 +553,9 @@ config:
         then:
           connection_string_file: ^$
         mistake: has both sas_token_file and connection_string_file; specify only one of them
+      - together:
+        - object_lock_mode
+        - object_lock_for
       - when:
           endpoint: .
         then:
@@ -562,10 +566,15 @@ config:
       endpoint: server
       ca_file: file
       credentials_file: file
+      object_lock_for: whole_days
       connect_timeout: positive_duration
       read_timeout: positive_duration
       retry_timeout: positive_duration
       call_timeout: positive_duration
+      ties:
+      - together:
+        - object_lock_mode
+        - object_lock_for
     directory:
       path: file
     ties:

@@ -1,7 +1,7 @@
 """The commands that show whether a cluster is prepared for recovery.
 
 These commands get their information from the backup store, so they work even while etcd is down. `etcd-dr readiness`
-also checks the nodes if node access is configured.
+also checks the nodes and the identity of the running cluster, if it can reach them.
 """
 
 from __future__ import annotations
@@ -20,12 +20,14 @@ from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatus
+from etcd_dr.domain.readiness.ownership import RunningCluster
 from etcd_dr.domain.readiness.rpo_history import RpoHistory
 from etcd_dr.domain.readiness.verdict import Readiness, ReadinessFacts, ReadinessSeverity, evaluate_readiness
 from etcd_dr.domain.text import format_duration, format_prose_duration, format_timestamp
 from etcd_dr.errors import Failure, MemberUnreachable, NodeError
 from etcd_dr.wiring.members import mass_deletion_thresholds, node_access
 from etcd_dr.wiring.recovery import find_differences
+from etcd_dr.workflows.readiness.ownership import identify_running_cluster
 from etcd_dr.workflows.readiness.settings import ClusterStoreState, read_store, readiness_settings
 
 _STATUS_LABELS = {
@@ -126,7 +128,10 @@ def readiness(invocation: Invocation) -> int:
         nodes = nodes or node_access(access.target, access.context)
         source = reading.catalog.newest_verified
         differences = find_differences(source, access.target, access.archive) if source is not None else ()
-    readiness = evaluate_store_readiness(reading, differences, nodes)
+        running = identify_running_cluster(source, dependencies=access.toolset) if source is not None else None
+    config = invocation.config()
+    is_configured = config is not None and any(cluster.name == access.cluster for cluster in config.clusters)
+    readiness = evaluate_store_readiness(reading, differences, nodes, running=running, is_configured=is_configured)
 
     def page() -> Page:
         yield (f"recoverable now: {readiness.verdict.label}", STATUS_STYLES[readiness.verdict])
@@ -146,7 +151,12 @@ def readiness(invocation: Invocation) -> int:
 
 
 def evaluate_store_readiness(
-    reading: ClusterStoreState, differences: tuple[EnvironmentDifference, ...] = (), nodes: tuple[NodeAccess, ...] = ()
+    reading: ClusterStoreState,
+    differences: tuple[EnvironmentDifference, ...] = (),
+    nodes: tuple[NodeAccess, ...] = (),
+    *,
+    running: RunningCluster | None = None,
+    is_configured: bool = True,
 ) -> Readiness:
     target = reading.target
     now = reading.now
@@ -165,6 +175,8 @@ def evaluate_store_readiness(
         next_start_at=reading.next_start_at,
         external_backups=reading.ledger,
         changes=reading.changes,
+        running=running,
+        is_configured=is_configured,
     )
     return evaluate_readiness(facts)
 

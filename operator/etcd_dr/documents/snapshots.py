@@ -52,6 +52,7 @@ class SnapshotDocument(JsonDocument):
     is_proven: bool
     is_damaged: bool
     data: DataPresence
+    is_archived: bool
     is_pinned: bool
     is_encrypted: bool
     etcd_version: str | None
@@ -76,6 +77,7 @@ class SnapshotDocument(JsonDocument):
             is_proven=snapshot.is_verified,
             is_damaged=snapshot.is_damaged,
             data=snapshot.data,
+            is_archived=snapshot.is_archived,
             is_pinned=snapshot.is_pinned,
             is_encrypted=snapshot.summary.is_encrypted,
             etcd_version=snapshot.summary.etcd_version,

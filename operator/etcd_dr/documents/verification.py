@@ -38,6 +38,7 @@ class VerifiedSnapshotDocument(JsonDocument):
     duration_seconds: Seconds
     key_files: tuple[KeyFileCheckDocument, ...]
     changes: ChangeLogVerificationDocument | None
+    error: FailureDocument | None
 
 
 class StoreVerifyDocument(JsonDocument):

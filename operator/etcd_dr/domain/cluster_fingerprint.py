@@ -19,6 +19,7 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum, auto
 from hashlib import sha256
+from itertools import product
 from typing import Self
 
 from etcd_dr.domain.records import StoredRecord
@@ -28,6 +29,7 @@ RecordLookup = Callable[[Collection[bytes]], Mapping[bytes, bytes]]
 MAX_SAMPLE_RECORDS = 32
 _SAMPLE_RECORD = re.compile(r"(\d{1,18})_(\d{1,18}):(\w+)", re.ASCII)
 _RECORDS_AT_EACH_END = 4
+_TOMBSTONE_MARK = b"t"  # etcd appends it to the revision key of a deletion.
 _UID_DIGITS = 32
 _RECORD_DIGITS = 2
 
@@ -108,6 +110,16 @@ class ClusterFingerprint(StoredRecord):
             position for position in common if _record_digest(position, records[position], cluster) != digests[position]
         ]
         return ClusterMatch.DIFFERENT if len(different) > 1 or common[-1] in different else ClusterMatch.SAME
+
+    def matches_revision(self, revision: int, records: Collection[bytes], *, cluster: str) -> bool:
+        """Return whether each sample record at `revision` is among that revision's `records`, which are unordered."""
+        for position, digest in self._digests.items():
+            if int.from_bytes(position[:8]) != revision:
+                continue
+            candidates = product((position, position + _TOMBSTONE_MARK), records)
+            if all(_record_digest(key, record, cluster) != digest for key, record in candidates):
+                return False
+        return True
 
     @property
     def _digests(self) -> dict[bytes, str]:

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import NamedTuple, Self
 
 from etcd_dr.domain.cluster import Alarm, Member
-from etcd_dr.domain.protobuf import MalformedProtobuf, decode_varint, parse_protobuf, to_int64
+from etcd_dr.domain.protobuf import MalformedProtobuf, decode_varint, encode_field, parse_protobuf, to_int64
 from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.domain.usage import Usage
 
@@ -63,6 +63,21 @@ class KeyVersion(NamedTuple):
             return cls(key, deleted_at, None)
         value = message.byte_strings.get(5, b"")
         return cls(key, numbers.get(3, 0), value, numbers.get(2, 0), numbers.get(4, 0), to_int64(numbers.get(6, 0)))
+
+    def to_record(self) -> bytes:
+        """Return the mvccpb.KeyValue that etcd stores for this version. This is the inverse of `parse`."""
+        if self.value is None:
+            return encode_field(1, self.key)
+        unsigned_lease = self.lease % (1 << 64)
+        fields: list[int | bytes] = [
+            self.key,
+            self.create_revision,
+            self.revision,
+            self.version,
+            self.value,
+            unsigned_lease,
+        ]
+        return b"".join(encode_field(number, value) for number, value in enumerate(fields, start=1) if value)
 
 
 def parse_record_key(record: bytes | memoryview) -> bytes:

@@ -12,7 +12,7 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.schedule import choose_for_reverification
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
-from etcd_dr.errors import Cancelled, EtcdDrError, ObjectMissing
+from etcd_dr.errors import Cancelled, EtcdDrError, ObjectMissing, StoreError
 from etcd_dr.operator.drills import raise_if_not_recorded
 from etcd_dr.operator.logs import log_failure
 from etcd_dr.operator.scope import ClusterScope
@@ -23,9 +23,10 @@ from etcd_dr.workflows.changes.read import list_segments_to_verify
 from etcd_dr.workflows.copies.objects import path_of
 from etcd_dr.workflows.copies.outcome import CopyOutcome, CopyProblem
 from etcd_dr.workflows.copies.repair import repair_changes, repair_snapshot
+from etcd_dr.workflows.snapshots.access import is_still_archived
 from etcd_dr.workflows.snapshots.folders import parse_folder_name
 from etcd_dr.workflows.snapshots.index import rebuild_index
-from etcd_dr.workflows.snapshots.verify import verify_snapshot
+from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
 
 
 class StoreVerifier:
@@ -46,17 +47,20 @@ class StoreVerifier:
         with scope.job("verification", store):
             stored = scope.read_catalog(store).snapshots
             try:
-                for snapshot in choose_for_reverification(stored, fraction=scope.verified_fraction, now=scope.now()):
-                    self._verify(snapshot, cancellation)
+                # Archived snapshots never get a new result, so they would be selected instead of the others every time.
+                online = [snapshot for snapshot in stored if not is_still_archived(store.archive, snapshot)]
+                due = choose_for_reverification(online, fraction=scope.verified_fraction, now=scope.now())
+                outcomes = [outcome for snapshot in due if (outcome := self._verify(snapshot, cancellation))]
                 rebuild_index(store.archive)
                 scope.read_catalog(store)
                 if scope.has_copies:
                     self._repair_snapshots(cancellation)
+                _raise_if_unreadable(outcomes)
             finally:  # a recurring error, such as a full store, must not hide damage to the change log
                 if scope.has_copies and store.segments is not None and not cancellation.is_cancelled:
                     self._repair_changes(cancellation)
 
-    def _verify(self, snapshot: Snapshot, cancellation: Cancellation) -> None:
+    def _verify(self, snapshot: Snapshot, cancellation: Cancellation) -> VerifyOutcome | None:
         scope = self._scope
         store = self._store
         ports = scope.tools_for(store.archive, cancellation)
@@ -67,13 +71,14 @@ class StoreVerifier:
             try:
                 store.archive.store.head(store.archive.layout.manifest(snapshot.id))
             except ObjectMissing:
-                return  # the snapshot was deleted after it was selected, which is not damage
+                return None  # the snapshot was deleted after it was selected, which is not damage
             outcome = verify_snapshot(snapshot, up_to=level, dependencies=ports)
-        scope.count("verification", store=store.name, result="damaged" if outcome.is_damaged else "sound")
+        scope.count("verification", store=store.name, result=_result_label(outcome))
         if scope.has_copies and (outcome.has_damaged_companions or (outcome.is_damaged and outcome.store_error)):
             self._damaged_snapshots.add(snapshot.summary.id)  # the catalog will not show this damage
             self._publish_damage()
         raise_if_not_recorded(outcome)
+        return outcome
 
     def _repair_snapshots(self, cancellation: Cancellation) -> None:
         """Repair without the deletion lock, because a slow source must not delay this store's retention."""
@@ -130,6 +135,23 @@ class StoreVerifier:
 
     def _publish_damage(self) -> None:
         self._store.update(unrepaired=frozenset(self._damaged_snapshots | self._damaged_segments))
+
+
+def _result_label(outcome: VerifyOutcome) -> str:
+    if outcome.is_damaged:
+        return "damaged"
+    return "sound" if outcome.verifications[0].passed else "unreadable"
+
+
+def _raise_if_unreadable(outcomes: Sequence[VerifyOutcome]) -> None:
+    """Fail the job, because the catalog has no trace of a verification that could not read its snapshot."""
+    for outcome in outcomes:
+        if _result_label(outcome) == "unreadable" and (failure := outcome.read_failure) is not None:
+            raise StoreError(
+                f"cannot verify the snapshot: {failure.message}",
+                subject=outcome.snapshot.summary.id,
+                next_step=failure.next_step,
+            )
 
 
 def _try_repair(snapshot_id: SnapshotId, sources: Sequence[Archive], archive: Archive) -> CopyOutcome:

@@ -54,6 +54,7 @@ def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> K
     from etcd_dr.adapters.restorer import EtcdutlRestorer
     from etcd_dr.adapters.scratch import LocalScratchDirectories
     from etcd_dr.workflows.readiness.kit import KitPorts
+    from etcd_dr.workflows.readiness.ownership import identify_running_cluster
 
     scratch = LocalScratchDirectories(target.scratch_dir or Path(tempfile.gettempdir()))
     programs = etcd_programs(target, environ)
@@ -69,6 +70,7 @@ def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> K
         interval=schedule_interval(target, now=now),
         settings=readiness_settings(target, now=now),
         find_differences=partial(find_differences, target=target, archive=archive),
+        identify_cluster=partial(identify_running_cluster, dependencies=ConfiguredToolset(target, context, archive)),
         available_keys=known_keys(target.encryption),
         policy=target.retention.policy,
     )
@@ -77,11 +79,15 @@ def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> K
 def restore_check_ports(target: Target, archive: Archive, *, state_dir: Path) -> RestoreCheckPorts:
     from etcd_dr.adapters.journal import free_bytes_for
     from etcd_dr.adapters.restorer import EtcdutlRestorer
+    from etcd_dr.workflows.readiness.ownership import identify_running_cluster
     from etcd_dr.workflows.recovery.prerequisites import RestoreCheckPorts
 
+    tools = ConfiguredToolset(target, archive.context, archive)
     return RestoreCheckPorts(
         archive=archive,
-        decoder=lambda: make_decoder(target.encryption, tools=target.tools),
+        decoder=lambda: tools.decoder,
+        identify_cluster=partial(identify_running_cluster, dependencies=tools),
+        dependencies_for=tools.with_archive,
         restorer=EtcdutlRestorer(etcd_programs(target)),
         state_dir=state_dir,
         local_free_bytes=partial(free_bytes_for, recoveries_dir(state_dir, archive.cluster)),

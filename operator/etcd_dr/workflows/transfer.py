@@ -27,7 +27,15 @@ from etcd_dr.domain.snapshots.verification import (
     VerificationOrigin,
     VerificationResult,
 )
-from etcd_dr.errors import DecryptionFailed, ObjectExists, ObjectMissing, SnapshotDamaged, StoreError, UnsupportedFormat
+from etcd_dr.errors import (
+    DecryptionFailed,
+    Failure,
+    ObjectExists,
+    ObjectMissing,
+    SnapshotDamaged,
+    StoreError,
+    UnsupportedFormat,
+)
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder, Encoder, Write
 from etcd_dr.ports.context import Context, Phase
@@ -91,12 +99,16 @@ def receive_stream(
 
 @dataclass(frozen=True, slots=True)
 class ReadBackResult:
-    """The result of reading back a stored object. `digest` is None if the object's digest was not determined."""
+    """The result of reading back a stored object.
+
+    `digest` is None if the object's digest was not determined. `failure` is the cause of an inconclusive result.
+    """
 
     result: VerificationResult
     detail: str
     finding: str = ""
     digest: Digest | None = None
+    failure: Failure | None = None
 
     def to_verification(self, *, at: datetime, plain_digest: Digest | None = None) -> Verification:
         return Verification(
@@ -160,7 +172,8 @@ def read_back(
 def read_error_result(error: StoreError) -> ReadBackResult:
     if isinstance(error, ObjectMissing):
         return ReadBackResult(VerificationResult.FAILED, "the object is missing", "stored.missing")
-    return ReadBackResult(VerificationResult.INCONCLUSIVE, f"cannot read the object: {error.message} ({error.code})")
+    detail = f"cannot read the object: {error.message} ({error.code})"
+    return ReadBackResult(VerificationResult.INCONCLUSIVE, detail, failure=Failure.of(error))
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,12 +12,21 @@ from etcd_dr.commands import RestoreCommand
 from etcd_dr.documents.recovery import RestoreDryRunDocument, RestorePrerequisiteDocument
 from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed_check, passed_check, worst_result
 from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import PassedDryRun
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import hint
 from etcd_dr.wiring.members import node_access
 from etcd_dr.wiring.recovery import restore_check_ports
-from etcd_dr.workflows.recovery.prerequisites import check_healthy_talos, check_plan, check_prerequisites
-from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoverySession
+from etcd_dr.workflows.recovery.prerequisites import (
+    RestoreCheckPorts,
+    check_healthy_talos,
+    check_ownership,
+    check_plan,
+    check_prerequisites,
+    check_snapshot_data,
+)
+from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
 
 _VERDICTS = {
     KitResult.PASSED: (0, "This machine is ready to run a restore."),
@@ -33,7 +42,11 @@ def check_restore(invocation: Invocation, options: RestoreCommand, choice: Recov
         invocation, state_dir=options.state_dir, changes_cluster=True, nodes=NodeSearch.CHECKED
     ) as session:
         cluster = session.cluster
-        checks = [_format_check(check, invocation) for check in _run_checks(session, choice)]
+        overview = session.assess(choice)
+        for candidate in overview.candidates:
+            for warning in candidate.selection_warnings:
+                invocation.warn_about_selection(invocation.hints.complete(warning))
+        checks = [_format_check(check, invocation) for check in _run_checks(session, choice, overview)]
     result = worst_result(checks)
     status, verdict = _VERDICTS[result]
 
@@ -43,7 +56,7 @@ def check_restore(invocation: Invocation, options: RestoreCommand, choice: Recov
         for check in checks:
             if check.next_step:
                 yield ["", hint_block(check.next_step, label=f"next ({check.name}): ")]
-        yield ["", (f"{verdict} Nothing was changed.", STATUS_STYLES[result])]
+        yield ["", (f"{verdict} The cluster was not changed.", STATUS_STYLES[result])]
 
     documents = [
         RestorePrerequisiteDocument(
@@ -60,8 +73,7 @@ def _format_check(check: KitCheck, invocation: Invocation) -> KitCheck:
     return replace(check, detail=problem_summary(check.detail), next_step=invocation.hints.complete(next_step))
 
 
-def _run_checks(session: RecoverySession, choice: RecoveryChoice) -> Iterator[KitCheck]:
-    overview = session.assess(choice)
+def _run_checks(session: RecoverySession, choice: RecoveryChoice, overview: RecoveryOverview) -> list[KitCheck]:
     ports = restore_check_ports(session.target, session.archive, state_dir=session.state_dir)
     checks = list(
         check_prerequisites(
@@ -76,12 +88,31 @@ def _run_checks(session: RecoverySession, choice: RecoveryChoice) -> Iterator[Ki
     )
     if overview.assessment.is_talos:
         checks.append(_check_talos_role(session))
-    yield from checks
-    if worst_result(checks) is KitResult.FAILED or overview.restored_snapshot is None:
-        return
+    snapshot = overview.restored_snapshot
+    if snapshot is None:
+        return checks
+    mismatch = check_ownership(overview.assessment, snapshot, ports, allows_foreign=choice.options.foreign_snapshot)
+    if mismatch is not None:
+        checks.append(mismatch)
+    if worst_result(checks) is not KitResult.FAILED:
+        checks += _check_plan(session, choice, overview, snapshot, ports)
+    if worst_result(checks) is not KitResult.FAILED:
+        # The nodes that were checked for another cluster's snapshot are not the nodes of the store's cluster.
+        dry_run = None if mismatch else PassedDryRun(at=session.context.clock.now(), by=session.author)
+        checks.append(check_snapshot_data(snapshot, dry_run, ports))
+    return checks
+
+
+def _check_plan(
+    session: RecoverySession,
+    choice: RecoveryChoice,
+    overview: RecoveryOverview,
+    snapshot: Snapshot,
+    ports: RestoreCheckPorts,
+) -> Iterator[KitCheck]:
     try:
         if overview.assessment.is_talos and overview.assessment.has_quorum:
-            yield from check_healthy_talos(overview.assessment, overview.restored_snapshot, ports)
+            yield from check_healthy_talos(overview.assessment, snapshot, ports)
         else:
             yield from check_plan(
                 overview.candidates, lambda method: session.plan(overview, choice.options, method), ports

@@ -39,6 +39,7 @@ from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.errors import NodeUnreachable, NothingPossible, RecoveryLocked, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.session import parse_plan_choice
+from etcd_dr.workflows.readiness.store_checks import raise_if_unreadable
 from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
 
 
@@ -99,7 +100,7 @@ def _plan_restore_interactively(
         overview = _assess(session, screen, choice)
     method = _choose_method(overview, prompter)
     if method.way is RecoveryMethod.RESTORE:
-        _raise_if_restore_is_blocked(overview, choice, command=command)
+        _raise_if_restore_is_blocked(session, overview, choice, command=command)
     else:
         choice = replace(choice, options=replace(choice.options, method=method.way, selector=None))
     if method.needs:
@@ -133,7 +134,7 @@ def _plan_without_prompts(
             subject=overview.assessment.cluster,
             next_step=next_step,
         )
-    _raise_if_restore_is_blocked(overview, choice, command=command)
+    _raise_if_restore_is_blocked(session, overview, choice, command=command)
     plan = session.plan(overview, choice.options)
     _show_plan(screen, overview, plan, verbose=verbose)
     return plan
@@ -191,7 +192,9 @@ def _show_methods(screen: Screen, methods: Sequence[Candidate]) -> None:
         draw(screen, candidate_block(method, number=number, paste=None, verbose=False), "")
 
 
-def _raise_if_restore_is_blocked(overview: RecoveryOverview, choice: RecoveryChoice, *, command: str) -> None:
+def _raise_if_restore_is_blocked(
+    session: RecoverySession, overview: RecoveryOverview, choice: RecoveryChoice, *, command: str
+) -> None:
     candidate = _restore_candidate(overview)
     if not candidate.is_possible:
         uninspected = [member for member in overview.assessment.members if member.node_state.value is None]
@@ -217,6 +220,8 @@ def _raise_if_restore_is_blocked(overview: RecoveryOverview, choice: RecoveryCho
         )
     if overview.key_error is not None:
         raise overview.key_error
+    if overview.restored_snapshot is not None:
+        raise_if_unreadable(session.archive, overview.restored_snapshot)
 
 
 def _show_plan(screen: Screen, overview: RecoveryOverview, plan: Plan, *, verbose: bool) -> None:

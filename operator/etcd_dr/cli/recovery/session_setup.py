@@ -108,7 +108,7 @@ def open_session(
             without_store=without_store or store is None,
             author=whoami(),
             complete_commands=invocation.hints.complete,
-            note=invocation.note,
+            warn=invocation.warn,
             node_error=node_error,
             unselected_stores=unselected,
         )
@@ -138,9 +138,9 @@ def _discover_nodes(
         if search is NodeSearch.REQUIRED or has_nothing_else:
             raise
         if search is NodeSearch.OPTIONAL:
-            invocation.note(
+            invocation.warn(
                 hint(
-                    f"note: continuing without node access: {escape_unprintable(str(error))}",
+                    f"continuing without node access: {escape_unprintable(str(error))}",
                     invocation.hints.complete(error.next_step),
                 )
             )

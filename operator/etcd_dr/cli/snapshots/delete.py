@@ -83,7 +83,7 @@ def delete(invocation: Invocation, options: SnapshotDeleteCommand) -> None:
             check_deletable(archive, snapshot, catalog)
         _check_other_pins(other_pins, snapshot.id, force=options.force)
         if lost_ranges:
-            invocation.note(describe_lost_ranges(lost_ranges, archive))
+            invocation.warn(describe_lost_ranges(lost_ranges, archive))
         if not options.dry_run:
             age = format_time_ago(snapshot.taken_at, now=now)
             description = f"Snapshot {snapshot.id} (taken {age}, revision {snapshot.summary.revision})"

@@ -219,6 +219,8 @@ def _incomplete_entries_page(catalog: Catalog, *, now: datetime) -> Page:
 
 def _notes_cell(snapshot: Snapshot, catalog: Catalog) -> Cell:
     marks = ["pinned"] if snapshot.is_pinned else []
+    if snapshot.is_archived:
+        marks.append("archived")
     if caution := catalog.cautions.get(snapshot.summary.id):
         return (", ".join([caution.kind.label, *marks]), "doubtful")
     return ", ".join(marks)
@@ -228,6 +230,8 @@ def _explain_cautions(listed: Sequence[Snapshot], catalog: Catalog) -> Page:
     cautions = (catalog.cautions.get(snapshot.summary.id) for snapshot in listed)
     for kind, message in {caution.kind: caution.message for caution in cautions if caution}.items():
         yield f"{kind.label}: {message}"
+    if any(snapshot.is_archived for snapshot in listed):
+        yield "archived: the snapshot can be read only if it has been rehydrated. See `etcd-dr docs store-support`"
 
 
 def _signature_problems_page(invocation: Invocation, catalog: Catalog) -> Page:

@@ -228,7 +228,7 @@ def _plan(
     if changes is None and planned.removed:
         removed_ids = {decision.id for decision in planned.removed}
         if lost_ranges := windows_lost_without(read_change_log(archive), catalog.snapshots, removed_ids):
-            invocation.note(
+            invocation.warn(
                 f"{describe_lost_ranges(lost_ranges, archive)}. To keep the snapshots that the change log needs, "
                 "specify the operator's configuration with --config FILE"
             )

@@ -11,11 +11,12 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from etcd_dr.cli.error_reporting import exit_status_for_code
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Page
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.inspection import examine_file, examine_restore_point
-from etcd_dr.cli.snapshots.selection import find_change_log, parse_choice, resolve_restore_point
+from etcd_dr.cli.snapshots.selection import parse_choice, resolve_restore_point
 from etcd_dr.cli.snapshots.status import print_file_status
 from etcd_dr.cli.snapshots.stores import (
     open_stores,
@@ -35,9 +36,13 @@ from etcd_dr.documents.verification import (
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.external_backups.file_kind import InspectedFile
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.verification import VerificationLevel
-from etcd_dr.errors import MemberUnreachable, ProofFailed, UsageError
+from etcd_dr.domain.snapshots.selection import Latest
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
+from etcd_dr.errors import Failure, MemberUnreachable, ProofFailed, SnapshotNotFound, StoreError, UsageError
 from etcd_dr.wiring.toolset import ConfiguredToolset
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.copies.verify import MultiStoreVerifier, StoreVerification
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.index import rebuild_index
@@ -61,7 +66,7 @@ def verify(invocation: Invocation, options: SnapshotVerifyCommand) -> int:
     try:
         invocation.target_for_files()  # Prints the notes about the etcd connection.
     except MemberUnreachable as error:  # DNS discovery failed, but the store can still be verified.
-        invocation.note(f"note: {error}")
+        invocation.warn(str(error))
     with (
         cancel_on_signals() as cancellation,
         open_stores(
@@ -98,14 +103,30 @@ def verify(invocation: Invocation, options: SnapshotVerifyCommand) -> int:
             )
             stores = verify_stores(invocation, access, catalog, verifier, repair=options.repair)
             if up_to is not VerificationLevel.STORED:
-                _add_change_log_results(stores, catalog, find_change_log(invocation, access), ports)
-            return report_stores(invocation, stores, snapshots, options)
-        outcomes = [
-            verify_snapshot(snapshot, up_to=up_to, dependencies=ports, record=options.record) for snapshot in snapshots
-        ]
-        if up_to is not VerificationLevel.STORED:
-            outcomes = _verify_change_log(outcomes, catalog, find_change_log(invocation, access), ports)
-    return _report(invocation, catalog, outcomes, options)
+                _add_change_log_results(stores, catalog, _list_change_log(access.archive), ports)
+            status = report_stores(invocation, stores, snapshots, options)
+        else:
+            outcomes = [
+                verify_snapshot(snapshot, up_to=up_to, dependencies=ports, record=options.record)
+                for snapshot in snapshots
+            ]
+            if up_to is not VerificationLevel.STORED:
+                outcomes = _verify_change_log(outcomes, catalog, _list_change_log(access.archive), ports)
+            status = _report(invocation, catalog, outcomes, options)
+    if status == 0 and (options.everything or isinstance(selector, Latest)):
+        return _check_newest_was_verified(invocation, catalog, snapshots[-1])
+    return status
+
+
+def _check_newest_was_verified(invocation: Invocation, catalog: Catalog, verified: Snapshot) -> int:
+    """Return a failing exit status if an older snapshot was selected because the newest one cannot be read."""
+    if unreadable := catalog.unreadable_after(verified):
+        invocation.warn(f"cannot verify the newer snapshot {unreadable[-1].name}: {unreadable[-1].reason}")
+        return exit_status_for_code(unreadable[-1].code)
+    if hidden := [snapshot for snapshot in catalog.hidden if snapshot.taken_at >= verified.taken_at]:
+        invocation.warn(f"cannot verify the newer snapshot {hidden[-1].snapshot_id}, because it is hidden")
+        return SnapshotNotFound.exit_status
+    return 0
 
 
 def _report(
@@ -130,7 +151,7 @@ def _report(
 
 
 def _add_change_log_results(
-    stores: Sequence[StoreVerification], catalog: Catalog, log: ChangeLog | None, ports: ConfiguredToolset
+    stores: Sequence[StoreVerification], catalog: Catalog, log: ChangeLog | Failure, ports: ConfiguredToolset
 ) -> None:
     """Replay the change log once for each snapshot, and add the result to the first store with an intact copy."""
     replayed: set[str] = set()
@@ -153,22 +174,30 @@ def _report_inspection(invocation: Invocation, inspected: InspectedFile) -> int:
     return 0 if inspected.examination.is_intact else ProofFailed.exit_status
 
 
-def _verify_change_log(
-    outcomes: Sequence[VerifyOutcome], catalog: Catalog, log: ChangeLog | None, ports: ConfiguredToolset
-) -> list[VerifyOutcome]:
-    if log is None or not log.spans:
-        return list(outcomes)
-    from etcd_dr.workflows.changes.build import restore_point_for, verify_changes  # Loads numpy.
+def _list_change_log(archive: Archive) -> ChangeLog | Failure:
+    try:
+        return read_change_log(archive)
+    except StoreError as error:
+        return Failure.of(error)
 
-    updated = []
-    for outcome in outcomes:
-        before = restore_point_for(outcome.snapshot, catalog, log)
-        if (
-            before is None
-            or outcome.is_damaged
-            or any(skipped.level is VerificationLevel.INTACT for skipped in outcome.skipped)
-        ):
-            updated.append(outcome)
-            continue
-        updated.append(replace(outcome, changes=verify_changes(outcome.snapshot, before, dependencies=ports)))
-    return updated
+
+def _verify_change_log(
+    outcomes: Sequence[VerifyOutcome], catalog: Catalog, log: ChangeLog | Failure, ports: ConfiguredToolset
+) -> list[VerifyOutcome]:
+    if isinstance(log, ChangeLog) and not log.spans:
+        return list(outcomes)
+    from etcd_dr.workflows.changes.build import ChangeLogVerification, restore_point_for, verify_changes  # Loads numpy.
+
+    def verify_up_to(outcome: VerifyOutcome) -> ChangeLogVerification | None:
+        snapshot = outcome.snapshot
+        if outcome.is_damaged or any(skipped.level is VerificationLevel.INTACT for skipped in outcome.skipped):
+            return None
+        if isinstance(log, ChangeLog):
+            before = restore_point_for(snapshot, catalog, log)
+            return verify_changes(snapshot, before, dependencies=ports) if before is not None else None
+        if (recorded := snapshot.summary.changes) is None:  # Without a change log, credentials need no access to it.
+            return None
+        detail = f"cannot list the change log: {log.message}"
+        return ChangeLogVerification(VerificationResult.INCONCLUSIVE, detail, recorded.stretch, store_failure=log)
+
+    return [replace(outcome, changes=verify_up_to(outcome)) for outcome in outcomes]

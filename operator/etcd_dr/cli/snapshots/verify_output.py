@@ -29,10 +29,13 @@ from etcd_dr.workflows.snapshots.verify import VerifyOutcome
 def verification_status(outcomes: Sequence[VerifyOutcome], *, must_reach: bool) -> int:
     """Return the exit status, which is 1 if a snapshot, its companion files or the change log is damaged.
 
-    If `must_reach` is set, a skipped or inconclusive verification also results in a nonzero status.
+    Otherwise, it is the status of the first error that prevented a check. A missing identity and an incomplete
+    comparison with the members count as errors only if `must_reach` is set.
     """
     if any(outcome.is_damaged or outcome.has_damaged_companions or outcome.has_wrong_changes for outcome in outcomes):
         return ProofFailed.exit_status
+    if obstacles := _obstacles(outcomes):
+        return exit_status_for_code(obstacles[0].code)
     if not must_reach:
         return 0
     for outcome in outcomes:
@@ -41,6 +44,11 @@ def verification_status(outcomes: Sequence[VerifyOutcome], *, must_reach: bool) 
         if any(verification.result is VerificationResult.INCONCLUSIVE for verification in outcome.verifications):
             return Busy.exit_status
     return 0
+
+
+def _obstacles(outcomes: Sequence[VerifyOutcome]) -> list[Failure]:
+    """Return the errors that prevented checks. Damage is excluded, because it can look like a wrong key."""
+    return [outcome.obstacle for outcome in outcomes if outcome.obstacle is not None and not outcome.is_damaged]
 
 
 def outcome_document(outcome: VerifyOutcome) -> VerifiedSnapshotDocument:
@@ -62,6 +70,7 @@ def outcome_document(outcome: VerifyOutcome) -> VerifiedSnapshotDocument:
         duration_seconds=outcome.duration_seconds,
         key_files=tuple(map(KeyFileCheckDocument.of, outcome.key_files)),
         changes=changes,
+        error=FailureDocument.of(outcome.obstacle) if outcome.obstacle is not None else None,
     )
 
 
@@ -73,6 +82,7 @@ def skipped_verification_documents(outcome: VerifyOutcome) -> tuple[SkippedVerif
 
 
 def verification_page(invocation: Invocation, outcomes: Sequence[VerifyOutcome]) -> Page:
+    obstacles = _obstacles(outcomes)
     if len(outcomes) == 1:
         [only] = outcomes
         elapsed = format_duration(timedelta(seconds=only.duration_seconds))
@@ -81,7 +91,12 @@ def verification_page(invocation: Invocation, outcomes: Sequence[VerifyOutcome])
     else:
         yield table(("SNAPSHOT", "RESULT", "DETAIL"), map(_summary_row, outcomes))
         damaged = sum(outcome.is_damaged for outcome in outcomes)
-        yield f"{format_count(len(outcomes), 'snapshot')} checked, {damaged or 'none'} damaged"
+        if checked := len(outcomes) - len(obstacles):
+            yield f"{format_count(checked, 'snapshot')} checked, {damaged or 'none'} damaged"
+    if obstacles:
+        yield f"FAILED: {format_count(len(obstacles), 'snapshot')} could not be fully verified", "bad"
+    for next_step in {obstacle.code: obstacle.next_step for obstacle in obstacles}.values():
+        yield hint_block(invocation.hints.complete(next_step))
     yield from key_file_warning_page(invocation, outcomes[-1].key_files if outcomes else ())
     for reason in dict.fromkeys(outcome.store_error_message for outcome in outcomes if outcome.store_error_message):
         yield f"failed to record the result in the store: {reason}. Use --no-record to skip this step"
@@ -109,8 +124,10 @@ def _summary_row(outcome: VerifyOutcome) -> tuple[Cell, ...]:
         return str(outcome.snapshot.id), ("COMPANION FILES DAMAGED", "bad"), outcome.companions.detail
     if outcome.has_wrong_changes and outcome.changes is not None:
         return str(outcome.snapshot.id), ("CHANGE LOG INVALID", "bad"), outcome.changes.detail
+    if outcome.obstacle is not None:
+        return str(outcome.snapshot.id), ("NOT VERIFIED", "bad"), outcome.obstacle.message
     passed = [verification.level for verification in outcome.verifications if verification.passed]
-    result = (max(passed, key=lambda level: level.rank).value, "good") if passed else ("not verified", "doubtful")
+    result = (max(passed, key=lambda level: level.rank).value, "good")
     inconclusive = [
         f"{verification.level.value}: {verification.detail}"
         for verification in outcome.verifications

@@ -26,11 +26,12 @@ from etcd_dr.documents.verification import (
 )
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import ProofFailed
+from etcd_dr.errors import ProofFailed, SnapshotNotFound
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.copies.verify import MultiStoreVerifier, StoreVerification
+from etcd_dr.workflows.snapshots.verify import VerifyOutcome
 
 
 def toolset_for_store(ports: ConfiguredToolset, archive: Archive) -> ConfiguredToolset:
@@ -83,7 +84,7 @@ def report_stores(
         for name in (snapshot.summary.id for snapshot in snapshots):
             results = [store.outcomes[name] for store in stores if name in store.outcomes]
             if results:
-                worst.append(max(results, key=lambda outcome: (outcome.is_damaged, outcome.has_damaged_companions)))
+                worst.append(max(results, key=_severity))
         return SnapshotVerifyDocument(
             cluster=stores[0].archive.cluster,
             verified=tuple(map(outcome_document, worst)),
@@ -107,4 +108,9 @@ def report_stores(
         return ProofFailed.exit_status
     outcomes = [outcome for store in stores for outcome in store.outcomes.values()]
     failures = [store.failure for store in stores if store.failure is not None]
-    return verification_status(outcomes, must_reach=options.level is not None) or failure_status(failures)
+    status = verification_status(outcomes, must_reach=options.level is not None) or failure_status(failures)
+    return status or (0 if outcomes else SnapshotNotFound.exit_status)
+
+
+def _severity(outcome: VerifyOutcome) -> tuple[bool, bool, bool]:
+    return outcome.is_damaged, outcome.has_damaged_companions, outcome.obstacle is not None

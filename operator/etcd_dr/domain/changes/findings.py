@@ -26,7 +26,7 @@ def evaluate_change_log(status: ChangeLogStatus, *, newest_verified_at: datetime
     a snapshot.
     """
     if status.listing_failure is not None:
-        summary = f"cannot list the change log, so its coverage is unknown: {status.listing_failure.message}"
+        summary = f"cannot read the change log, so its coverage is unknown: {status.listing_failure.message}"
         yield Finding(
             "changes.behind",
             Severity.WARNING,

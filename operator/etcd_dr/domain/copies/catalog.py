@@ -2,8 +2,8 @@
 
 - The first store that has a trusted manifest defines a snapshot, unless another store shows that the manifest is
   corrupted. An untrusted or different manifest with the same ID counts as a damaged copy, and contributes only its pin.
-- Missing data, a wrong size and a `stored` result describe one store. Results at the other levels describe the
-  snapshot's content, so the newest result in any store applies.
+- Missing or unreadable data, a wrong size and a `stored` result describe one store. Results at the other levels
+  describe the snapshot's content, so the newest result in any store applies.
 - A snapshot is reported as vanished, hidden, unreadable or incomplete only if no readable store can provide it.
 
 For undamaged snapshots from the index, only summaries are compared, because parsing 10,000 manifests takes seconds.
@@ -103,10 +103,10 @@ def _combine_instances(by_store: Mapping[str, Snapshot | UnreadableEntry]) -> Sn
     locations = []
     for store, instance in by_store.items():
         if isinstance(instance, UnreadableEntry):
-            damage = f"cannot read the manifest: {instance.reason}"
+            locations.append(SnapshotLocation(store, f"cannot read the manifest: {instance.reason}"))
         else:
             damage = _describe_mismatch(instance, reference) or _storage_damage(instance) or best.damage
-        locations.append(SnapshotLocation(store, damage))
+            locations.append(SnapshotLocation(store, damage, instance.read_failure))
     pins = [instance.pin for instance in (*matching, *instances) if instance.pin is not None]
     pin = max(pins, key=lambda pin: pin.fall is not None, default=None)  # Keep the evidence of a mass deletion.
     return replace(best, pin=pin, locations=tuple(locations))
@@ -146,8 +146,13 @@ def _storage_damage(instance: Snapshot) -> str:
     return instance.damage if is_damaged else ""
 
 
-def _storage_rank(instance: Snapshot) -> tuple[bool, bool]:
-    return not _storage_damage(instance), _read_back_result(instance) is VerificationResult.PASSED
+def _storage_rank(instance: Snapshot) -> tuple[bool, ...]:
+    return (
+        not _storage_damage(instance),
+        _read_back_result(instance) is VerificationResult.PASSED,
+        instance.read_failure is None,
+        instance.companions_failure is None,
+    )
 
 
 def _with_newest_results(best: Snapshot, instances: Sequence[Snapshot]) -> Snapshot:

@@ -24,7 +24,7 @@ from etcd_dr.domain.clock_skew import CHECK_CLOCKS_HINT, describe_future_time, t
 from etcd_dr.domain.readiness.rpo_history import RpoEvidence, RpoHistory, compute_rpo_history, snapshot_timing
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.evaluation import EXTERNAL_TOOL_HINT
+from etcd_dr.domain.snapshots.evaluation import EXTERNAL_TOOL_HINT, evaluate_access
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import RECOVERY_PHASES, DrillRecord
@@ -296,6 +296,13 @@ def evaluate_rto(catalog: Catalog, objective: timedelta | None) -> RtoStatus:
             ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.BROKEN,
             "there is no verified snapshot to restore",
             hint("Take a snapshot and check that it passes verification:", ShellCommand("etcd-dr snapshot save")),
+            objective=objective,
+        )
+    if (problem := evaluate_access(newest)) is not None:
+        return RtoStatus(
+            ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.UNKNOWN,
+            problem.summary,
+            problem.next_step,
             objective=objective,
         )
     drilled = _reference_drill(catalog)

@@ -10,12 +10,13 @@ Reasons of equal severity are displayed in rule order, with the most basic check
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
 from etcd_dr.domain.changes.findings import evaluate_change_log
 from etcd_dr.domain.changes.recording import ChangeLogStatus, RecordingSettings
+from etcd_dr.domain.clock_skew import format_time_ago, is_in_future
 from etcd_dr.domain.copies.lag import MAX_COPY_LAG
 from etcd_dr.domain.external_backups.evaluation import evaluate_external_files
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
@@ -33,12 +34,14 @@ from etcd_dr.domain.readiness.objectives import (
     evaluate_rpo,
     evaluate_rto,
 )
+from etcd_dr.domain.readiness.ownership import MISMATCH_HINT, RunningCluster, describe_mismatch
 from etcd_dr.domain.readiness.redundancy import Redundancy, SnapshotPresence, evaluate_redundancy
 from etcd_dr.domain.retention.policy import RetentionPolicy, forecast_retention
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.deletion_advice import restore_hint
 from etcd_dr.domain.snapshots.evaluation import (
     BackupEvaluation,
+    evaluate_access,
     evaluate_age,
     evaluate_clock,
     evaluate_drills,
@@ -60,7 +63,7 @@ from etcd_dr.domain.snapshots.regressions import find_regressions
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.verification import VerificationLevel
+from etcd_dr.domain.snapshots.verification import PassedDryRun, VerificationLevel
 from etcd_dr.domain.text import format_count, format_rough_duration
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Failure
@@ -68,6 +71,8 @@ from etcd_dr.hints import ShellCommand, hint
 
 _LIST_SNAPSHOTS_HINT = hint("List the snapshots and their verification results:", ShellCommand("etcd-dr snapshot list"))
 _MASS_DELETION_PERCENT = 50.0
+_MAX_DRY_RUN_AGE = timedelta(days=90)
+_MAX_AGE_OF_UNKNOWN_SCHEDULE = timedelta(hours=36)
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +111,8 @@ class ReadinessFacts:
     - `policy` is None if the retention forecast, which is slow, should be skipped.
     - `changes` is None if there is no change log.
     - `node_access` is empty if the nodes are unknown. It is None in the operator, which does not run restores.
+    - `running` is None if the running cluster could not be identified.
+    - `is_configured` is false if no configuration describes the cluster, so that its schedule is unknown.
     """
 
     cluster: str
@@ -126,6 +133,8 @@ class ReadinessFacts:
     changes: ChangeLogStatus | None = None
     settings: ReadinessSettings = ReadinessSettings()
     analyzed_drop: KeyCountDrop | None = None
+    running: RunningCluster | None = None
+    is_configured: bool = True
 
     @property
     def catalog_or_empty(self) -> Catalog:
@@ -134,6 +143,15 @@ class ReadinessFacts:
     @property
     def source(self) -> Snapshot | None:
         return self.catalog_or_empty.newest_verified
+
+    @property
+    def cluster_mismatch(self) -> str:
+        """The evidence that `source` is not a backup of the running cluster, or an empty string."""
+        if self.source is None or self.running is None:
+            return ""
+        if self.running.is_registered and self.catalog_or_empty.unresolved_reset is not None:
+            return ""  # The store shows that this cluster lost its data, which `cluster.began_anew` reports.
+        return describe_mismatch(self.source, self.running)
 
 
 class ReadinessSeverity(StrEnum):
@@ -246,12 +264,42 @@ def _check_unreadable_stores(facts: ReadinessFacts) -> Iterator[ReadinessReason]
 
 
 @_snapshot_rule
+def _check_access(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
+    if (problem := evaluate_access(source)) is not None:
+        build_reason = _blocker_if_all_stores_read(facts) if source.is_archived else _unknown
+        yield build_reason(problem.code, problem.summary, problem.next_step)
+    if unreadable := facts.catalog_or_empty.unreadable_after(source):
+        yield _warning(
+            "snapshot.unreadable",
+            f"cannot read the newer snapshot {unreadable[-1].name}, so a restore would skip it: {unreadable[-1].reason}",
+            hint("Make its manifest readable, or take a new snapshot:", ShellCommand("etcd-dr snapshot save")),
+        )
+
+
+@_snapshot_rule
+def _check_ownership(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReason]:
+    if mismatch := facts.cluster_mismatch:
+        yield _unknown("cluster.mismatch", mismatch, MISMATCH_HINT)
+    elif facts.running is None:
+        yield _note(
+            "cluster.not_compared",
+            "the running cluster could not be identified, so the snapshots are assumed to belong to it",
+        )
+
+
+@_snapshot_rule
 def _check_redundancy(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
     redundancy = evaluate_redundancy(facts.catalog_or_empty, source)
     for store in redundancy.stores if redundancy is not None else ():
         next_step = hint("Copy it from another store:", ShellCommand(f"etcd-dr snapshot copy --to {store.name}"))
-        if store.presence is SnapshotPresence.DAMAGED:
-            yield _warning("copy.damaged", f"snapshot {source.id} is damaged in store {store.name}", next_step)
+        if store.read_failure is not None and source.read_failure is None:
+            summary = f"cannot read snapshot {source.id} from store {store.name}: {store.read_failure.message}"
+            yield _warning("copy.unreadable", summary, store.read_failure.next_step)
+        elif store.presence is SnapshotPresence.DAMAGED:
+            repair = hint(
+                "Repair it from another store:", ShellCommand(f"etcd-dr snapshot verify --repair {source.id}")
+            )
+            yield _warning("copy.damaged", f"snapshot {source.id} is damaged in store {store.name}", repair)
         elif store.presence is SnapshotPresence.MISSING:
             build_reason = _warning if _is_copy_overdue(facts, store.name) else _note
             yield build_reason("copy.missing", f"store {store.name} does not have snapshot {source.id}", next_step)
@@ -335,7 +383,12 @@ def _check_mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
             "data.mass_deletion",
             f"{deletion.drop.percent:.0f}% of all keys were deleted at {deletion.drop.at:%Y-%m-%d %H:%M} UTC and may "
             f"be missing from the newest snapshot; snapshot {deletion.snapshot_id} contains them",
-            hint("Review the deletion before you start a restore.", restore_hint(deletion)),
+            hint(
+                "Review the deletion before you start a restore.",
+                restore_hint(deletion),
+                "After you have restored the keys, or if the deletion was intentional, acknowledge it:",
+                ShellCommand(f"etcd-dr snapshot unpin {deletion.snapshot_id}"),
+            ),
         )
         return
     drop = (
@@ -354,6 +407,8 @@ def _check_mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
                 "If the deletion was unintentional, pin the previous snapshot:",
                 ShellCommand(f"etcd-dr snapshot pin {before.id}"),
                 restore_hint(describe_deletion(facts.catalog_or_empty, drop, before)),
+                "After you have restored the keys, or if the deletion was intentional, take a new snapshot:",
+                ShellCommand("etcd-dr snapshot save"),
             ),
         )
 
@@ -381,18 +436,31 @@ def _check_snapshot_age(facts: ReadinessFacts, source: Snapshot) -> Iterator[Rea
             "The schedule will be inferred from the backup files. To set it now, add a schedule for the cluster in "
             "etcd-dr.yaml.",
         )
+    elif gap is None and _has_unknown_schedule(facts):
+        yield _note(
+            "schedule.none",
+            "the operator takes snapshots on a schedule that is not configured here, so a daily schedule is assumed",
+            "To use the actual schedule, specify the operator's configuration or Helm values with --config FILE.",
+        )
     elif gap is None and not is_external:
         so_far = f" ({format_rough_duration(evaluation.age)} so far)" if evaluation.age is not None else ""
         yield _warning(
             "schedule.none",
             f"no snapshot schedule is configured, so the potential data loss keeps growing{so_far}",
-            hint(
-                "Add a schedule for the cluster in etcd-dr.yaml, or take a snapshot now:",
-                ShellCommand("etcd-dr snapshot save"),
-            ),
+            "Add a schedule for the cluster in etcd-dr.yaml, and run the operator. If the operator already has a "
+            "schedule, specify its configuration with --config FILE.",
         )
     elif is_stale:
         yield _warning("snapshot.stale", evaluation.summary, evaluation.next_step)
+
+
+def _has_unknown_schedule(facts: ReadinessFacts) -> bool:
+    return not facts.is_configured and any(
+        snapshot.is_verified
+        and snapshot.summary.reason == "scheduled"
+        and facts.now - snapshot.taken_at < _MAX_AGE_OF_UNKNOWN_SCHEDULE
+        for snapshot in reversed(facts.catalog_or_empty.snapshots)
+    )
 
 
 @_rule
@@ -416,16 +484,22 @@ def _check_failed_runs(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 
 
 @_snapshot_rule
-def _check_node_access(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReason]:
+def _check_node_access(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
     if facts.settings.server is not None:
         return  # k3s, RKE2 and k0s are restored with their own commands
+    if not facts.node_access and (dry_run := _current_dry_run(facts, source)) is not None:
+        checked = format_time_ago(dry_run.at, now=facts.now)
+        yield _note("nodes.checked_earlier", f"access to the nodes was last checked {checked} by {dry_run.by}")
+        return
     if not facts.node_access:
         build_reason = _note if facts.node_access is None else _warning
         yield build_reason(
             "nodes.not_checked",
             "access to the nodes was not checked, so it is unknown whether a restore can start",
             hint(
-                "Check access from the machine that you would restore from:", ShellCommand("etcd-dr restore --dry-run")
+                "Check access from the machine that you would restore from:",
+                ShellCommand("etcd-dr restore --dry-run"),
+                _signing_advice(facts),
             ),
         )
         return
@@ -442,6 +516,26 @@ def _check_node_access(facts: ReadinessFacts, _source: Snapshot) -> Iterator[Rea
         yield build_reason("nodes.no_access", summary, hints[cause])
 
 
+def _current_dry_run(facts: ReadinessFacts, source: Snapshot) -> PassedDryRun | None:
+    """Return the last successful dry run, unless it is too old or the cluster has gained a node since then."""
+    tested = [(dry_run, snapshot) for snapshot in facts.catalog_or_empty.snapshots if (dry_run := snapshot.dry_run)]
+    for dry_run, snapshot in sorted(tested, key=lambda pair: pair[0].at, reverse=True):
+        is_recent = facts.now - dry_run.at <= _MAX_DRY_RUN_AGE and not is_in_future(dry_run.at, now=facts.now)
+        if is_recent and _peer_urls(source) <= _peer_urls(snapshot):
+            return dry_run
+    return None
+
+
+def _peer_urls(snapshot: Snapshot) -> set[str]:
+    return {url for member in snapshot.manifest.topology for url in member.peer_urls}
+
+
+def _signing_advice(facts: ReadinessFacts) -> str:
+    if not facts.settings.trusts_signers:
+        return ""
+    return "The result counts only if it is signed. If that machine has no signing key, add --signing-key FILE."
+
+
 @_rule
 def _check_environment(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     for difference in facts.differences:
@@ -456,7 +550,7 @@ def _check_drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[Readines
     recovered = catalog.recovered
     evaluation = evaluate_drills(catalog, now=facts.now, max_age=facts.settings.drill_max_age)
     if not evaluation.is_ok:
-        yield _to_reason(evaluation)
+        yield _to_reason(replace(evaluation, next_step=hint(evaluation.next_step, _signing_advice(facts))))
     elif recovered is not None and (drilled_at is None or recovered.at > drilled_at):
         since = format_rough_duration(facts.now - recovered.at)
         summary = (
@@ -489,9 +583,9 @@ def _check_key_tested(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readi
             "key.never_tried",
             "the private key may be unavailable: no successful snapshot decryption has been recorded",
             hint(
-                "Kit checks and dry runs test the key but do not record the result. To record a successful "
-                "decryption, run this command on a machine that has the private key:",
+                "Test the key on a machine that has it:",
                 ShellCommand("etcd-dr snapshot verify --identity KEYFILE"),
+                _signing_advice(facts),
             ),
         )
 
@@ -522,9 +616,8 @@ def _check_keys_available(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
             f"the next snapshot will require the private key for {' or '.join(sorted(missing_recipients))}, which is "
             "not available",
             hint(
-                "Take a snapshot, then run a drill on a machine that has that private key:",
-                ShellCommand("etcd-dr snapshot save"),
-                ShellCommand("etcd-dr drill run --identity KEYFILE"),
+                "If you have that private key, also specify it with --identity FILE or encryption.identity_files.",
+                "Otherwise, correct encryption.recipients before the next snapshot is taken.",
             ),
         )
 
@@ -535,14 +628,29 @@ def _check_companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[
     server = facts.settings.server
     if server is not None and server.token_file:
         yield _server_token_reason(server, companions, is_external=facts.settings.is_external)
-    if companions is not None and companions.missing:
+    if source.companions_failure is not None and source.read_failure is None:
+        yield _warning(
+            "companions.missing",
+            f"cannot read the companion files of the snapshot: {source.companions_failure.message}",
+            hint(
+                source.companions_failure.next_step,
+                "To store the files again, take a new snapshot:",
+                ShellCommand("etcd-dr snapshot save"),
+            ),
+        )
+    elif companions is not None and companions.missing:
         names = ", ".join(entry.name for entry in companions.missing[:3])
         more = f" and {len(companions.missing) - 3} more" if len(companions.missing) > 3 else ""
         summary = f"companion files that a recovery requires are missing from the snapshot: {names}{more}"
         yield _warning(
             "companions.missing",
             summary,
-            hint("Show which files are missing and why:", ShellCommand(f"etcd-dr snapshot show {source.id}")),
+            hint(
+                "Show which files are missing and why:",
+                ShellCommand(f"etcd-dr snapshot show {source.id}"),
+                "Make the files readable or remove them from `companions`, then take a new snapshot:",
+                ShellCommand("etcd-dr snapshot save"),
+            ),
         )
     elif companions is None and facts.settings.keeps_companions:
         summary = "the snapshot includes none of the configured companion files"
@@ -579,7 +687,8 @@ def _server_token_reason(
     return _warning(
         code,
         f"{summary}, but the token is not stored with the snapshots",
-        f"Add {file} to companions.files in etcd-dr.yaml, and keep a copy outside the cluster. {steps}",
+        f"Add {file} to companions.files in etcd-dr.yaml, take a new snapshot, and keep a copy of the token outside "
+        f"the cluster. {steps}",
     )
 
 
@@ -661,7 +770,7 @@ def _check_signatures(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 class ReadinessVerdict(StrEnum):
     """The readiness verdict. Keep the values in the same order as in `ReadinessSeverity`.
 
-    `UNKNOWN` means that the store cannot currently be read, so its last known state is reported.
+    `UNKNOWN` means that the backup cannot currently be read, or that it may belong to another cluster.
     """
 
     YES = "yes"
@@ -709,7 +818,8 @@ class Readiness:
     """A cluster's readiness verdict and the reasons for it, most severe first.
 
     `as_of` is when the store was last read, or None if it has not been read. `source` is the snapshot that a recovery
-    would restore. If `source` is None, so are `rpo`, `rto` and `estimate`.
+    would restore. `rpo`, `rto` and `estimate` are None if there is no such snapshot, or if it may be a backup of another
+    cluster.
     """
 
     cluster: str
@@ -734,7 +844,7 @@ def evaluate_readiness(facts: ReadinessFacts) -> Readiness:
     source = facts.source
     settings = facts.settings
     rpo = rto = estimate = None
-    if facts.catalog is not None and source is not None:
+    if facts.catalog is not None and source is not None and not facts.cluster_mismatch:
         forecast = ScheduleForecast(facts.next_start_at, facts.schedule_gap, facts.failures)
         rpo = evaluate_rpo(
             facts.catalog, settings.rpo_objective, now=facts.now, outlook=forecast, changes=facts.changes

@@ -344,7 +344,7 @@ def _explain_no_snapshot(catalog: Catalog, skipped: Sequence[str]) -> str:
         )
     if catalog.hidden:
         return hint(
-            "this cluster's snapshots are hidden by delete markers",
+            "this cluster's snapshots were deleted, but the store has kept hidden versions",
             "Undelete the snapshots first:",
             ShellCommand("etcd-dr snapshot undelete"),
         )

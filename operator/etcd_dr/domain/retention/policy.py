@@ -4,8 +4,8 @@ These snapshots are kept regardless of the policy:
 
 - The newest `min_restore_points` verified snapshots (at least one).
 - Every snapshot taken after the latest verified snapshot. If no snapshot is verified, nothing is removed.
-- The snapshots used by the last successful drill, the last complete drill and the last decryption. Their records are
-  the only evidence that a recovery works.
+- The snapshots used by the last successful drill, the last complete drill, the last decryption and the last dry run.
+  Their records are the only evidence that a recovery works.
 - Pinned snapshots, and snapshots whose manifest belongs to a different cluster.
 - The snapshot with the history of a mass deletion, while the pin of that deletion exists.
 - Future-dated snapshots, and imported snapshots with an incorrect date. They do not count toward any limit.
@@ -371,6 +371,7 @@ def _evidence_rule(eligible: Sequence[Snapshot]) -> _Rule:
     drilled = []
     measured = []
     decrypted = []
+    dry_runs = []
     for snapshot in eligible:
         if snapshot.is_damaged:
             continue
@@ -381,11 +382,14 @@ def _evidence_rule(eligible: Sequence[Snapshot]) -> _Rule:
                 measured.append((verification.at, snapshot))
         if snapshot.summary.is_encrypted and snapshot.decrypted_at is not None:
             decrypted.append((snapshot.decrypted_at, snapshot))
+        if (dry_run := snapshot.dry_run) is not None:
+            dry_runs.append((dry_run.at, snapshot))
 
     candidates = {
         "used by the latest successful drill": drilled,
         "used by the latest drill that measured an RTO": measured,
         "last snapshot that was successfully decrypted": decrypted,
+        "used by the latest successful dry run": dry_runs,
     }
     details: dict[str, str] = {}
     for detail, dated in candidates.items():

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from etcd_dr.errors import Failure
+
+ARCHIVED = "snapshot.archived"
+
 
 @dataclass(frozen=True, slots=True)
 class ArchiveState:
@@ -16,3 +20,8 @@ class ArchiveState:
     tier: str
     is_rehydrating: bool
     next_step: str
+
+    @property
+    def failure(self) -> Failure:
+        state = "is being rehydrated from" if self.is_rehydrating else "is in"
+        return Failure(ARCHIVED, f"the object {state} an archive tier ({self.tier})", self.next_step)

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import cached_property
@@ -288,6 +289,15 @@ class Catalog:
         """The IDs of snapshots in `vanished` that have no manifest file at all."""
         present_ids = {entry.summary.id for entry in self.all_snapshots} | {entry.name for entry in self.unreadable}
         return frozenset(snapshot.snapshot_id for snapshot in self.vanished) - present_ids
+
+    def unreadable_after(self, snapshot: Snapshot) -> list[UnreadableEntry]:
+        """Return the snapshots with an unreadable manifest that may be newer than `snapshot`, oldest first."""
+        newer = []
+        for entry in sorted(self.unreadable, key=attrgetter("name")):
+            with suppress(ValueError):  # Other entries are verification results and stray objects.
+                if SnapshotId.parse(entry.name).taken_at >= snapshot.id.taken_at:
+                    newer.append(entry)
+        return newer
 
     def with_trusted(self, snapshot_ids: Collection[str]) -> Catalog:
         trusted = [snapshot for snapshot in self.unsigned if str(snapshot.id) in snapshot_ids]

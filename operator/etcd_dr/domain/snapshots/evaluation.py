@@ -20,6 +20,7 @@ from etcd_dr.domain.clock_skew import (
     time_since,
 )
 from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.snapshots.archived import ARCHIVED
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification
@@ -91,7 +92,22 @@ def evaluate_newest(newest: Snapshot, verified: Snapshot) -> BackupEvaluation:
     return BackupEvaluation(
         Severity.INFO,
         f"the newest snapshot is not verified. {fallback}",
-        next_step=hint("Verify the snapshot:", ShellCommand(f"etcd-dr snapshot verify {newest.id}")),
+        next_step=hint(
+            f"Verify the snapshot{' on a machine that has the private key' if newest.is_encrypted else ''}:",
+            ShellCommand(f"etcd-dr snapshot verify {newest.id}"),
+        ),
+    )
+
+
+def evaluate_access(snapshot: Snapshot | None) -> BackupEvaluation | None:
+    """Return a finding if the snapshot is known to be unreadable in every store that holds it."""
+    if snapshot is None or (failure := snapshot.read_failure) is None:
+        return None
+    return BackupEvaluation(
+        Severity.CRITICAL,
+        f"cannot read snapshot {snapshot.id}: {failure.message}",
+        next_step=failure.next_step or hint("Take a new snapshot:", _SAVE),
+        code=ARCHIVED if snapshot.is_archived else "snapshot.inaccessible",
     )
 
 

@@ -59,6 +59,8 @@ def _check_alarms(newest: Manifest) -> Iterator[BackupEvaluation]:
                 "`etcd-dr recover run` clears alarms automatically. After a manual restore, fix the cause, then "
                 "clear the alarms:",
                 ShellCommand("etcdctl alarm disarm"),
+                "After the running cluster's alarms are cleared, take a new snapshot:",
+                ShellCommand("etcd-dr snapshot save"),
             ),
             code="snapshot.alarm",
         )
@@ -101,7 +103,7 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
         if snapshot.is_verified and lost <= _companions_by_path(snapshot.manifest).keys()
     )
     yield BackupEvaluation(
-        Severity.WARNING if any(name.endswith(".key") for name in names) else Severity.INFO,
+        Severity.WARNING if any(name.endswith(".key") for name in names) and not last.is_pinned else Severity.INFO,
         f"some companion files are no longer backed up: {', '.join(names[:_MAX_NAMES])}{more}. The last snapshot "
         f"that contains them is {last.id}",
         hint(

@@ -112,6 +112,7 @@ def _check_rejected_signatures(catalog: Catalog) -> Iterator[BackupEvaluation]:
                 "wrote "
                 "to the store. Show the details:",
                 ShellCommand(f"etcd-dr snapshot show {broken[0].id}"),
+                "To resolve the problem, see `etcd-dr docs runbooks/signatures`.",
             ),
             code="signature.broken",
             snapshot_ids=_ids(broken),

@@ -15,11 +15,13 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck
+from etcd_dr.domain.snapshots.archived import ARCHIVED
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.summary import SnapshotSummary, VerificationSummary
 from etcd_dr.domain.snapshots.verification import (
     HIGHEST_FIRST,
+    PassedDryRun,
     Verification,
     VerificationLevel,
     VerificationOrigin,
@@ -27,6 +29,7 @@ from etcd_dr.domain.snapshots.verification import (
     newest_by_level,
     passes_required_levels,
 )
+from etcd_dr.errors import Failure
 
 
 class DataPresence(StrEnum):
@@ -59,6 +62,7 @@ class SnapshotLocation:
 
     store: str
     damage: str = ""
+    read_failure: Failure | None = None
 
 
 @dataclass(frozen=True, eq=False)
@@ -82,6 +86,13 @@ class Snapshot:
     """The result of checking the manifest's signature, which also covers the objects that the manifest refers to."""
     locations: tuple[SnapshotLocation, ...] = ()
     """The stores that hold the snapshot, in the configured order. It is empty in the catalog of a single store."""
+    read_failure: Failure | None = None
+    """The reason why the data cannot be read now, if one is known (see `workflows/snapshots/access.py`).
+
+    Unlike damage, it is not recorded, and does not affect retention or the choice of a snapshot.
+    """
+    companions_failure: Failure | None = None
+    """The same for the companion files."""
 
     @classmethod
     def of(
@@ -117,6 +128,8 @@ class Snapshot:
             and self.summary.verifications == other.summary.verifications
             and self.pin == other.pin
             and self.data == other.data
+            and self.read_failure == other.read_failure
+            and self.companions_failure == other.companions_failure
             and self.clock_lead == other.clock_lead
             and self.signature == other.signature
             and (self.records is other.records or self.records.load() == other.records.load())
@@ -217,6 +230,16 @@ class Snapshot:
     @cached_property
     def newest_verifications(self) -> Mapping[VerificationLevel, Verification]:
         return MappingProxyType(newest_by_level(self.verifications))
+
+    @property
+    def dry_run(self) -> PassedDryRun | None:
+        """The last successful `restore --dry-run` with this snapshot."""
+        dry_runs = (verification.dry_run for verification in self.summary.verifications if verification.passed)
+        return max(filter(None, dry_runs), key=lambda dry_run: dry_run.at, default=None)
+
+    @property
+    def is_archived(self) -> bool:
+        return self.read_failure is not None and self.read_failure.code == ARCHIVED
 
     @property
     def is_data_missing(self) -> bool:

@@ -24,6 +24,7 @@ from etcd_dr.domain.snapshots.manifest import (
     recipients_of,
 )
 from etcd_dr.domain.snapshots.verification import (
+    PassedDryRun,
     Verification,
     VerificationLevel,
     VerificationOrigin,
@@ -36,6 +37,7 @@ class VerificationSummary(NamedTuple):
     result: VerificationResult
     at: AwareDatetime
     origin: VerificationOrigin
+    dry_run: PassedDryRun | None = None
 
     @property
     def passed(self) -> bool:
@@ -114,7 +116,8 @@ class SnapshotSummary(NamedTuple):
             external_file=manifest.watched,
             external_topology=manifest.topology if manifest.watched else (),
             verifications=tuple(
-                VerificationSummary(proof.level, proof.result, proof.at, proof.made_from) for proof in verifications
+                VerificationSummary(proof.level, proof.result, proof.at, proof.made_from, proof.dry_run)
+                for proof in verifications
             ),
         )
 

@@ -121,6 +121,14 @@ class DrillRecord(StoredRecord):
         return self.rto_seconds <= self.objective_seconds
 
 
+class PassedDryRun(StoredRecord):
+    """A `restore --dry-run` in which no check failed. It shows that a machine had access to all nodes."""
+
+    at: AwareDatetime
+    by: str
+    """The `user@host` that ran the command."""
+
+
 class Verification(StoredRecord):
     """The result of one verification."""
 
@@ -143,6 +151,8 @@ class Verification(StoredRecord):
     """For the level `restorable`, the measurements of the drill."""
     expects: Expectations | None = None
     """The environment that the snapshot depends on, if its manifest does not contain this information."""
+    dry_run: PassedDryRun | None = Field(default=None, exclude_if=lambda value: value is None)
+    """For the level `intact`, the last successful dry run with this snapshot."""
 
     @property
     def passed(self) -> bool:

@@ -68,8 +68,8 @@ COUNTERS = (
         sections.JOBS,
         "verification",
         "cluster store result",
-        "Number of scheduled verifications by result: `sound` or `damaged`.",
-        values=("sound", "damaged"),
+        "Number of scheduled verifications by result: `sound`, `damaged` or `unreadable`.",
+        values=("sound", "damaged", "unreadable"),
     ),
     CounterRow(
         sections.JOBS,

@@ -42,10 +42,12 @@ from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
     DecryptionFailed,
+    Failure,
     FileUnreadable,
     IdentityMissing,
     LocalStorageFull,
     ManifestInvalid,
+    ObjectMissing,
     RevisionUnavailable,
     SnapshotDamaged,
     SnapshotNotVouched,
@@ -442,6 +444,7 @@ class ChangeLogVerification:
     detail: str
     base_snapshot_id: str
     changes: int = 0
+    store_failure: Failure | None = None
 
 
 def restore_point_for(snapshot: Snapshot, catalog: Catalog, log: ChangeLog) -> RestorePoint | None:
@@ -475,9 +478,11 @@ def verify_changes(
             actual = boltdb.hash_kv(
                 built.path, revision=expected.revision, compact_revision=expected.compact_revision, stop=stop
             )
-    except (SnapshotDamaged, SnapshotNotVouched, ManifestInvalid) as error:
-        return ChangeLogVerification(VerificationResult.FAILED, str(error), base_id)
-    except (RevisionUnavailable, IdentityMissing, DecryptionFailed, UnsupportedFormat, StoreError) as error:
+    except (SnapshotDamaged, SnapshotNotVouched, ManifestInvalid, StoreError) as error:
+        failure = _find_store_failure(error)
+        result = VerificationResult.FAILED if failure is None else VerificationResult.INCONCLUSIVE
+        return ChangeLogVerification(result, str(error), base_id, store_failure=failure)
+    except (RevisionUnavailable, IdentityMissing, DecryptionFailed, UnsupportedFormat) as error:
         return ChangeLogVerification(VerificationResult.INCONCLUSIVE, str(error), base_id)
     action = f"applying {format_count(built.changes, 'change')} to snapshot {base_id}"
     if actual.hash != expected.hash:
@@ -489,3 +494,11 @@ def verify_changes(
     return ChangeLogVerification(
         VerificationResult.PASSED, f"{action} reproduces the HashKV of this snapshot", base_id, built.changes
     )
+
+
+def _find_store_failure(error: BaseException) -> Failure | None:
+    """Return the failed request behind an error. A replay reports an archived segment in the same way as damage."""
+    if isinstance(error, StoreError):
+        return Failure.of(error)
+    cause = error.__cause__
+    return None if cause is None or isinstance(cause, ObjectMissing) else _find_store_failure(cause)

@@ -156,6 +156,7 @@ class MultiStoreVerifier:
             snapshot=outcome.snapshot.with_records(verifications=(*outcome.snapshot.verifications, *content)),
             verifications=(*outcome.verifications, *content),
             skipped=decoded.skipped,
+            read_failure=decoded.read_failure,
             key_files=decoded.key_files,
         )
 

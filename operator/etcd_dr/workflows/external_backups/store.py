@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from etcd_dr.domain.external_backups.ledger import LEDGER_NAME, ExternalBackupLedger
 from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile
 from etcd_dr.domain.layout import DATA_NAME, ClusterLayout, SnapshotId
+from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.errors import ManifestInvalid, ObjectMissing
 from etcd_dr.ports.object_store import (
     ObjectStore,
@@ -74,6 +75,9 @@ class ExternalBackupFiles:
             return self._to_backup_file(self._store.head(self._folder + file.name)) == file
         except ObjectMissing:
             return False
+
+    def archive_state(self, file: ListedBackupFile) -> ArchiveState | None:
+        return self._store.head(self._folder + file.name).archived
 
     def read(self, file: ListedBackupFile) -> AbstractContextManager[Iterator[bytes]]:
         return self._store.read(self._folder + file.name)
@@ -137,7 +141,10 @@ class ExternalBackupStore:
             yield stored
 
     def head(self, key: str) -> StoreEntry:
-        return self._external_entry(key) or self._primary.head(key)
+        file = self._external_file(key)
+        if file is None:
+            return self._primary.head(key)
+        return StoreEntry(key, file.size_bytes, file.modified_at, archived=self.files.archive_state(file))
 
     def read(self, key: str) -> AbstractContextManager[Iterator[bytes]]:
         file = self._external_file(key)

@@ -46,6 +46,7 @@ from etcd_dr.domain.readiness.kit import (
     skipped_check,
     warning_check,
 )
+from etcd_dr.domain.readiness.ownership import MISMATCH_HINT, RunningCluster, describe_mismatch
 from etcd_dr.domain.readiness.recovery_page import render_recovery_page
 from etcd_dr.domain.readiness.verdict import ReadinessSettings
 from etcd_dr.domain.retention.policy import RetentionForecast, RetentionPolicy, forecast_retention
@@ -240,6 +241,7 @@ class KitPorts:
     interval: timedelta | None = None
     settings: ReadinessSettings = field(default_factory=ReadinessSettings)
     find_differences: Callable[[Snapshot], Sequence[EnvironmentDifference]] = lambda _: ()
+    identify_cluster: Callable[[Snapshot], RunningCluster | None] = lambda _: None
     available_keys: AvailableKeys = NO_KEYS
     policy: RetentionPolicy | None = None
 
@@ -251,7 +253,7 @@ class KitPorts:
 def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
     newest = None
     try:
-        catalog = read_catalog(ports.archive, with_recoveries=True)
+        catalog = read_catalog(ports.archive, with_recoveries=True, checks_access=True)
     except EtcdDrError as error:
         yield _check_from_error("store", error)
     else:
@@ -267,6 +269,10 @@ def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
     yield from _check_nodes(ports)
     if newest is not None:
         ports.context.raise_if_cancelled()
+        running = ports.identify_cluster(newest)
+        if running is not None and (mismatch := describe_mismatch(newest, running)):
+            build_check = warning_check if running.is_registered else failed_check
+            yield build_check("cluster", mismatch, MISMATCH_HINT)
         for difference in ports.find_differences(newest):
             build_check = warning_check if difference.hinders else passed_check
             yield build_check(difference.code, difference.summary, difference.before or difference.after)

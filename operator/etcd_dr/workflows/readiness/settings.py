@@ -5,10 +5,11 @@ The commands and the operator share these functions so that their results agree.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from etcd_dr.config.target import Target
+from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import ChangeLogStatus, RecordingSettings, change_log_status
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger, estimate_backup_interval
 from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, ScheduleForecast, evaluate_objectives
@@ -25,6 +26,7 @@ from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.clusters import try_read_marker
 from etcd_dr.workflows.external_backups.store import read_ledger
 from etcd_dr.workflows.markers import read_combined_marker
+from etcd_dr.workflows.readiness.store_checks import raise_if_log_unreadable
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle
 
@@ -107,7 +109,7 @@ def is_main_store_readable(catalog: Catalog) -> bool:
 
 
 def read_store(target: Target, archive: Archive, *, with_recoveries: bool = False) -> ClusterStoreState:
-    catalog = read_catalog(archive, with_recoveries=with_recoveries)
+    catalog = read_catalog(archive, with_recoveries=with_recoveries, checks_access=True)
     marker, failure = try_read_marker(archive) if is_main_store_readable(catalog) else (None, None)
     if archive.copies or marker is not None:
         marker = read_combined_marker(archive)
@@ -182,20 +184,20 @@ def read_change_log_status(
 ) -> ChangeLogStatus | None:
     """Return the status of the change log, or None if there is no log and recording is disabled.
 
-    The store is always checked for a log, because workstation configurations often omit the recording settings. Listing
+    The store is always checked for a log, because workstation configurations often omit the recording settings. Store
     errors are reported in the status instead of raised, because the snapshots are still usable.
     """
     if target.watch is not None:
         return None
-    log = None
-    listing_failure = None
+    settings = recording_settings(target)
+    log = ChangeLog()
     try:
         log = read_change_log(archive)
+        raise_if_log_unreadable(archive, log, catalog)
     except StoreError as error:
-        listing_failure = Failure.of(error)
-    return change_log_status(
-        log, catalog, recording_settings(target), observed_at=now, now=now, listing_failure=listing_failure
-    )
+        settings = replace(settings, is_enabled=settings.is_enabled or bool(log.spans))
+        return change_log_status(None, catalog, settings, observed_at=now, now=now, listing_failure=Failure.of(error))
+    return change_log_status(log, catalog, settings, observed_at=now, now=now)
 
 
 def objectives_of(target: Target) -> Objectives:

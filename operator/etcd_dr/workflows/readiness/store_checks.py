@@ -1,17 +1,20 @@
-"""Checks each store of a cluster that has copies, for `kit check` and `restore --dry-run`."""
+"""Checks that a cluster's stores allow the reads and writes of a restore."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
 
+from etcd_dr.domain.changes.change_log import ChangeLog, Segment
 from etcd_dr.domain.readiness.kit import KitCheck, passed_check, warning_check
 from etcd_dr.domain.readiness.redundancy import SnapshotPresence, evaluate_redundancy
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import StoreError
+from etcd_dr.errors import ObjectMissing, StoreError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.fallback import call_store
+from etcd_dr.workflows.archive import Archive, read_object_start
+from etcd_dr.workflows.fallback import call_store, try_each_store
 
 
 def check_each_store(archive: Archive, catalog: Catalog, snapshot: Snapshot | None) -> Iterator[KitCheck]:
@@ -26,13 +29,46 @@ def check_each_store(archive: Archive, catalog: Catalog, snapshot: Snapshot | No
             yield warning_check(name, detail, listing.failure.next_step)
         elif snapshot is None:
             yield warning_check(name, f"{listing.url} has no usable snapshot")
-        elif state.presence is not SnapshotPresence.PRESENT:
+        elif state.presence in (SnapshotPresence.MISSING, SnapshotPresence.DAMAGED):
             next_step = hint("Copy it from another store:", ShellCommand(f"etcd-dr snapshot copy --to {store.name}"))
             yield warning_check(name, f"snapshot {snapshot.id} is {state.presence} in {listing.url}", next_step)
-        elif problem := find_write_problem(store):
-            yield warning_check(name, f"cannot write to {listing.url}: {problem}", "Use credentials with write access.")
         else:
-            yield passed_check(name, f"{listing.url} has snapshot {snapshot.id} and is writable")
+            yield _check_access(store, snapshot, name=name, url=listing.url)
+
+
+def _check_access(store: Archive, snapshot: Snapshot, *, name: str, url: str) -> KitCheck:
+    try:
+        raise_if_unreadable(store, snapshot)
+    except StoreError as error:
+        return warning_check(name, f"cannot read snapshot {snapshot.id} from {url}: {error.message}", error.next_step)
+    if problem := find_write_problem(store):
+        return warning_check(name, f"cannot write to {url}: {problem}", "Use credentials with write access.")
+    return passed_check(name, f"{url} has snapshot {snapshot.id} and is writable")
+
+
+def raise_if_unreadable(archive: Archive, snapshot: Snapshot) -> None:
+    """Raise StoreError unless a store can provide the start of the snapshot's data."""
+    try_each_store(
+        archive,
+        lambda store: read_object_start(store.store, store.layout.data(snapshot.id), max_bytes=1),
+        description=f"snapshot {snapshot.id}",
+        item=snapshot.summary.id,
+    )
+
+
+def raise_if_log_unreadable(archive: Archive, log: ChangeLog, catalog: Catalog) -> None:
+    """Raise StoreError if a restore could not start to replay the change log.
+
+    The oldest segment of the replay is tested, because lifecycle rules archive objects by age.
+    """
+    latest = log.latest(catalog.snapshots)
+    if latest is not None and latest.segments:
+        with suppress(ObjectMissing):  # The segment was merged after the listing.
+            try_each_store(archive, partial(_open_segment, latest.segments[0]), description="the change log")
+
+
+def _open_segment(segment: Segment, store: Archive) -> None:
+    read_object_start(store.store, segment.key(store.layout), max_bytes=1)
 
 
 def find_write_problem(archive: Archive) -> str:

@@ -132,7 +132,7 @@ class RecoveryPorts:
         without_store: Disables writes to the store. The recovery then cannot lock out other recoveries, and cannot be
             resumed from another machine.
         unselected_stores: The cluster's other stores, if the user selected one. No data is restored from them.
-        note: Prints a line for the user.
+        warn: Prints a warning for the user.
     """
 
     tools: RecoveryStepDependencies
@@ -149,7 +149,7 @@ class RecoveryPorts:
     without_store: bool = False
     limits: RecoveryLimits = field(default_factory=RecoveryLimits)
     unselected_stores: tuple[Archive, ...] = ()
-    note: Callable[[str], None] = lambda _: None
+    warn: Callable[[str], None] = lambda _: None
 
     @property
     def context(self) -> Context:

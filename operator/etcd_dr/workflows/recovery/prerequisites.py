@@ -1,37 +1,48 @@
-"""Read-only checks of the prerequisites for a restore: the store, key, nodes, etcd tools and disk space.
+"""Checks of the prerequisites for a restore: the store, snapshot, key, nodes, etcd tools and disk space.
 
-If a check fails, only the checks that depend on it are skipped.
+The checks do not change the cluster. If a check fails, only the checks that depend on it are skipped.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
 
 from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
-from etcd_dr.domain.readiness.kit import KitCheck, failed_check, passed_check, skipped_check, warning_check
+from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed_check, passed_check, skipped_check, warning_check
+from etcd_dr.domain.readiness.ownership import MISMATCH_HINT, RunningCluster, describe_mismatch
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster import choose_new_members
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.problems import combine_problems
+from etcd_dr.domain.recovery.source_choice import is_foreign
 from etcd_dr.domain.recovery.steps import Preflight, TalosPreflight
 from etcd_dr.domain.recovery.talos import choose_bootstrap_member, local_bytes_needed
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import PassedDryRun, VerificationLevel
 from etcd_dr.domain.text import format_count, format_size
-from etcd_dr.errors import EtcdDrError
+from etcd_dr.errors import EtcdDrError, LocalStorageFull, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.programs import Restorer
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.readiness.kit import try_key
-from etcd_dr.workflows.readiness.store_checks import check_each_store, find_write_problem
+from etcd_dr.workflows.readiness.store_checks import (
+    check_each_store,
+    find_write_problem,
+    raise_if_log_unreadable,
+    raise_if_unreadable,
+)
 from etcd_dr.workflows.recovery.node_steps import MARGIN_BYTES
 from etcd_dr.workflows.recovery.plan import AssessmentResult
+from etcd_dr.workflows.snapshots.verify import VerifyDependencies, VerifyOutcome, verify_snapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +51,8 @@ class RestoreCheckPorts:
 
     archive: Archive
     decoder: Callable[[], Decoder]
+    identify_cluster: Callable[[Snapshot], RunningCluster | None]
+    dependencies_for: Callable[[Archive], VerifyDependencies]
     restorer: Restorer
     state_dir: Path
     local_free_bytes: Callable[[], int]
@@ -55,13 +68,15 @@ def check_prerequisites(
     must_bump: bool,
     is_locked: bool = False,
 ) -> Iterator[KitCheck]:
-    yield _check_snapshot(result, snapshot, candidates, ports.archive)
+    store_check = _check_snapshot(result, snapshot, candidates, ports.archive)
+    yield store_check
     if result.catalog.value is not None:
         yield from check_each_store(ports.archive, result.catalog.value, snapshot)
         if (hidden := evaluate_hidden(result.catalog.value)) is not None:
             yield warning_check("hidden snapshots", hidden.summary, hidden.next_step)
+        yield from _check_newer_data(result.catalog.value, ports.archive)
         yield _check_write_access(ports.archive, is_locked=is_locked or bool(result.gathered.in_progress))
-    if snapshot is not None:
+    if snapshot is not None and store_check.result is KitResult.PASSED:
         yield _check_key(snapshot, ports)
     if node_error is not None:
         yield failed_check("nodes", str(node_error), node_error.next_step)
@@ -70,6 +85,59 @@ def check_prerequisites(
         yield _check_etcd_api(result.assessment)
     if result.assessment.etcd_version or snapshot is not None:
         yield _check_tools(result.assessment, ports.restorer, must_bump=must_bump)
+
+
+def check_ownership(
+    assessment: Assessment, snapshot: Snapshot, ports: RestoreCheckPorts, *, allows_foreign: bool
+) -> KitCheck | None:
+    """Return a check if the snapshot may be from another cluster. The check fails if a restore would reject it."""
+    known_ids = assessment.known_cluster_ids
+    is_rejected = is_foreign(snapshot, known_ids)
+    running = RunningCluster(known_ids[0], (), is_registered=False) if is_rejected else ports.identify_cluster(snapshot)
+    if running is None or not (mismatch := describe_mismatch(snapshot, running)):
+        return None
+    if allows_foreign:
+        return skipped_check("cluster", f"{mismatch} (allowed by --foreign-snapshot)")
+    build_check = failed_check if is_rejected else warning_check
+    return build_check("cluster", mismatch, hint(MISMATCH_HINT, "To use this snapshot anyway, add --foreign-snapshot."))
+
+
+def check_snapshot_data(snapshot: Snapshot, dry_run: PassedDryRun | None, ports: RestoreCheckPorts) -> KitCheck:
+    """Download and verify the snapshot, and record the result together with `dry_run` for `etcd-dr readiness`.
+
+    Like a restore, this check continues with the next store if the data in one store is unusable.
+    """
+    holders = {location.store for location in snapshot.locations if not (location.damage or location.read_failure)}
+    stores = [store for store in ports.archive.per_store if store.name in holders] or ports.archive.per_store
+    failed: list[KitCheck] = []
+    for store in stores:
+        dependencies = ports.dependencies_for(store)
+        try:
+            outcome = verify_snapshot(
+                snapshot, up_to=VerificationLevel.INTACT, dependencies=dependencies, dry_run=dry_run
+            )
+        except LocalStorageFull as error:  # A restore uses the state directory, not the scratch directory.
+            return warning_check("snapshot", f"the snapshot was not verified: {error}", error.next_step)
+        check = _check_from_verification(outcome)
+        if check.result is not KitResult.FAILED:
+            return replace(failed[0], result=KitResult.WARNING) if failed else check
+        failed.append(replace(check, detail=f"store {store.name}: {check.detail}") if holders else check)
+    return failed[0]
+
+
+def _check_from_verification(outcome: VerifyOutcome) -> KitCheck:
+    details = hint("Show the details:", ShellCommand(f"etcd-dr snapshot verify {outcome.snapshot.id}"))
+    if outcome.is_damaged:
+        return failed_check("snapshot", f"the snapshot is damaged: {outcome.snapshot.damage}", details)
+    if (failure := outcome.read_failure) is not None:
+        return failed_check("snapshot", failure.message, failure.next_step)
+    if outcome.companions is not None and (outcome.has_damaged_companions or outcome.companions.failure):
+        return warning_check("snapshot", f"the companion files are unusable: {outcome.companions.detail}", details)
+    if (error := outcome.store_error) is not None:
+        return warning_check(
+            "snapshot", f"the snapshot is intact, but the result was not recorded: {error}", error.next_step
+        )
+    return passed_check("snapshot", "the checksum and all database pages are valid")
 
 
 def check_plan(
@@ -143,8 +211,25 @@ def _check_snapshot(
         reason = f": {_restore_candidate(candidates).obstacle}" if catalog.value and catalog.value.all_snapshots else ""
         next_step = hint("Check the store's URL, then list its snapshots:", ShellCommand("etcd-dr snapshot list"))
         return failed_check("store", f"{location} has no snapshot that can be restored{reason}", next_step)
+    try:
+        raise_if_unreadable(archive, snapshot)
+    except StoreError as error:
+        return failed_check("store", str(error), error.next_step)
     age = format_time_ago(snapshot.taken_at, now=result.assessment.assessed_at)
     return passed_check("store", f"{location} has snapshot {snapshot.id}, taken {age}")
+
+
+def _check_newer_data(catalog: Catalog, archive: Archive) -> Iterator[KitCheck]:
+    """Warn about backups that a restore would skip because it cannot read them."""
+    if (source := catalog.newest_verified) is None:
+        return
+    if unreadable := catalog.unreadable_after(source):
+        detail = f"cannot read snapshot {unreadable[-1].name}: {unreadable[-1].reason}"
+        yield warning_check("newest snapshot", detail, "Make its manifest readable, or take a new snapshot.")
+    try:
+        raise_if_log_unreadable(archive, read_change_log(archive), catalog)
+    except StoreError as error:
+        yield warning_check("change log", f"a restore would use only the snapshot: {error}", error.next_step)
 
 
 def _check_write_access(archive: Archive, *, is_locked: bool) -> KitCheck:

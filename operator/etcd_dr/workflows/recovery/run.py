@@ -270,8 +270,8 @@ def _open_run(
                 lock = acquire_lock(ports.shared_archive, requested_lock, take_over=take_over, is_abort=is_abort)
             conflict = "is recovering this cluster" if is_new else "is running this recovery or has finished it"
             for store, error in lock.skipped:
-                ports.note(
-                    f"warning: continuing without the recovery lock in store {store.name} "
+                ports.warn(
+                    f"continuing without the recovery lock in store {store.name} "
                     f"({escape_unprintable(error.message)}). Make sure that no one else {conflict}."
                 )
         try:

@@ -29,7 +29,7 @@ from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import ManualStep, ReplaceFiles
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.keys import AvailableKeys, derive_recipients
+from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.manifest import recipients_of
 from etcd_dr.domain.snapshots.selection import trust_snapshots
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -43,6 +43,7 @@ from etcd_dr.errors import (
     IdentityMissing,
     KubernetesError,
     RecipientInvalid,
+    StoreError,
     UsageError,
 )
 from etcd_dr.hints import ShellCommand, hint
@@ -59,6 +60,7 @@ from etcd_dr.workflows.external_backups.store import ExternalBackupStore
 from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.journal.status import select_recovery_id
 from etcd_dr.workflows.readiness.kit import try_key
+from etcd_dr.workflows.readiness.store_checks import raise_if_unreadable
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.plan import (
@@ -73,6 +75,7 @@ from etcd_dr.workflows.recovery.plan import (
     snapshot_with_companions,
 )
 from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.encryption import derive_encryption
 from etcd_dr.workflows.store_writes import with_more_stores
 
 _FILE_SECONDS = 15.0
@@ -208,7 +211,7 @@ class RecoverySession:
         control_plane: The nodes, or None if they are not configured or are controlled through Talos.
         author: The name that is recorded in new plans.
         complete_commands: Adds options to the etcd-dr commands in a text, so that the user can paste them.
-        note: Prints a line for the user.
+        warn: Prints a warning for the user.
         node_error: The error from node discovery, if it failed.
         unselected_stores: The cluster's other stores, if the user selected one with `--store`.
     """
@@ -222,7 +225,7 @@ class RecoverySession:
     without_store: bool = False
     author: str = ""
     complete_commands: Callable[[str], str] = str
-    note: Callable[[str], None] = lambda _: None
+    warn: Callable[[str], None] = lambda _: None
     node_error: EtcdDrError | None = None
     unselected_stores: tuple[Archive, ...] = ()
     dependencies: SessionDependencies = field(kw_only=True)
@@ -267,6 +270,11 @@ class RecoverySession:
         candidates = propose_recovery(result, options=choice.options, tools=tool_versions, log_reading=logged)
         restored = _restored_snapshot(candidates, result)
         key_error, key_message = self._try_key(restored)
+        if restored is not None and restored.is_archived:
+            try:
+                raise_if_unreadable(self.archive, restored)  # A listing does not always show a rehydration.
+            except StoreError as error:
+                warnings.append(hint(f"cannot read snapshot {restored.id}: {error.message}", error.next_step))
         # the manual steps for k3s and similar servers include etcd-dr commands
         if result.assessment.server is not None:
             candidates = tuple(_with_completed_commands(candidate, self.complete_commands) for candidate in candidates)
@@ -396,10 +404,15 @@ class RecoverySession:
             return
         encryption = self.with_recipients_for(plan).target.require_recipients()
         ensure_configured(self.dependencies.encoder(self.target, encryption))
+        if self.target.encryption.enabled and not encryption.enabled:
+            self.warn(
+                "the stored snapshots are unencrypted, so this recovery also saves unencrypted snapshots. To "
+                "encrypt them, specify a public key with --recipient KEY."
+            )
         user_recipients = {*self.target.encryption.recipients, *self.dependencies.known_keys(encryption).recipients}
         if from_store := [recipient for recipient in encryption.recipients if recipient not in user_recipients]:
-            self.note(
-                "note: no recipient (public key) is configured, so new snapshots will be encrypted to the same "
+            self.warn(
+                "no recipient (public key) is configured, so new snapshots will be encrypted to the same "
                 f"public key as an earlier snapshot ({escape_unprintable(', '.join(from_store))}). If this key is not "
                 "yours, "
                 "specify your public key with --recipient KEY or your private key with --identity FILE."
@@ -415,8 +428,8 @@ class RecoverySession:
         newest = read_catalog(self.archive).newest
         current = recipients_of(newest.manifest.stages) if newest is not None else frozenset()
         if current and current.isdisjoint(derived_recipients):
-            self.note(
-                "warning: this recovery will encrypt new snapshots to "
+            self.warn(
+                "this recovery will encrypt new snapshots to "
                 f"{escape_unprintable(', '.join(derived_recipients))}, but "
                 "the newest snapshot uses a different key. If you have rotated the key, specify your current public "
                 "key with --recipient KEY."
@@ -429,12 +442,10 @@ class RecoverySession:
             return self
         catalog = read_catalog(self.archive)
         restored = (snapshot for snapshot in catalog.all_snapshots if str(snapshot.id) == plan.facts.snapshot_id)
-        recipients = derive_recipients(
-            self.dependencies.known_keys(encryption), next(restored, catalog.newest_verified)
+        derived = derive_encryption(
+            encryption, self.dependencies.known_keys(encryption), catalog, next(restored, catalog.newest_verified)
         )
-        return replace(
-            self, target=self.target.replace(encryption=encryption.model_copy(update={"recipients": recipients}))
-        )
+        return replace(self, target=self.target.replace(encryption=derived))
 
     def _takes_snapshot(self, plan: Plan) -> bool:
         return not self.without_store and any(step.kind == "take-snapshot" for step in plan.steps)
@@ -483,7 +494,7 @@ class RecoverySession:
         `trust_unsigned` lists full recovery IDs. Records of these recoveries are accepted without a trusted signature.
         """
         dependencies = self.dependencies.for_execution(self, trust_unsigned=trust_unsigned)
-        return replace(dependencies, confirm_manual_step=confirm_manual_step, note=self.note)
+        return replace(dependencies, confirm_manual_step=confirm_manual_step, warn=self.warn)
 
     def journal(self) -> JournalStore:
         return self.dependencies.journal(self)

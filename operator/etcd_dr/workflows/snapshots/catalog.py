@@ -46,6 +46,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.workflows.archive import Archive, RecordReader, read_unreferenced_snapshots
 from etcd_dr.workflows.fallback import read_all_stores, report_skipped
+from etcd_dr.workflows.snapshots.access import with_access_checked
 from etcd_dr.workflows.snapshots.folders import (
     FolderEntry,
     FolderReader,
@@ -68,6 +69,7 @@ def read_catalog(
     with_expired: bool = False,
     with_recoveries: bool = False,
     with_hidden: bool = True,
+    checks_access: bool = False,
     extends_index: bool = False,
     choose: Callable[[list[SnapshotFolder]], list[SnapshotFolder]] | None = None,
 ) -> Catalog:
@@ -78,7 +80,8 @@ def read_catalog(
     - `with_verifications=False` omits verification results, so all snapshots appear unverified.
     - `with_expired` includes external backups that the backup tool has deleted.
     - `with_recoveries` includes the most recent recovery that restored a snapshot.
-    - `with_hidden=False` skips the search for snapshots that are hidden by delete markers.
+    - `with_hidden=False` skips the search for deleted snapshots that the store has kept.
+    - `checks_access` tests whether the newest verified snapshot can be read.
     - `extends_index` adds the records to the catalog index, which uses 90% less memory and can be saved to the store.
       Use this option in long-running processes.
 
@@ -93,6 +96,7 @@ def read_catalog(
             with_expired=with_expired,
             with_recoveries=with_recoveries,
             with_hidden=with_hidden,
+            checks_access=checks_access,
             extends_index=extends_index,
             choose=choose,
         )
@@ -141,6 +145,8 @@ def read_catalog(
         else (),
         recovered=_read_last_recovery(archive) if with_recoveries else None,
     )
+    if checks_access:
+        catalog = with_access_checked(archive, catalog)
     return with_hidden_snapshots(archive, catalog, folders) if with_hidden else catalog
 
 
@@ -173,7 +179,13 @@ def _read_entries(reader: FolderReader, folders: list[SnapshotFolder]) -> list[F
             entry._replace(snapshot=entry.snapshot.without_verifications()) if entry and entry.snapshot else None
             for entry in indexed
         ]
-    return [entry or next(loaded) for entry in indexed]
+    return [_with_archive_state(entry or next(loaded), folder) for folder, entry in zip(folders, indexed, strict=True)]
+
+
+def _with_archive_state(entry: FolderEntry, folder: SnapshotFolder) -> FolderEntry:
+    if folder.archived is None or entry.snapshot is None:
+        return entry
+    return entry._replace(snapshot=replace(entry.snapshot, read_failure=folder.archived.failure))
 
 
 def _manifest_digests(

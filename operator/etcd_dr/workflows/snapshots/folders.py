@@ -29,6 +29,7 @@ from etcd_dr.domain.layout import (
     VERIFICATIONS_FOLDER,
     SnapshotId,
 )
+from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.domain.snapshots.catalog import UncommittedEntry, UnreadableEntry
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.pin import Pin
@@ -57,6 +58,8 @@ class SnapshotFolder:
     prefix_length: int
     objects: list[StoreEntry] = field(default_factory=list)
     manifest: StoreEntry | None = None
+    archived: ArchiveState | None = None
+    """The state of the snapshot's data, if the listing shows it in an archive tier."""
     _digest: str = ""
 
     @property
@@ -102,6 +105,8 @@ def list_folders(archive: Archive) -> tuple[list[SnapshotFolder], list[Unreadabl
         folder.objects.append(stored)
         if rest == MANIFEST_NAME:
             folder.manifest = stored
+        elif rest == DATA_NAME:
+            folder.archived = stored.archived
     return [folders[name] for name in sorted(folders)], list(invalid.values())
 
 

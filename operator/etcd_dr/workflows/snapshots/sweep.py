@@ -94,7 +94,7 @@ def _find_uncommitted_folders(archive: Archive, now: datetime, grace: timedelta)
     for entry in list_uncommitted(archive):
         is_stale = entry.is_stale(now=now, grace=grace)
         if is_stale and has_hidden_manifest(archive, SnapshotId.parse(entry.name)):
-            reason = "a delete marker hides the manifest (use `etcd-dr snapshot undelete` to restore it)"
+            reason = "the manifest is hidden (use `etcd-dr snapshot undelete` to restore it)"
             yield Leftover(entry.name, reason, is_stale=False)
             continue
         objects = "1 object" if entry.object_count == 1 else f"{entry.object_count} objects"

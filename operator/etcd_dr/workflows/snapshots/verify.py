@@ -19,6 +19,7 @@ from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
+    PassedDryRun,
     Verification,
     VerificationLevel,
     VerificationOrigin,
@@ -27,6 +28,7 @@ from etcd_dr.domain.snapshots.verification import (
 from etcd_dr.errors import (
     DecryptionFailed,
     EtcdDrError,
+    Failure,
     IdentityMissing,
     SnapshotDamaged,
     StoreError,
@@ -86,6 +88,15 @@ class VerifyOutcome:
     key_files: tuple[KeyFileTrial, ...] = ()
     changes: ChangeLogVerification | None = None
     """The result of `verify_changes`, or None if the change log was not checked."""
+    read_failure: Failure | None = None
+    """The reason why the snapshot's data could not be read or decoded. It is not set if no identity was specified."""
+
+    @property
+    def obstacle(self) -> Failure | None:
+        """The first error that left a part of the backup unchecked, although the options allowed checking it."""
+        companions = self.companions.failure if self.companions is not None else None
+        changes = self.changes.store_failure if self.changes is not None else None
+        return self.read_failure or companions or changes
 
     @property
     def store_error_message(self) -> str | None:
@@ -110,14 +121,19 @@ class VerifyOutcome:
 
 
 def verify_snapshot(
-    snapshot: Snapshot, *, up_to: VerificationLevel, dependencies: VerifyDependencies, record: bool = True
+    snapshot: Snapshot,
+    *,
+    up_to: VerificationLevel,
+    dependencies: VerifyDependencies,
+    record: bool = True,
+    dry_run: PassedDryRun | None = None,
 ) -> VerifyOutcome:
     """Verify a stored snapshot up to the level `up_to`.
 
     If `record` is set, the conclusive results are written to the store. If that write fails, the error is reported in
-    the returned outcome.
+    the returned outcome. `dry_run` is added to a successful `intact` result.
     """
-    return _VerificationRun(snapshot, up_to, dependencies).run(record=record)
+    return _VerificationRun(snapshot, up_to, dependencies, dry_run).run(record=record)
 
 
 @dataclass(slots=True)
@@ -125,6 +141,8 @@ class _VerificationRun:
     snapshot: Snapshot
     up_to: VerificationLevel
     dependencies: VerifyDependencies
+    dry_run: PassedDryRun | None
+    read_failure: Failure | None = None
     verifications: list[Verification] = field(default_factory=list)
     skipped: list[SkippedVerification] = field(default_factory=list)
     key_files: tuple[KeyFileTrial, ...] | None = None
@@ -151,6 +169,7 @@ class _VerificationRun:
             duration_seconds=clock.monotonic() - started,
             companions=companions,
             key_files=self.manifest.key_files if self.key_files is None else self.key_files,
+            read_failure=self.read_failure,
         )
         self._log_outcome(outcome)
         return outcome
@@ -169,6 +188,8 @@ class _VerificationRun:
                         dependencies.archive, manifest, scratch.append, decoder=dependencies.decoder
                     )
             except (IdentityMissing, DecryptionFailed, UnsupportedFormat) as error:
+                if not isinstance(error, IdentityMissing):
+                    self.read_failure = Failure.of(error)
                 self._add_stored_result(self._read_back())
                 self._skip_higher_levels(error)
                 return
@@ -217,6 +238,7 @@ class _VerificationRun:
             return read_back(archive, key, digest=manifest.stored_digest, size_bytes=size_bytes, report_progress=True)
 
     def _add_stored_result(self, check: ReadBackResult) -> None:
+        self.read_failure = check.failure or self.read_failure
         self.verifications.append(
             check.to_verification(at=self.dependencies.context.clock.now(), plain_digest=self.manifest.plain_digest)
         )
@@ -231,6 +253,8 @@ class _VerificationRun:
         elif contradictions:
             detail = f"the database does not match its manifest: {'; '.join(contradictions)}"
             verification = _mark_failed(verification, detail, contradictions)
+        if verification.passed:  # The catalog reads only the newest result, so an earlier dry run is carried over.
+            verification = verification.replace(dry_run=self.dry_run or self.snapshot.dry_run)
         self.verifications.append(verification)
         return status if verification.passed else None
 

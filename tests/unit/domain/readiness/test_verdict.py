@@ -19,6 +19,7 @@ from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.readiness.objectives import RtoBasis
+from etcd_dr.domain.readiness.ownership import RunningCluster
 from etcd_dr.domain.readiness.verdict import (
     ReadinessFacts,
     ReadinessSettings,
@@ -109,6 +110,7 @@ def make_facts(*snapshots: Snapshot, **overrides: object) -> ReadinessFacts:
         schedule_gap=HOUR,
         next_start_at=NOW + 30 * MINUTE,
         node_access=(ACCESSIBLE,),
+        running=RunningCluster(1, (), is_registered=True),
     )
     return replace(defaults, **overrides)
 

@@ -31,6 +31,7 @@ from etcd_dr.domain.snapshots.cluster_reset import is_from_reset_cluster
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.evaluation import (
     BackupEvaluation,
+    evaluate_access,
     evaluate_age,
     evaluate_clock,
     evaluate_drills,
@@ -91,16 +92,16 @@ def _newest_verified_id(facts: SnapshotFacts) -> str | None:
     FindingCode(
         "snapshot.hidden",
         "critical, warning",
-        "Snapshots are hidden by delete markers that etcd-dr did not create. The severity is `warning` if a newer "
+        "Snapshots that another client deleted remain as hidden versions. The severity is `warning` if a newer "
         "verified snapshot is still listed.",
         "Restore the snapshots with `etcd-dr snapshot undelete`, and find out who deleted them.",
     ),
     FindingCode(
         "store.versions_unknown",
         "warning, info",
-        "etcd-dr cannot list the bucket's object versions, so it cannot detect snapshots that are hidden by delete "
-        "markers. The severity is `info` if the bucket's versioning status is also unknown.",
-        "Grant `s3:GetBucketVersioning` and `s3:ListBucketVersions` on the bucket.",
+        "etcd-dr cannot list the bucket's object versions, so it cannot detect hidden snapshots. "
+        "The severity is `info` if the bucket's versioning status is also unknown.",
+        "Grant the permissions that the message names. See `etcd-dr docs permissions`.",
     ),
 )
 def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
@@ -131,7 +132,8 @@ def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch
         lifecycle.UNKNOWN,
         "info",
         "The bucket's lifecycle rules cannot be read.",
-        "Grant `s3:GetLifecycleConfiguration` on the bucket.",
+        "Grant `s3:GetLifecycleConfiguration` or `storage.buckets.get` on the bucket. On Azure, check the rules with "
+        "the command in the message.",
     ),
 )
 def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
@@ -185,6 +187,25 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
             ),
             evidence={"store": facts.store, "snapshot_id": str(newest.id), "newest_proven": _newest_verified_id(facts)},
         )
+
+
+@rule.store(
+    FindingCode(
+        "snapshot.archived",
+        "critical",
+        "The newest verified snapshot is in an archive tier, so it cannot be read until it is rehydrated.",
+        "Take a new snapshot or rehydrate the object. Exclude the cluster's prefix from rules that archive objects.",
+    ),
+    FindingCode(
+        "snapshot.inaccessible",
+        "critical",
+        "The store lists the newest verified snapshot, but rejects requests for its data.",
+        "Check that the credentials can read the object and use its server-side encryption key.",
+    ),
+)
+def unreadable_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
+    if (evaluation := evaluate_access(facts.catalog.newest_verified)) is not None:
+        yield _match_from_evaluation(evaluation, {"store": facts.store, "snapshot_id": _newest_verified_id(facts)})
 
 
 @rule.cluster(

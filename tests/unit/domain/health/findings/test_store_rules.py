@@ -5,10 +5,13 @@ Each class covers one finding code, with cases that trigger the finding and simi
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from builders.findings import assert_finding, assert_no_finding
 from builders.health_check import HealthCheckBuilder
 from builders.snapshot_facts import DAY, HOUR_OLD_SNAPSHOT
 from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Failure
 
@@ -210,6 +213,29 @@ class TestSnapshotDamagedNewest:
         report = health.report()
 
         assert_no_finding(report.findings, "snapshot.damaged_newest")
+
+
+class TestSnapshotAccess:
+    def findings_with(self, failure: Failure):
+        health = HealthCheckBuilder()
+        store = health.add_store()
+        store.add_snapshot()
+        store.snapshots[-1] = replace(store.snapshots[-1], read_failure=failure)
+        return health.report().findings
+
+    def test_critical_if_the_newest_snapshot_is_archived(self) -> None:
+        findings = self.findings_with(
+            ArchiveState("GLACIER", is_rehydrating=False, next_step="Restore the object from the archive.").failure
+        )
+
+        assert_finding(findings, "snapshot.archived", Severity.CRITICAL)
+        assert_no_finding(findings, "snapshot.inaccessible")
+
+    def test_critical_if_access_to_the_newest_snapshot_is_denied(self) -> None:
+        findings = self.findings_with(Failure("store.denied", "access denied", "Grant s3:GetObject on the prefix."))
+
+        assert_finding(findings, "snapshot.inaccessible", Severity.CRITICAL)
+        assert_no_finding(findings, "snapshot.archived")
 
 
 class TestSnapshotUnreadable:

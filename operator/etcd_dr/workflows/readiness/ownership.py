@@ -1,0 +1,100 @@
+"""Identifies the running cluster, and compares a small sample of its data with a snapshot's fingerprint.
+
+The data is compared because clusters with the same member URLs have the same cluster ID.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import AbstractContextManager, suppress
+from typing import Protocol
+
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint, ClusterMatch
+from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.object_keys import KUBE_SYSTEM_SUFFIX
+from etcd_dr.domain.objects.stored import read_object
+from etcd_dr.domain.readiness.ownership import RunningCluster
+from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.errors import ConfigError, EtcdError, FileUnreadable, KubernetesError, ManifestInvalid, StoreError
+from etcd_dr.ports.etcd import EtcdConnector
+from etcd_dr.ports.keys import KeyClient
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.health.observe_members import observe_members
+from etcd_dr.workflows.markers import read_combined_marker
+
+_CONNECTION_ERRORS = (ConfigError, EtcdError, FileUnreadable, KubernetesError)
+_KUBE_SYSTEM = KeyRange(b"/registry" + KUBE_SYSTEM_SUFFIX, is_single_key=True)
+_COMPARED_REVISIONS = 3
+_MAX_REVISION_AGE = 10_000
+"""etcd reads all later revisions into memory to replay an old one, so older revisions are not compared."""
+
+
+class OwnershipDependencies(Protocol):
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def connector(self) -> EtcdConnector: ...
+
+    @property
+    def limits(self) -> SnapshotLimits: ...
+
+    def open_key_client(self) -> AbstractContextManager[KeyClient]: ...
+
+
+def identify_running_cluster(snapshot: Snapshot, *, dependencies: OwnershipDependencies) -> RunningCluster | None:
+    """Return the running cluster, or None unless members are configured and exactly one cluster responds."""
+    try:
+        with observe_members(dependencies.connector, deadline=dependencies.limits.call_deadline) as live:
+            members = live.member_list.members if live.member_list is not None else ()
+    except _CONNECTION_ERRORS:
+        return None
+    if len(live.cluster_ids) != 1:
+        return None
+    [cluster_id] = live.cluster_ids
+    is_registered = format_etcd_id(cluster_id) in _registered_ids(dependencies.archive)
+    # A recovery registers a new ID, and may have gone back to a time before the snapshot.
+    was_recovered = is_registered and snapshot.summary.cluster_id not in (None, format_etcd_id(cluster_id))
+
+    match = ClusterMatch.UNKNOWN
+    revision = live.quorum_revision or INITIAL_REVISION
+    if revision > INITIAL_REVISION and (fingerprint := snapshot.content) is not None:
+        with suppress(*_CONNECTION_ERRORS), dependencies.open_key_client() as client:
+            match = _compare_kube_system(client, fingerprint, cluster=snapshot.summary.cluster)
+            if match is ClusterMatch.UNKNOWN and not was_recovered:
+                match = _compare_history(client, snapshot, fingerprint, current_revision=revision)
+    return RunningCluster(cluster_id, [url for member in members for url in member.peer_urls], is_registered, match)
+
+
+def _registered_ids(archive: Archive) -> Collection[str]:
+    with suppress(StoreError, ManifestInvalid):
+        if (marker := read_combined_marker(archive)) is not None:
+            return marker.etcd_cluster_ids
+    return ()
+
+
+def _compare_kube_system(client: KeyClient, fingerprint: ClusterFingerprint, *, cluster: str) -> ClusterMatch:
+    namespaces = [read_object(version.key, version.value or b"") for version in client.read_range(_KUBE_SYSTEM)]
+    running = ClusterFingerprint.of((namespace.uid for namespace in namespaces if namespace), {}, cluster=cluster)
+    return fingerprint.compare(running, cluster=cluster, records_at=lambda _: {})
+
+
+def _compare_history(
+    client: KeyClient, snapshot: Snapshot, fingerprint: ClusterFingerprint, *, current_revision: int
+) -> ClusterMatch:
+    if current_revision < snapshot.summary.revision:
+        return ClusterMatch.DIFFERENT
+    all_keys = KeyRange(b"")
+    oldest = max(client.compact_revision(all_keys), current_revision - _MAX_REVISION_AGE)
+    match = ClusterMatch.UNKNOWN
+    for revision in sorted(fingerprint.revisions_to_compare(up_to=current_revision))[-_COMPARED_REVISIONS:]:
+        if revision <= oldest:
+            continue
+        records = [version.to_record() for version in client.read_changes(all_keys, after=revision - 1, until=revision)]
+        if not fingerprint.matches_revision(revision, records, cluster=snapshot.summary.cluster):
+            return ClusterMatch.DIFFERENT
+        match = ClusterMatch.SAME
+    return match
