@@ -1,4 +1,4 @@
-"""`readiness`, `restore --dry-run` and `kit check` tell a cluster's own snapshots from those of another cluster."""
+"""`readiness`, `restore --dry-run` and `kit check` detect the snapshots of another cluster."""
 
 import json
 import shutil

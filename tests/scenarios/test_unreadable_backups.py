@@ -123,6 +123,18 @@ def test_no_recovery_is_promised(backups: Backups, fault: Fault) -> None:
     assert backups.dry_run()["store"] == "failed"
 
 
+def test_newest_snapshot_is_the_one_to_rehydrate_if_everything_is_archived(backups: Backups) -> None:
+    newest = backups.take_snapshot()
+    for key in backups.main.keys:
+        backups.main.archive(key)
+
+    result = backups.cli("readiness", "-o", "json")
+
+    assert result.status == 3
+    assert f"rehydrate {backups.env.layout.manifest(newest.id)}" in result.error["next_step"]
+    assert "including its data" in result.error["next_step"]
+
+
 def test_rehydration_makes_the_snapshot_usable_again(backups: Backups) -> None:
     before = backups.readiness_codes()
     backups.main.archive(backups.data)
@@ -168,6 +180,7 @@ def test_older_snapshot_does_not_stand_in_silently_for_an_unreadable_manifest(ba
     assert backups.cli("snapshot", "verify").status == fault.verify_status
     assert backups.cli("snapshot", "verify", backups.recorded.base.id).status == 0
     assert backups.dry_run()["newest snapshot"] == "warning"
+    assert "cannot read the newer snapshot" in str(backups.json("snapshot", "show")["selection_warnings"])
     assert "snapshot.unreadable" in backups.readiness_codes()
     backups.take_snapshot()
     assert "snapshot.unreadable" not in backups.readiness_codes()

@@ -36,7 +36,7 @@ from etcd_dr.documents.verification import (
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.external_backups.file_kind import InspectedFile
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.selection import Latest
+from etcd_dr.domain.snapshots.selection import Latest, describe_skipped
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import Failure, MemberUnreachable, ProofFailed, SnapshotNotFound, StoreError, UsageError
@@ -113,20 +113,19 @@ def verify(invocation: Invocation, options: SnapshotVerifyCommand) -> int:
             if up_to is not VerificationLevel.STORED:
                 outcomes = _verify_change_log(outcomes, catalog, _list_change_log(access.archive), ports)
             status = _report(invocation, catalog, outcomes, options)
-    if status == 0 and (options.everything or isinstance(selector, Latest)):
-        return _check_newest_was_verified(invocation, catalog, snapshots[-1])
+    if options.everything and (skipped := describe_skipped(catalog, after=snapshots[-1])):
+        invocation.warn_about_selection(invocation.hints.complete(skipped))
+    if status == 0 and isinstance(selector, Latest):
+        return _status_for_newer_snapshots(catalog, snapshots[-1])
     return status
 
 
-def _check_newest_was_verified(invocation: Invocation, catalog: Catalog, verified: Snapshot) -> int:
-    """Return a failing exit status if an older snapshot was selected because the newest one cannot be read."""
+def _status_for_newer_snapshots(catalog: Catalog, verified: Snapshot) -> int:
+    """Return a failing exit status if an older snapshot was selected because the latest one is unreadable or hidden."""
     if unreadable := catalog.unreadable_after(verified):
-        invocation.warn(f"cannot verify the newer snapshot {unreadable[-1].name}: {unreadable[-1].reason}")
         return exit_status_for_code(unreadable[-1].code)
-    if hidden := [snapshot for snapshot in catalog.hidden if snapshot.taken_at >= verified.taken_at]:
-        invocation.warn(f"cannot verify the newer snapshot {hidden[-1].snapshot_id}, because it is hidden")
-        return SnapshotNotFound.exit_status
-    return 0
+    hidden = (snapshot for snapshot in catalog.hidden if snapshot.snapshot_id != verified.summary.id)
+    return SnapshotNotFound.exit_status if any(snapshot.taken_at >= verified.taken_at for snapshot in hidden) else 0
 
 
 def _report(

@@ -410,6 +410,9 @@ def describe_skipped(catalog: Catalog, *, after: Snapshot, until: datetime | Non
             f"the newer snapshot {missing[-1]}{others} is missing from the store. Check the older object versions in "
             "the bucket"
         )
+    unreadable = [entry for entry in catalog.unreadable_after(after) if not last or entry.name[: len(last)] <= last]
+    if unreadable:
+        notes.append(f"cannot read the newer snapshot {unreadable[-1].name}: {unreadable[-1].reason}")
     reset = catalog.unresolved_reset
     if reset is not None and not reset.lacks_data(after) and (until is None or reset.first.taken_at <= until):
         notes.append(

@@ -44,6 +44,7 @@ from etcd_dr.errors import (
     StoreError,
     StoreUnreachable,
 )
+from etcd_dr.hints import hint
 from etcd_dr.workflows.archive import Archive, RecordReader, read_unreferenced_snapshots
 from etcd_dr.workflows.fallback import read_all_stores, report_skipped
 from etcd_dr.workflows.snapshots.access import with_access_checked
@@ -121,7 +122,7 @@ def read_catalog(
         references.add(newest_references, referenced_by="newest.json")
         store_errors = [entry.store_error for entry in entries if entry.store_error]
         if store_errors and not any(entry.manifest for entry in entries):
-            raise store_errors[0]
+            raise _with_archive_hint(store_errors[-1], chosen[-1])
         all_snapshots = oldest_first(_check_signatures(records, entries, references), now=now)
         snapshots = tuple(snapshot for snapshot in all_snapshots if snapshot.signature.is_acceptable)
         if (
@@ -148,6 +149,17 @@ def read_catalog(
     if checks_access:
         catalog = with_access_checked(archive, catalog)
     return with_hidden_snapshots(archive, catalog, folders) if with_hidden else catalog
+
+
+def _with_archive_hint(error: StoreError, newest: SnapshotFolder) -> StoreError:
+    """Mention the other archived objects, because rehydrating them one after another would take hours each."""
+    if newest.archived is not None:
+        error.next_step = hint(
+            error.next_step,
+            f"At the same time, rehydrate the other objects of snapshot {newest.name}, including its data. See "
+            "`etcd-dr docs store-support`.",
+        )
+    return error
 
 
 def _read_combined(archive: Archive, read: Callable[[Archive], Catalog], *, newest: int | None) -> Catalog:

@@ -54,7 +54,7 @@ def test_unknown_setting_is_rejected_only_if_it_may_be_a_misspelled_endpoint(pat
     setting = "connection_string_file"
     value = f"AccountName=prod;AccountKey={KEY}"
 
-    assert read_azure(path, setting, f"{value};Container=backups;QueueEndpoint=") == read_azure(path, setting, value)
+    assert read_azure(path, setting, f"{value};Container=backups") == read_azure(path, setting, value)
     with pytest.raises(ConfigError):
         read_azure(path, setting, f"{value};BlobEndpiont=http://[::1]:1/prod")
 

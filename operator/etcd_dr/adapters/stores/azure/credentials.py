@@ -26,7 +26,7 @@ SECRET_VARIABLES = "AZURE_STORAGE_CONNECTION_STRING, AZURE_STORAGE_KEY or AZURE_
 _CONNECTION_SETTING = re.compile(
     r"(DefaultEndpointsProtocol|AccountName|AccountKey|SharedAccessSignature|EndpointSuffix"
     r"|(Blob|Queue|Table|File|Dfs|Web)(Secondary)?Endpoint)=[\w.~:/?&=%+,\[\]-]+"
-    r"|[a-z]+=[\w-]*",  # Any other setting is ignored if its value cannot be an address.
+    r"|[a-z]+=[\w-]+",  # Any other setting is ignored if its value cannot be an address.
     re.IGNORECASE | re.ASCII,
 )
 _SAS_PARAMETER = re.compile(r"[a-z-]+=[\w.~:/%+,-]*=*", re.ASCII)
