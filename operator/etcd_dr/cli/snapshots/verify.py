@@ -52,12 +52,7 @@ _EVENTS_SHOWN_IN_RESULT = ("snapshot.verified", "copy.repaired")
 
 
 def verify(invocation: Invocation, options: SnapshotVerifyCommand) -> int:
-    if options.everything and options.selection.format_args():
-        raise UsageError(
-            "--all cannot be combined with a specific snapshot", next_step="Specify either --all or one snapshot."
-        )
-    if not options.record:
-        _reject_repair(options, "a repair must record its result", "Remove --no-record or --repair.")
+    _reject_conflicting_options(options)
     argument = options.selection.snapshot
     if argument is not None and (os.sep in argument or Path(argument).is_file()):
         _reject_repair(options, "a file cannot be repaired", "Specify a stored snapshot or --all.")
@@ -161,6 +156,15 @@ def _add_change_log_results(
         outcomes = _verify_change_log([store.outcomes[name] for name in names], catalog, log, ports)
         store.outcomes.update(zip(names, outcomes, strict=True))
         replayed.update(names)
+
+
+def _reject_conflicting_options(options: SnapshotVerifyCommand) -> None:
+    if options.everything and options.selection.format_args():
+        raise UsageError(
+            "--all cannot be combined with a specific snapshot", next_step="Specify either --all or one snapshot."
+        )
+    if not options.record:
+        _reject_repair(options, "a repair must record its result", "Remove --no-record or --repair.")
 
 
 def _reject_repair(options: SnapshotVerifyCommand, reason: str, next_step: str) -> None:

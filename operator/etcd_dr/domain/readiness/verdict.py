@@ -277,17 +277,6 @@ def _check_access(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readiness
 
 
 @_snapshot_rule
-def _check_ownership(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReason]:
-    if mismatch := facts.cluster_mismatch:
-        yield _unknown("cluster.mismatch", mismatch, MISMATCH_HINT)
-    elif facts.running is None:
-        yield _note(
-            "cluster.not_compared",
-            "the running cluster could not be identified, so the snapshots are assumed to belong to it",
-        )
-
-
-@_snapshot_rule
 def _check_redundancy(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
     redundancy = evaluate_redundancy(facts.catalog_or_empty, source)
     for store in redundancy.stores if redundancy is not None else ():
@@ -764,6 +753,17 @@ def _check_signatures(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
             "no trusted signer is configured (trust.signers), so anyone with write access to the store can add a "
             "forged snapshot that a recovery would restore",
             next_step,
+        )
+
+
+@_snapshot_rule
+def _check_ownership(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReason]:
+    if mismatch := facts.cluster_mismatch:
+        yield _unknown("cluster.mismatch", mismatch, MISMATCH_HINT)
+    elif facts.running is None:
+        yield _note(
+            "cluster.not_compared",
+            "the running cluster could not be identified, so the snapshots are assumed to belong to it",
         )
 
 
