@@ -302,7 +302,7 @@ def test_plan_is_rejected_if_overridden_edited_stale_or_for_another_cluster(
 
 def test_missing_recipient_is_reported_during_planning(single_node: LocalNodes) -> None:
     """The recovery saves a snapshot, which would otherwise fail only after the user has confirmed the plan."""
-    single_node.document["encryption"] = {}
+    single_node.document["encryption"] = {"enabled": True}
     single_node.write()
     single_node.stop("m1")
 
