@@ -193,7 +193,7 @@ def start_one(driver: RecoveryDriver, plan: Plan, work: Path) -> float:
 
 def start_three(driver: RecoveryDriver) -> float:
     """Time a cold start of the three recovered members."""
-    return timed(lambda: (driver.cluster.start(), driver.cluster.wait_until_healthy(deadline_seconds=300)))
+    return timed(lambda: driver.cluster.start(deadline_seconds=300))
 
 
 def timed(action: Callable[[], object]) -> float:

@@ -147,7 +147,6 @@ def test_fetched_file_with_a_revision_bump_invalidates_old_watches(
     names = ("--name", member.name, "--initial-cluster", f"{member.name}={peer}", "--initial-advertise-peer-urls", peer)
     stock_tools.etcdutl("snapshot", "restore", file, "--data-dir", member.data_dir, *names)
     cluster.start()
-    cluster.wait_until_healthy()
     with pytest.raises(subprocess.CalledProcessError) as watching:
         stock_tools.etcdctl(cluster, "watch", "lost", f"--rev={lost_revision + 1}")
 

@@ -245,7 +245,8 @@ def test_diagnoses_a_lost_data_directory_and_a_cluster_id_mismatch(start_cluster
     first.kill()
     second.settings = replace(second.settings, cluster_token="another")
 
-    cluster.start()
+    first.start()
+    second.start()
 
     for member in cluster.members:
         assert wait_for_log_finding(member, "log.cluster_id") == ("log.cluster_id",)

@@ -123,7 +123,6 @@ def test_printed_commands_restore_a_cluster_without_configured_nodes(
         restore = fetched.document["member_commands"][member.name].replace("NEW-DIRECTORY", str(member.data_dir))
         stock.etcdutl(*shlex.split(restore)[1:])
     cluster.start()
-    cluster.wait_until_healthy()
 
     assert rejected.status == 69
     members = cli("members", "-o", "json").document["members"]

@@ -77,7 +77,6 @@ def test_members_restored_from_one_database_form_a_working_cluster(
     assert (shared / DATABASE).read_bytes() == (first.data_dir / DATABASE).read_bytes()
     assert len({(member.data_dir / DATABASE).stat().st_ino for member in cluster.members}) == len(cluster.members)
     cluster.start()
-    cluster.wait_until_healthy()
 
     assert len(hashes(cluster, stock_tools)) == 1
     assert stock_tools.etcdctl(cluster, "get", "key-29", "--print-value-only") == "before\n"

@@ -265,7 +265,6 @@ class UpgradeCluster:
             )
         self.write_node_files()
         self.cluster.start()
-        self.cluster.wait_until_healthy()
         self.fill()
 
     def etcdctl_v2(self, *arguments: str) -> None:

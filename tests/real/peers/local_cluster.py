@@ -361,10 +361,11 @@ class LocalCluster(local_cluster.LocalCluster):
                 return member.gateway()
         raise MemberUnreachable("no member of the local cluster is running", subject=str(self.directory))
 
-    def start(self) -> None:
-        """Start all stopped members."""
+    def start(self, *, deadline_seconds: float = 60.0) -> None:
+        """Start all stopped members, and wait until all members are healthy."""
         for member in self.members:
             member.start()
+        self.wait_until_healthy(deadline_seconds=deadline_seconds)
 
     def wait_until_healthy(self, *, deadline_seconds: float = 60.0) -> None:
         """Wait until all members are healthy. The deadline applies to each member separately."""
