@@ -6,6 +6,7 @@ The warnings that depend on time or on the operator are tested in scenarios/test
 import random
 import shlex
 import shutil
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -144,6 +145,15 @@ def fail_a_drill(site: Site) -> None:
     site.run("drill", "run", "--identity", site.key, status=1)
 
 
+def corrupt_a_failed_verification_result(site: Site) -> None:
+    folder = site.save()
+    passed_results = set(folder.glob("proofs/*"))
+    overwrite(folder / "data", bytes((folder / "data").stat().st_size))
+    site.run("snapshot", "verify", status=1)
+    for result in set(folder.glob("proofs/*")) - passed_results:
+        overwrite(result, b"invalid")
+
+
 def damage_the_copy(site: Site) -> None:
     site.add_copy()
     site.run("snapshot", "copy", "--to", "copy")
@@ -185,6 +195,7 @@ def delete_a_signed_snapshot(site: Site) -> None:
         ("key.never_tried", do_nothing),
         ("snapshot.newest_damaged", truncate_newest),
         ("snapshot.newest_unproven", lose_verification_results),
+        ("snapshot.unreadable", corrupt_a_failed_verification_result),
         ("drill.failed", fail_a_drill),
         ("copy.missing", Site.add_copy),
         ("copy.damaged", damage_the_copy),
@@ -227,6 +238,17 @@ def test_intentional_reset_can_be_acknowledged(site: Site) -> None:
     site.follow(site.warnings()["cluster.began_anew"], only_last=True)
 
     assert "cluster.began_anew" not in site.warnings()
+
+
+def test_deleting_an_invalid_marker_clears_its_warning(site: Site) -> None:
+    marker = site.directory / "store/v1/prod/cluster.json"
+    overwrite(marker, b"invalid")
+    *_, delete, save = hint_commands(site.warnings()["store.marker_damaged"])
+
+    subprocess.run(shlex.split(delete), check=True)
+    site.run(*shlex.split(save)[1:])
+
+    assert "store.marker_damaged" not in site.warnings()
 
 
 def test_specifying_both_keys_clears_the_warnings_about_a_key_rotation(site: Site) -> None:

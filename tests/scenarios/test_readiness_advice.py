@@ -108,6 +108,16 @@ def test_accepting_a_new_cluster_clears_the_mismatch(operator: OperatorHarness) 
     assert on_status_page(operator) == {}
 
 
+def test_recreating_an_invalid_marker_clears_its_warning(operator: OperatorHarness) -> None:
+    operator.store.add_object(operator.layout.marker, b"invalid")
+    assert on_status_page(operator).keys() == {"store.marker_damaged"}
+
+    operator.store.delete(operator.layout.marker)
+    operator.take_snapshot()
+
+    assert on_status_page(operator) == {}
+
+
 def test_unknown_schedule_is_a_warning_only_after_the_scheduled_snapshots_stop(operator: OperatorHarness) -> None:
     record_dry_run(operator)
     assert with_only_the_store(operator) == {}

@@ -177,6 +177,7 @@ def evaluate_store_readiness(
         changes=reading.changes,
         running=running,
         is_configured=is_configured,
+        marker_failure=reading.marker_failure,
     )
     return evaluate_readiness(facts)
 

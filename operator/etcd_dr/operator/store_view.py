@@ -85,6 +85,7 @@ class StoreView:
             "changes_failure": first.changes_failure,
             "watching_since": first.marker.created_at if first.marker is not None else None,
             "registered_cluster_ids": first.marker.etcd_cluster_ids if first.marker is not None else (),
+            "marker_failure": first.marker_failure if first is self._main else None,
         }
         if listings := [store.segments for store in readable if store.segments is not None]:
             fields["changes"] = ChangeLog.of(set[Segment]().union(*listings))

@@ -254,8 +254,8 @@ def load_marker_record(archive: Archive) -> LoadedRecord[ClusterMarker] | None:
     except ObjectMissing:
         return None
     repair = hint(
-        "New snapshots cannot be saved until this record is repaired. Other commands still work. First, check that "
-        "the snapshots belong to this cluster:",
+        "Until this record is repaired, new snapshots cannot be saved, and a restore needs --without-store. First, "
+        "check that the snapshots belong to this cluster:",
         ShellCommand(f"etcd-dr snapshot list --cluster {cluster}"),
         "If the snapshots belong to this cluster, delete the record. Then save a snapshot to recreate the record:",
         delete_object_command(url),

@@ -113,6 +113,7 @@ class ReadinessFacts:
     - `node_access` is empty if the nodes are unknown. It is None in the operator, which does not run restores.
     - `running` is None if the running cluster could not be identified.
     - `is_configured` is false if no configuration describes the cluster, so that its schedule is unknown.
+    - `marker_failure` is the reason why the main store's `cluster.json` is invalid.
     """
 
     cluster: str
@@ -135,6 +136,7 @@ class ReadinessFacts:
     analyzed_drop: KeyCountDrop | None = None
     running: RunningCluster | None = None
     is_configured: bool = True
+    marker_failure: Failure | None = None
 
     @property
     def catalog_or_empty(self) -> Catalog:
@@ -274,6 +276,20 @@ def _check_access(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readiness
             f"cannot read the newer snapshot {unreadable[-1].name}, so a restore would skip it: {unreadable[-1].reason}",
             hint("Make its manifest readable, or take a new snapshot:", ShellCommand("etcd-dr snapshot save")),
         )
+    elif unreadable := facts.catalog_or_empty.unreadable_results_of(source):
+        yield _warning(
+            "snapshot.unreadable",
+            f"cannot read the verification result {unreadable[0].name}, which may report damage: "
+            f"{unreadable[0].reason}",
+            hint("Make the result readable, or take a new snapshot:", ShellCommand("etcd-dr snapshot save")),
+        )
+
+
+@_rule
+def _check_marker(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+    if (failure := facts.marker_failure) is not None:
+        summary = f"cannot save snapshots or finish a restore because cluster.json is unusable: {failure.message}"
+        yield _warning("store.marker_damaged", summary, failure.next_step)
 
 
 @_snapshot_rule

@@ -299,6 +299,10 @@ class Catalog:
                     newer.append(entry)
         return newer
 
+    def unreadable_results_of(self, snapshot: Snapshot) -> list[UnreadableEntry]:
+        """Return the snapshot's verification results that cannot be read and that no later result supersedes."""
+        return [entry for entry in self.unreadable if entry.name.startswith(f"{snapshot.summary.id}/")]
+
     def with_trusted(self, snapshot_ids: Collection[str]) -> Catalog:
         trusted = [snapshot for snapshot in self.unsigned if str(snapshot.id) in snapshot_ids]
         if not trusted:

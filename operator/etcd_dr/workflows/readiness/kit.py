@@ -67,7 +67,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log, read_segment
 from etcd_dr.workflows.fallback import call_store
 from etcd_dr.workflows.journal.lock import read_lock
-from etcd_dr.workflows.readiness.store_checks import check_each_store, find_write_problem
+from etcd_dr.workflows.readiness.store_checks import check_each_store, check_markers, find_write_problem
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _MAX_FILE_BYTES = 1 << 20
@@ -259,6 +259,7 @@ def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
     else:
         newest = catalog.newest_verified
         yield from check_each_store(ports.archive, catalog, newest)
+        yield from check_markers(ports.archive, catalog)
         yield from _check_snapshots(directory, catalog, newest, ports=ports)
         yield from _check_recovery_lock(ports.archive)
     ports.context.raise_if_cancelled()

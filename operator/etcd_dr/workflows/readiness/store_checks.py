@@ -11,9 +11,10 @@ from etcd_dr.domain.readiness.kit import KitCheck, passed_check, warning_check
 from etcd_dr.domain.readiness.redundancy import SnapshotPresence, evaluate_redundancy
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import ObjectMissing, StoreError
+from etcd_dr.errors import ManifestInvalid, ObjectMissing, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive, read_object_start
+from etcd_dr.workflows.clusters import read_extended_marker
 from etcd_dr.workflows.fallback import call_store, try_each_store
 
 
@@ -44,6 +45,18 @@ def _check_access(store: Archive, snapshot: Snapshot, *, name: str, url: str) ->
     if problem := find_write_problem(store):
         return warning_check(name, f"cannot write to {url}: {problem}", "Use credentials with write access.")
     return passed_check(name, f"{url} has snapshot {snapshot.id} and is writable")
+
+
+def check_markers(archive: Archive, catalog: Catalog) -> Iterator[KitCheck]:
+    """Warn about each unusable `cluster.json`. A restore needs it to save snapshots and register the new cluster ID."""
+    unlisted = {store.name for store in catalog.stores if store.failure is not None}
+    for store in archive.per_store:
+        if store.name in unlisted:
+            continue
+        try:
+            call_store(store, read_extended_marker)
+        except (StoreError, ManifestInvalid) as error:
+            yield warning_check("cluster.json", f"a restore cannot save its results: {error}", error.next_step)
 
 
 def raise_if_unreadable(archive: Archive, snapshot: Snapshot) -> None:

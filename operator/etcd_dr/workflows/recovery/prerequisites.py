@@ -27,7 +27,7 @@ from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import PassedDryRun, VerificationLevel
 from etcd_dr.domain.text import format_count, format_size
-from etcd_dr.errors import EtcdDrError, LocalStorageFull, StoreError
+from etcd_dr.errors import DecryptionFailed, EtcdDrError, LocalStorageFull, SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.programs import Restorer
@@ -36,6 +36,7 @@ from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.readiness.kit import try_key
 from etcd_dr.workflows.readiness.store_checks import (
     check_each_store,
+    check_markers,
     find_write_problem,
     raise_if_log_unreadable,
     raise_if_unreadable,
@@ -72,12 +73,13 @@ def check_prerequisites(
     yield store_check
     if result.catalog.value is not None:
         yield from check_each_store(ports.archive, result.catalog.value, snapshot)
+        yield from check_markers(ports.archive, result.catalog.value)
         if (hidden := evaluate_hidden(result.catalog.value)) is not None:
             yield warning_check("hidden snapshots", hidden.summary, hidden.next_step)
         yield from _check_newer_data(result.catalog.value, ports.archive)
         yield _check_write_access(ports.archive, is_locked=is_locked or bool(result.gathered.in_progress))
     if snapshot is not None and store_check.result is KitResult.PASSED:
-        yield _check_key(snapshot, ports)
+        yield from _check_key(snapshot, ports)
     if node_error is not None:
         yield failed_check("nodes", str(node_error), node_error.next_step)
     else:
@@ -107,10 +109,8 @@ def check_snapshot_data(snapshot: Snapshot, dry_run: PassedDryRun | None, ports:
 
     Like a restore, this check continues with the next store if the data in one store is unusable.
     """
-    holders = {location.store for location in snapshot.locations if not (location.damage or location.read_failure)}
-    stores = [store for store in ports.archive.per_store if store.name in holders] or ports.archive.per_store
     failed: list[KitCheck] = []
-    for store in stores:
+    for store in _stores_with_data(snapshot, ports.archive):
         dependencies = ports.dependencies_for(store)
         try:
             outcome = verify_snapshot(
@@ -121,8 +121,17 @@ def check_snapshot_data(snapshot: Snapshot, dry_run: PassedDryRun | None, ports:
         check = _check_from_verification(outcome)
         if check.result is not KitResult.FAILED:
             return replace(failed[0], result=KitResult.WARNING) if failed else check
-        failed.append(replace(check, detail=f"store {store.name}: {check.detail}") if holders else check)
+        failed.append(_in_store(check, store, ports.archive))
     return failed[0]
+
+
+def _stores_with_data(snapshot: Snapshot, archive: Archive) -> Sequence[Archive]:
+    holders = {location.store for location in snapshot.locations if not (location.damage or location.read_failure)}
+    return [store for store in archive.per_store if store.name in holders] or archive.per_store
+
+
+def _in_store(check: KitCheck, store: Archive, archive: Archive) -> KitCheck:
+    return replace(check, detail=f"store {store.name}: {check.detail}") if archive.copies else check
 
 
 def _check_from_verification(outcome: VerifyOutcome) -> KitCheck:
@@ -245,11 +254,26 @@ def _check_write_access(archive: Archive, *, is_locked: bool) -> KitCheck:
     return passed_check("journal", "the recovery lock and journal can be written to the store")
 
 
-def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> KitCheck:
-    if (error := try_key(snapshot, ports.archive, decoder=ports.decoder)) is not None:
-        return failed_check("key", str(error), error.next_step)
-    is_encrypted = snapshot.summary.is_encrypted
-    return passed_check("key", "the key decrypts the snapshot" if is_encrypted else "the snapshot is unencrypted")
+def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
+    error = try_key(snapshot, ports.archive, decoder=ports.decoder)
+    if error is None:
+        is_encrypted = snapshot.summary.is_encrypted
+        yield passed_check("key", "the key decrypts the snapshot" if is_encrypted else "the snapshot is unencrypted")
+        return
+    yield failed_check("key", str(error), error.next_step)
+    if isinstance(error, SnapshotDamaged | DecryptionFailed):
+        yield from _find_damage(snapshot, ports)
+
+
+def _find_damage(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
+    """Compare the stored data with its checksum, which distinguishes a damaged header from a wrong key.
+
+    The result is recorded, so that `etcd-dr readiness` and the next restore do not rely on a damaged snapshot.
+    """
+    for store in _stores_with_data(snapshot, ports.archive):
+        outcome = verify_snapshot(snapshot, up_to=VerificationLevel.STORED, dependencies=ports.dependencies_for(store))
+        if outcome.is_damaged:
+            yield _in_store(_check_from_verification(outcome), store, ports.archive)
 
 
 def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[KitCheck]:
