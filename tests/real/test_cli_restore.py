@@ -85,6 +85,17 @@ def test_unencrypted_store_is_restored_without_a_key(make_nodes: Callable[[int],
     assert has_key(nodes.cluster, b"/registry/0")
 
 
+def test_restore_without_store_does_not_claim_to_take_a_snapshot(make_nodes: Callable[[int], LocalNodes]) -> None:
+    nodes = make_nodes(1)
+    nodes.wipe("m1")
+
+    result = nodes.cli("restore", "--yes", "--without-store")
+
+    assert result.status == 0, result.err
+    assert "take and verify a snapshot: skipped" in result.err
+    assert len(nodes.cli("snapshot", "list", "-o", "json").document["snapshots"]) == 1
+
+
 def test_specified_snapshot_is_restored_instead_of_the_newest(make_nodes: Callable[[int], LocalNodes]) -> None:
     nodes = make_nodes(1)
     [older] = nodes.cli("snapshot", "list", "-o", "json").document["snapshots"]

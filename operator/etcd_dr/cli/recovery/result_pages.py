@@ -285,5 +285,7 @@ class RecoveryProgressPrinter:
             counter = f"[{len(self._done):>2}/{len(self._plan.steps)}]"
         elapsed = f" in {format_duration(timedelta(seconds=entry.seconds))}" if entry.seconds is not None else ""
         detail = f": {problem_summary(entry.detail)}" if entry.kind is EntryKind.FAILED else ""
-        text = escape_unprintable(step_label(self._plan.step(entry.step)))
-        self._screen.line(f"{counter} {text}: {_STEP_RESULT_LABELS[entry.kind]}{elapsed}{escape_unprintable(detail)}")
+        result = f"{_STEP_RESULT_LABELS[entry.kind]}{elapsed}{detail}"
+        if skip_reason := entry.facts.get("skipped"):
+            result = f"skipped: {skip_reason}"
+        self._screen.line(escape_unprintable(f"{counter} {step_label(self._plan.step(entry.step))}: {result}"))
