@@ -251,6 +251,20 @@ def test_deleting_an_invalid_marker_clears_its_warning(site: Site) -> None:
     assert "store.marker_damaged" not in site.warnings()
 
 
+def test_restore_succeeds_after_an_invalid_marker_is_deleted_in_an_outage(site: Site) -> None:
+    kit = site.directory / "kit"
+    site.run("kit", "create", kit)
+    overwrite(site.directory / "store/v1/prod/cluster.json", b"invalid")
+    site.nodes.wipe("m1")
+    checks = site.run("kit", "check", kit, "-o", "json", status=None).document["checks"]
+    [advice] = [check["next_step"] for check in checks if check["name"] == "cluster.json"]
+
+    subprocess.run(shlex.split(hint_commands(advice)[1]), check=True)
+
+    site.run("restore", "--yes", "--identity", site.key)
+    assert "store.marker_damaged" not in site.warnings()
+
+
 def test_specifying_both_keys_clears_the_warnings_about_a_key_rotation(site: Site) -> None:
     new_key = site.directory / "new.key"
     site.config["encryption"] = {"recipients": [site.run("keygen", "--to", new_key).out.strip()]}

@@ -254,10 +254,10 @@ def load_marker_record(archive: Archive) -> LoadedRecord[ClusterMarker] | None:
     except ObjectMissing:
         return None
     repair = hint(
-        "Until this record is repaired, new snapshots cannot be saved, and a restore needs --without-store. First, "
-        "check that the snapshots belong to this cluster:",
+        "Repair this record before you save a snapshot or start a restore. First, check that the snapshots belong to "
+        "this cluster:",
         ShellCommand(f"etcd-dr snapshot list --cluster {cluster}"),
-        "If the snapshots belong to this cluster, delete the record. Then save a snapshot to recreate the record:",
+        "If the snapshots belong to this cluster, delete the record. The next snapshot or restore recreates it:",
         delete_object_command(url),
         ShellCommand(f"etcd-dr snapshot save --cluster {cluster}"),
     )

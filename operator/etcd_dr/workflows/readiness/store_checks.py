@@ -49,9 +49,9 @@ def _check_access(store: Archive, snapshot: Snapshot, *, name: str, url: str) ->
 
 def check_markers(archive: Archive, catalog: Catalog) -> Iterator[KitCheck]:
     """Warn about each unusable `cluster.json`. A restore needs it to save snapshots and register the new cluster ID."""
-    unlisted = {store.name for store in catalog.stores if store.failure is not None}
+    unreadable_stores = {store.name for store in catalog.stores if store.failure is not None}
     for store in archive.per_store:
-        if store.name in unlisted:
+        if store.name in unreadable_stores:
             continue
         try:
             call_store(store, read_extended_marker)

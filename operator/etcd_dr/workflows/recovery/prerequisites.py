@@ -121,7 +121,7 @@ def check_snapshot_data(snapshot: Snapshot, dry_run: PassedDryRun | None, ports:
         check = _check_from_verification(outcome)
         if check.result is not KitResult.FAILED:
             return replace(failed[0], result=KitResult.WARNING) if failed else check
-        failed.append(_in_store(check, store, ports.archive))
+        failed.append(_with_store_name(check, store, ports.archive))
     return failed[0]
 
 
@@ -130,7 +130,7 @@ def _stores_with_data(snapshot: Snapshot, archive: Archive) -> Sequence[Archive]
     return [store for store in archive.per_store if store.name in holders] or archive.per_store
 
 
-def _in_store(check: KitCheck, store: Archive, archive: Archive) -> KitCheck:
+def _with_store_name(check: KitCheck, store: Archive, archive: Archive) -> KitCheck:
     return replace(check, detail=f"store {store.name}: {check.detail}") if archive.copies else check
 
 
@@ -262,10 +262,10 @@ def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitChec
         return
     yield failed_check("key", str(error), error.next_step)
     if isinstance(error, SnapshotDamaged | DecryptionFailed):
-        yield from _find_damage(snapshot, ports)
+        yield from _check_for_damage(snapshot, ports)
 
 
-def _find_damage(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
+def _check_for_damage(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
     """Compare the stored data with its checksum, which distinguishes a damaged header from a wrong key.
 
     The result is recorded, so that `etcd-dr readiness` and the next restore do not rely on a damaged snapshot.
@@ -273,7 +273,7 @@ def _find_damage(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCh
     for store in _stores_with_data(snapshot, ports.archive):
         outcome = verify_snapshot(snapshot, up_to=VerificationLevel.STORED, dependencies=ports.dependencies_for(store))
         if outcome.is_damaged:
-            yield _in_store(_check_from_verification(outcome), store, ports.archive)
+            yield _with_store_name(_check_from_verification(outcome), store, ports.archive)
 
 
 def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[KitCheck]:
