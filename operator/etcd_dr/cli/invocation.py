@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 
 
 CONFIG_VARIABLE = "ETCD_DR_CONFIG"
+_PLANNING_COMMANDS = ("restore", "recover assess", "recover plan", "recover run")
 
 
 @dataclass(slots=True)
@@ -58,6 +59,7 @@ class _InvocationCache:
     has_run_detection: bool = False
     printed_notes: set[str] = field(default_factory=set)
     selection_warnings: list[str] = field(default_factory=list)
+    new_node_flags: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,10 +101,14 @@ class Invocation:
             self.options.specified(),
             etcdctl_flags=self._etcdctl_flags(),
             has_endpoints_variable="ETCDCTL_ENDPOINTS" in self.environment,
+            flags_by_command=dict.fromkeys(_PLANNING_COMMANDS, self._cache.new_node_flags),
         )
 
     def add_to_hints(self, ssh_nodes: Sequence[str]) -> None:
         self.options.ssh_node = list(ssh_nodes)
+
+    def add_new_nodes_to_hints(self, values: Sequence[str]) -> None:
+        self._cache.new_node_flags = [f"--new-node {shlex.quote(value)}" for value in values]
 
     def _etcdctl_flags(self) -> str:
         """Return the flags that etcdctl needs to connect to the members.

@@ -46,6 +46,7 @@ from etcd_dr.config.durations import parse_duration
 from etcd_dr.config.fields import STRAY_CHARACTERS, format_field_errors
 from etcd_dr.config.helm_values import ChartSecrets
 from etcd_dr.config.model import Config, EncryptionSection, TrustSection
+from etcd_dr.config.node_flags import parse_nodes
 from etcd_dr.config.store_location import location_of
 from etcd_dr.config.stores import COMMAND_LINE_STORE_NAME, StoreSection, resolve_store
 from etcd_dr.config.target import ClusterStore, SrvDiscovery, Target
@@ -590,38 +591,13 @@ def _with_ssh(target: Target, options: SpecifiedOptions) -> Target:
     # ssh uses the first value of an option, so the flags come first.
     settings["options"] = (*options.get("ssh_option", ()), *settings.get("options", ()))
     ssh = _validate_section(SshSection, settings, UsageError("", subject="--ssh-user"))
-    nodes = _parse_ssh_nodes(options.get("ssh_node", ()))
+    nodes = parse_nodes(options.get("ssh_node", ()), flag="--ssh-node")
     if control_plane is None:
         return target.replace(ssh=ssh, ssh_nodes=nodes)
     named = tuple(node if node.name else _resolve_unnamed_node(node, control_plane.nodes) for node in nodes)
     return target.replace(
         control_plane=control_plane.model_copy(update={"ssh": ssh, "nodes": named or control_plane.nodes})
     )
-
-
-def _parse_ssh_nodes(values: Iterable[str]) -> tuple[NodeSection, ...]:
-    nodes: list[NodeSection] = []
-    for text in (
-        part.strip(STRAY_CHARACTERS) for value in values for part in value.split(",") if part.strip(STRAY_CHARACTERS)
-    ):
-        name, _, address = text.rpartition("=")
-        try:
-            node = NodeSection(name=name or "unnamed", address=address)
-        except ValidationError as error:
-            raise UsageError(
-                "invalid node name or address",
-                subject=f"--ssh-node {text[:80]}",
-                next_step="Specify ADDRESS or NAME=ADDRESS, such as cp1=10.0.0.1. To use another port, add "
-                "--ssh-option Port=2222.",
-            ) from error
-        if any(node.address == other.address or (name and name == other.name) for other in nodes):
-            raise UsageError(
-                "the node is specified more than once",
-                subject=f"--ssh-node {text}",
-                next_step="Specify each node once.",
-            )
-        nodes.append(node.model_copy(update={"name": name}))
-    return tuple(nodes)
 
 
 def _resolve_unnamed_node(node: NodeSection, configured: Iterable[NodeSection]) -> NodeSection:

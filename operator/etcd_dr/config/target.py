@@ -123,6 +123,8 @@ class Target:
 
     A node's name is empty unless the flag includes a name.
     """
+    new_nodes: tuple[NodeSection, ...] = ()
+    """The blank machines that a recovery adds to the cluster. A name is empty unless `--new-node` includes it."""
     local_setup: NodeSetup | None = None
     """The etcd setup on this machine, if the machine was detected to be one of the cluster's nodes."""
     chart_secrets: ChartSecrets | None = None

@@ -161,6 +161,7 @@ def assess_ports(
         pause=CancellablePause(context.cancellation),
         limits=snapshot_limits(target),
         server=target.server,
+        new_nodes=[node.name for node in target.new_nodes],
     )
 
 

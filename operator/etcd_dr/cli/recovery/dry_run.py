@@ -39,7 +39,11 @@ def check_restore(invocation: Invocation, options: RestoreCommand, choice: Recov
     # Restoring a healthy cluster requires --roll-back. Assume that flag, so that the plan matches a real restore.
     choice = replace(choice, options=replace(choice.options, roll_back=True))
     with open_session(
-        invocation, state_dir=options.state_dir, changes_cluster=True, nodes=NodeSearch.CHECKED
+        invocation,
+        state_dir=options.state_dir,
+        changes_cluster=True,
+        nodes=NodeSearch.CHECKED,
+        new_nodes=options.new_node,
     ) as session:
         cluster = session.cluster
         overview = session.assess(choice)

@@ -69,6 +69,7 @@ def restore(invocation: Invocation, options: RestoreCommand) -> int:
         without_store=options.without_store,
         changes_cluster=True,
         nodes=NodeSearch.REQUIRED,
+        new_nodes=options.new_node,
     ) as session:
         command = f"etcd-dr restore{options.format_args()}"
         prompter = Prompter(

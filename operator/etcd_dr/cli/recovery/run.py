@@ -9,6 +9,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 
 from etcd_dr.adapters.local_copies import LocalCopy, find_local_copies
@@ -24,6 +25,7 @@ from etcd_dr.cli.recovery.pages import (
     plan_page,
     plan_summary_lines,
 )
+from etcd_dr.cli.recovery.planned_nodes import find_unfinished_plan
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.result_pages import (
     RecoveryProgressPrinter,
@@ -99,6 +101,8 @@ def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
         words += ["--method", options.method.value]
     if options.member:
         words += ["--member", options.member]
+    if options.control_plane_endpoint:
+        words += ["--control-plane-endpoint", options.control_plane_endpoint]
     words += options.enabled_flags
 
     repeatable = {
@@ -116,7 +120,7 @@ def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
 
 def assess(invocation: Invocation, options: RecoverAssessCommand) -> None:
     choice = RecoveryChoice(parse_statements(options.lost, options.intact))
-    with open_session(invocation, nodes=NodeSearch.OPTIONAL) as session:
+    with open_session(invocation, nodes=NodeSearch.OPTIONAL, new_nodes=options.new_node) as session:
         overview = session.assess(choice)
         already_shown = assessment_sentences(overview.assessment)
         methods = candidate_page(
@@ -132,7 +136,7 @@ def assess(invocation: Invocation, options: RecoverAssessCommand) -> None:
 
 def plan(invocation: Invocation, options: RecoverPlanCommand) -> None:
     choice = parse_plan_choice(options.choice)
-    with open_session(invocation, nodes=NodeSearch.OPTIONAL) as session:
+    with open_session(invocation, nodes=NodeSearch.OPTIONAL, new_nodes=options.choice.new_node) as session:
         overview = session.assess(choice)
         recovery_plan = session.plan(overview, choice.options)
         flags = format_plan_flags(choice, recovery_plan.chosen)
@@ -191,6 +195,8 @@ def run_recovery(invocation: Invocation, options: RecoverRunCommand) -> None:
         without_store=options.without_store,
         changes_cluster=True,
         nodes=NodeSearch.OPTIONAL,
+        new_nodes=options.choice.new_node,
+        find_plan=lambda _: recovery_plan,
     ) as opened:
         session = opened
         cluster = session.cluster
@@ -265,6 +271,7 @@ def _open_unfinished(
         changes_cluster=True,
         nodes=NodeSearch.OPTIONAL,
         resume_flags=_resume_flags(options.take_over, options.trust_unsigned),
+        find_plan=partial(find_unfinished_plan, invocation, options.recovery),
     )
 
 

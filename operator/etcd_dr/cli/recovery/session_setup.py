@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
 from enum import Enum, auto
 from pathlib import Path
 
 from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
+from etcd_dr.cli.recovery.planned_nodes import with_planned_nodes
+from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
+from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import (
     ConfigError,
@@ -57,6 +61,8 @@ def open_session(
     changes_cluster: bool = False,
     nodes: NodeSearch = NodeSearch.NONE,
     resume_flags: Sequence[str] = (),
+    new_nodes: Sequence[str] = (),
+    find_plan: Callable[[RecoverySession], Plan | None] = lambda _: None,
 ) -> Iterator[RecoverySession]:
     """Open the configured store and control plane, and yield a recovery session.
 
@@ -64,11 +70,17 @@ def open_session(
     If the process receives a termination signal, the session is canceled. Event logging is disabled because the
     recovery commands print their own progress.
 
+    `new_nodes` are the values of `--new-node`. If the command runs an existing plan, `find_plan` returns it, so that
+    the plan's new machines are used instead.
+
     Raises UsageError if `changes_cluster` is true and TLS certificate verification is disabled.
     """
     target = invocation.target() if nodes is NodeSearch.NONE else invocation.configured_target()
     if changes_cluster:
         require_tls_verification(target)
+    target = with_new_nodes(target, parse_nodes(new_nodes, flag="--new-node"))
+    invocation.add_new_nodes_to_hints(new_nodes)
+
     with ExitStack() as stack:
         state_dir_flags = [f"--state-dir {shlex.quote(str(state_dir))}"] if state_dir is not None else []
         flags = [*resume_flags, "--without-store"] if without_store else resume_flags
@@ -89,35 +101,45 @@ def open_session(
             )
             selected = Archive(store, layout_of(section, cluster), context, name=section.name if unselected else "")
             archive = stack.enter_context(with_copies(selected, target))
-        node_error = None
-        if _should_discover_nodes(invocation, target, nodes):
-            target, node_error = _discover_nodes(invocation, target, archive, context, nodes)
-            if changes_cluster:
-                require_tls_verification(target)
-        plane = None
-        if target.control_plane is not None:
-            plane = stack.enter_context(closing(open_control_plane(target, context)))
-        yield RecoverySession(
+        session = RecoverySession(
             dependencies=ConfiguredSessionDependencies(),
             target=target,
             cluster=cluster,
             stores=archive,
-            control_plane=plane,
+            control_plane=None,
             context=context,
             state_dir=state_dir or target.state_dir or default_state_dir(invocation.environment),
             without_store=without_store or store is None,
             author=whoami(),
             complete_commands=invocation.hints.complete,
             warn=invocation.warn,
-            node_error=node_error,
             unselected_stores=unselected,
+        )
+        if (plan := find_plan(session)) is not None and plan.new_machines:
+            target = with_planned_nodes(session, plan)
+
+        node_error = None
+        if _should_discover_nodes(invocation, target, nodes):
+            target, node_error = _discover_nodes(invocation, target, archive, context, nodes)
+            if changes_cluster:
+                require_tls_verification(target)
+
+        plane = None
+        if target.control_plane is not None:
+            plane = stack.enter_context(closing(open_control_plane(target, context)))
+        yield replace(
+            session,
+            target=target,
+            control_plane=plane,
+            node_error=node_error,
+            complete_commands=invocation.hints.complete,  # Discovery can add the nodes to the suggested commands.
         )
 
 
 def _should_discover_nodes(invocation: Invocation, target: Target, search: NodeSearch) -> bool:
     if search is NodeSearch.NONE or target.control_plane is not None or target.talos is not None:
         return False
-    if search is not NodeSearch.OPTIONAL:
+    if search is not NodeSearch.OPTIONAL or target.new_nodes:
         return True
     if target.server is not None:
         return False
@@ -135,7 +157,8 @@ def _discover_nodes(
         detected = find_nodes(invocation, target, archive, context, is_required=search is not NodeSearch.OPTIONAL)
     except (NodeError, ConfigError, NothingPossible, UsageError) as error:
         has_nothing_else = archive is None and not target.has_members
-        if search is NodeSearch.REQUIRED or has_nothing_else:
+        needs_nodes = search is NodeSearch.REQUIRED or (search is NodeSearch.OPTIONAL and target.new_nodes)
+        if needs_nodes or has_nothing_else:
             raise
         if search is NodeSearch.OPTIONAL:
             invocation.warn(
@@ -147,7 +170,7 @@ def _discover_nodes(
         if target.chart_secrets is not None and target.lacks_client_certificate:
             target = target.replace(etcd=None, etcd_error=target.chart_secrets.missing_client_certificate())
         return target, error
-    return target.replace(etcd=detected.etcd, control_plane=detected.control_plane), None
+    return target.replace(etcd=detected.etcd, control_plane=detected.control_plane, new_nodes=detected.new_nodes), None
 
 
 @contextmanager

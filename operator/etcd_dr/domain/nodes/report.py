@@ -189,6 +189,11 @@ class NodeReport:
     runtime_units: tuple[UnitState, ...] = ()
     containers: ProbeResult[tuple[ContainerStatus, ...]] = NOT_PROBED
     is_apiserver_running: bool | None = None
+    is_blank: bool = False
+    """Whether the machine has kubeadm, but no etcd data and no trace of a Kubernetes node.
+
+    If so, `etcd` holds the settings that kubeadm would give the member.
+    """
 
     # Platform-specific details
     talos: TalosReport | None = None

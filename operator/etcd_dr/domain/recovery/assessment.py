@@ -185,6 +185,16 @@ class MemberAssessment:
         return self.node_state.value.etcd if self.node_state.value else None
 
     @property
+    def is_new_machine(self) -> bool:
+        """Whether the user specified the node with `--new-node`, or the node is a blank kubeadm machine."""
+        return self.needs_kubeadm or (self.inspection is not None and self.inspection.is_new)
+
+    @property
+    def needs_kubeadm(self) -> bool:
+        """Whether the node is a blank machine, on which kubeadm has to create the member."""
+        return self.node_state.value is not None and self.node_state.value.is_blank
+
+    @property
     def configured_name(self) -> str:
         """The member name from the node's etcd settings, falling back to `name`.
 
@@ -413,6 +423,10 @@ class Assessment:
         return tuple(member for member in self.members if member.is_voter)
 
     @property
+    def new_machines(self) -> tuple[MemberAssessment, ...]:
+        return tuple(member for member in self.members if member.is_new_machine)
+
+    @property
     def reachable_members(self) -> tuple[MemberAssessment, ...]:
         return tuple(member for member in self.members if member.verdict.is_reachable)
 
@@ -481,7 +495,8 @@ class Assessment:
 class NodeInspection:
     """The result of inspecting a configured node. `location` is for display, such as `ssh root@10.0.0.4`.
 
-    `records` and `wal` are read only if the member's data must be compared with other copies.
+    `records` and `wal` are read only if the member's data must be compared with other copies. `is_new` is true if the
+    user specified the node with `--new-node`.
     """
 
     node: str
@@ -489,6 +504,7 @@ class NodeInspection:
     node_state: ProbeResult[NodeReport] = NOT_PROBED
     records: RecordSample = field(default_factory=dict, repr=False)  # Records can contain secrets.
     wal: WalPosition | None = None
+    is_new: bool = False
 
     @property
     def launch(self) -> LaunchConfig | None:

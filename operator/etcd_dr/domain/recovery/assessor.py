@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery.assessment import (
     MemberAssessment,
     MemberVerdict,
     NodeInspection,
+    UserDeclaration,
     assess_quorum,
 )
 from etcd_dr.domain.recovery.divergence import detect_divergence
@@ -64,6 +65,7 @@ def assess(inputs: AssessmentInput) -> Assessment:
     cluster_id, id_mismatch = _determine_cluster_id(inputs, view)
     table = build_member_table(inputs, view, cluster_id=cluster_id)
     _validate_declarations(inputs, table)
+    inputs = replace(inputs, declarations={**_replaced_by_name(table), **inputs.declarations})
     cluster, quorum_reason = _gather_evidence(inputs, view, cluster_id)
     members = tuple(evaluate_member(row, cluster) for row in table.rows)
     members = classify_histories(members, inputs, cluster_id=cluster_id, has_quorum=cluster.has_quorum)
@@ -229,6 +231,13 @@ def _validate_declarations(inputs: AssessmentInput, table: MemberTable) -> None:
                 ShellCommand("etcd-dr recover assess"),
             ),
         )
+
+
+def _replaced_by_name(table: MemberTable) -> dict[str, UserDeclaration]:
+    """Declare each member lost whose name the user has given to a new machine at another address."""
+    new_nodes = {row.node for row in table.rows if row.inspection is not None and row.inspection.is_new}
+    replaced = (row for row in table.rows if row.member and row.name in new_nodes and row.node not in new_nodes)
+    return {row.name: UserDeclaration.LOST for row in replaced}
 
 
 def _gather_evidence(inputs: AssessmentInput, view: ClusterView, cluster_id: int | None) -> tuple[ClusterEvidence, str]:
@@ -509,5 +518,5 @@ def _notes(
     for member in members:
         if member.contradiction:
             yield f"ignoring --{member.declaration} for {member.name}: {member.contradiction}"
-        if member.id is None and not member.is_voter:
+        if member.id is None and not member.is_voter and not member.is_new_machine:
             yield f"node {member.node} is not in the member list"

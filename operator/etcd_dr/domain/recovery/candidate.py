@@ -208,6 +208,7 @@ class PlanOptions:
     put_back: tuple[str, ...] = ()
     trust_unsigned: tuple[str, ...] = ()
     volumes: tuple[str, ...] = ()
+    control_plane_endpoint: str = ""
 
     @property
     def enabled_flags(self) -> tuple[str, ...]:

@@ -165,7 +165,8 @@ def _with_unique_names(rows: Sequence[MemberAssessment]) -> Iterator[MemberAsses
         if row.member and member_name_counts[row.name] > 1:
             yield replace(row, name=f"{row.name}-{format_etcd_id(row.member.id)}")
         elif not row.member and row_name_counts[row.name] > 1:
-            yield replace(row, name=f"{row.name}-{row.node}")
+            is_new = row.inspection is not None and row.inspection.is_new
+            yield replace(row, name=f"{row.name}-{'new' if is_new else row.node}")
         else:
             yield row
 
@@ -203,17 +204,19 @@ def _match_criteria(
     """Return the result of each check for matching a member to a node, most reliable first.
 
     Peer URLs are more reliable than the member ID, because a replaced member gets a new ID but stays on the same node.
+    A new machine that reuses a member's name is not that member's node, because the old machine may still be running.
     """
     launch = inspection.launch
     data = inspection.data
     hosts = {urlsplit(url).hostname for url in (*member.peer_urls, *member.client_urls)}
     has_name_suffix = launch is not None and launch.server is not None
     node_name = _K3S_NAME_SUFFIX.sub("", member.name) if has_name_suffix else member.name
+    matches_by_name = not inspection.is_new
     return (
         launch is not None and any(same_host_port(a, b) for a in launch.peer_urls for b in member.peer_urls),
-        launch is not None and bool(member.name) and launch.member_name == member.name,
+        matches_by_name and launch is not None and bool(member.name) and launch.member_name == member.name,
         data is not None and data.member_id == member.id and cluster_id in (None, data.cluster_id),
-        inspection.node == node_name,
+        matches_by_name and inspection.node == node_name,
         bool(hosts & {inspection.node, *re.split(r"[@\s/\[\]]+", inspection.location)}),
     )
 

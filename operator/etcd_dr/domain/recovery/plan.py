@@ -182,6 +182,17 @@ class Plan(RecoveryRecord):
         exclude_if=lambda value: not value,
         description="the controllers that would undo the recovery, and the commands to pause them",
     )
+    new_machines: dict[str, str] = Field(
+        default_factory=dict,
+        exclude_if=lambda value: not value,
+        description="the node name of each blank machine that the plan sets up, mapped to the lost member that it "
+        "replaces, or to an empty string",
+    )
+    addresses: dict[str, str] = Field(
+        default_factory=dict,
+        exclude_if=lambda value: not value,
+        description="if the plan has new machines, the address of each old and new node",
+    )
 
     @property
     def method(self) -> RecoveryMethod:

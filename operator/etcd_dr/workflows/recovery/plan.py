@@ -11,7 +11,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TypeVar
@@ -107,6 +107,7 @@ class AssessPorts:
     limits: SnapshotLimits = field(default_factory=SnapshotLimits)
     server: DistributionServer | None = None
     journals: Sequence[JournalSource] = ()
+    new_nodes: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +181,10 @@ def assess_cluster(
         until=started_at + _STORE_TIMEOUT_SECONDS,
     )
     observation = _observe(ports)
-    inspected_nodes = tuple(NodeInspection(node.name, node.location, wait()) for node, wait in node_queries)
+    inspected_nodes = tuple(
+        NodeInspection(node.name, node.location, wait(), is_new=node.name in ports.new_nodes)
+        for node, wait in node_queries
+    )
     marker = wait_for_marker()
     in_progress = wait_for_lock()
     catalog = wait_for_catalog()

@@ -372,7 +372,14 @@ class RecoverySession:
                 "Missing files are restored automatically.",
             )
         self.check_encryption(plan)
+        if plan.new_machines:
+            plan = plan.model_copy(update={"addresses": self._node_addresses()})
         return self._with_environment_differences(plan, overview.result)
+
+    def _node_addresses(self) -> dict[str, str]:
+        section = self.target.control_plane
+        nodes = section.nodes if section is not None else self.target.new_nodes
+        return {node.name: node.address or node.name for node in nodes}
 
     def _with_environment_differences(self, plan: Plan, result: AssessmentResult) -> Plan:
         snapshots = result.catalog.value.snapshots if result.catalog.value else ()

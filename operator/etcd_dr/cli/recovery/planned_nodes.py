@@ -1,0 +1,71 @@
+"""Finds the nodes of a plan that sets up new machines.
+
+Until such a recovery has finished, neither the configuration nor the newest snapshot lists the cluster's nodes.
+"""
+
+from __future__ import annotations
+
+import shlex
+
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Screen, draw, table
+from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
+from etcd_dr.config.target import Target
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
+from etcd_dr.wiring.recovery import recovery_journal
+from etcd_dr.workflows.recovery.session import RecoverySession
+
+
+def with_planned_nodes(session: RecoverySession, plan: Plan) -> Target:
+    """Return the session's target with the nodes of the plan."""
+    nodes = parse_nodes((f"{name}={address}" for name, address in plan.addresses.items()), flag="the plan's node")
+    target = with_new_nodes(session.target, [node for node in nodes if node.name in plan.new_machines])
+    if target.control_plane is not None or target.talos is not None:
+        return target
+    return target.replace(ssh_nodes=tuple(node for node in nodes if node.name not in plan.new_machines))
+
+
+def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session: RecoverySession) -> Plan | None:
+    """Return the plan of the recovery to resume or abort, if it has new machines.
+
+    The recovery sends the cluster's keys to these machines. If the plan comes from the store, the user must therefore
+    confirm their addresses.
+    """
+    try:
+        recovery_id = session.resolve_recovery_id(id_prefix)
+        plan = session.journal().plan(recovery_id) if recovery_id is not None else None
+    except Cancelled:
+        raise
+    except EtcdDrError:
+        return None  # The command reads the journal again and reports the error.
+    if plan is None or not plan.new_machines:
+        return None
+
+    local_plan = recovery_journal(None, session.cluster, state_dir=session.state_dir).plan(plan.recovery_id)
+    specified = {node.address for node in session.target.ssh_nodes} | {
+        node.address for node in (session.target.control_plane.nodes if session.target.control_plane else ())
+    }
+    if local_plan != plan and not {plan.addresses.get(name) for name in plan.new_machines} <= specified:
+        _confirm_addresses(invocation, session, plan)
+    return plan
+
+
+def _confirm_addresses(invocation: Invocation, session: RecoverySession, plan: Plan) -> None:
+    if not invocation.stdin.isatty():
+        flags = " ".join(f"--ssh-node {shlex.quote(plan.addresses.get(name, name))}" for name in plan.new_machines)
+        raise UsageError(
+            "node addresses from the store must be confirmed, but standard input is not a terminal",
+            next_step=f"If these are your new machines, add `{flags}` to the command.",
+        )
+    screen = Screen(invocation.stderr)
+    rows = [(name, address, "new" if name in plan.new_machines else "old") for name, address in plan.addresses.items()]
+    draw(screen, table(("NODE", "ADDRESS", "MACHINE"), rows))
+    screen.line(
+        f"These addresses come from the plan of recovery {plan.recovery_id} in the store. The new machines receive the "
+        "cluster's private keys."
+    )
+    prompter = Prompter(invocation.stdin, screen, subject="", cancellation=session.context.cancellation)
+    if prompter.choose("Connect to these nodes?", ("yes", "no")) == "no":
+        raise Cancelled("the node addresses were not confirmed, so nothing was changed")
