@@ -1,0 +1,242 @@
+"""Selects the companion files that are needed to rebuild a kubeadm control plane on blank machines.
+
+The cluster's identity is its CAs and its service account key pair. kubeadm issues all other certificates and
+kubeconfigs for each node. Those contain the old node's name and address, so they are never selected.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from etcd_dr.domain.snapshots.companions import CompanionFile, parse_name
+from etcd_dr.domain.snapshots.key_files import is_key_file
+from etcd_dr.domain.snapshots.static_pod_files import (
+    StaticPod,
+    find_references,
+    is_below,
+    is_provided_by_the_machine,
+    parse_static_pod,
+)
+
+KUBERNETES_DIRECTORY = "/etc/kubernetes"
+MANIFESTS_DIRECTORY = f"{KUBERNETES_DIRECTORY}/manifests"
+DEFAULT_CERTIFICATES_DIRECTORY = f"{KUBERNETES_DIRECTORY}/pki"
+IDENTITY_FILES = (
+    "ca.crt",
+    "ca.key",
+    "sa.key",
+    "sa.pub",
+    "front-proxy-ca.crt",
+    "front-proxy-ca.key",
+    "etcd/ca.crt",
+    "etcd/ca.key",
+)
+"""The files that are the same on every control-plane node, relative to the certificates directory."""
+KUBEADM_COMPONENTS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler")
+KUBEADM_MANIFESTS = tuple(f"{MANIFESTS_DIRECTORY}/{component}.yaml" for component in KUBEADM_COMPONENTS)
+ETCD_MANIFEST, API_SERVER_MANIFEST = KUBEADM_MANIFESTS[:2]
+
+_ETCD_CLIENT_FILES = ("apiserver-etcd-client.crt", "apiserver-etcd-client.key")
+_ISSUED_FILES = tuple(
+    f"{name}.{suffix}"
+    for name in (
+        "apiserver",
+        "apiserver-kubelet-client",
+        "front-proxy-client",
+        "etcd/server",
+        "etcd/peer",
+        "etcd/healthcheck-client",
+    )
+    for suffix in ("crt", "key")
+)
+_KUBECONFIGS = tuple(
+    f"{KUBERNETES_DIRECTORY}/{name}.conf"
+    for name in ("admin", "super-admin", "controller-manager", "scheduler", "kubelet", "bootstrap-kubelet")
+)
+_DIRECTORY_MARKERS = ("apiserver-kubelet-client.crt", "front-proxy-client.crt", "etcd/server.crt", "sa.pub")
+"""Files that reveal the certificates directory. The flags that users override least often come first."""
+
+
+@dataclass(frozen=True, slots=True)
+class RebuildFiles:
+    """One consistent set of files for a rebuild. The keys are absolute paths on a node.
+
+    If `kubeadm_manifests` does not include the API server, the files that the API server needs are unknown, and an
+    empty `missing_referenced` proves nothing.
+    """
+
+    identity: Mapping[str, CompanionFile] = field(default_factory=dict)
+    referenced: Mapping[str, CompanionFile] = field(default_factory=dict)
+    """The files that the static pods need and that kubeadm does not generate."""
+    other_manifests: Mapping[str, CompanionFile] = field(default_factory=dict)
+    kubeadm_manifests: Mapping[str, CompanionFile] = field(default_factory=dict)
+    missing_identity: tuple[str, ...] = ()
+    missing_referenced: tuple[str, ...] = ()
+    """A path is a directory if a static pod mounts that directory and none of its files is stored."""
+    certificates_directory: str = DEFAULT_CERTIFICATES_DIRECTORY
+    encryption_config: str | None = None
+    """The path of the EncryptionConfiguration that the API server uses."""
+
+    def identity_file(self, name: str) -> CompanionFile | None:
+        """Return one of `IDENTITY_FILES`, or None if it is not stored."""
+        return self.identity.get(f"{self.certificates_directory}/{name}")
+
+
+@dataclass(frozen=True, slots=True)
+class NeededPaths:
+    """The paths on a node that a rebuild needs. A path in `referenced` can be a directory."""
+
+    certificates_directory: str
+    identity: tuple[str, ...]
+    referenced: tuple[str, ...]
+    other_manifests: tuple[str, ...]
+    encryption_config: str | None
+    generated: frozenset[str]
+    """The files that kubeadm writes on each node."""
+
+    def is_referenced(self, path: str) -> bool:
+        return (
+            any(is_below(path, root) for root in self.referenced)
+            and path not in self.generated
+            and path not in self.identity
+            and not is_provided_by_the_machine(path)
+        )
+
+
+def find_needed_paths(files: Mapping[str, bytes]) -> NeededPaths:
+    """Return the paths that a rebuild needs, according to a node's files, which are keyed by absolute path.
+
+    A referenced file can refer to further files. To collect all of them, read the missing paths and call this function
+    again, until the result has no new path.
+    """
+    pods = _read_pods(files)
+    directory = _find_certificates_directory(pods)
+    identity = IDENTITY_FILES
+    issued = (*_ISSUED_FILES, *_ETCD_CLIENT_FILES)
+    if _has_external_etcd(pods):  # The user supplies the files for etcd, so they are ordinary references.
+        identity = tuple(name for name in IDENTITY_FILES if not name.startswith("etcd/"))
+        issued = _ISSUED_FILES
+    identity_paths = tuple(f"{directory}/{name}" for name in identity)
+    generated = frozenset({*(f"{directory}/{name}" for name in issued), *_KUBECONFIGS, *KUBEADM_MANIFESTS})
+
+    # The kubelet's client certificate, which kubelet.conf refers to, must not become a reference.
+    configuration = {path: body for path, body in files.items() if path not in generated}
+    references: set[str] = set()
+    for path, pod in pods.items():
+        references |= find_references(pod, configuration, is_kubernetes_component=path in KUBEADM_MANIFESTS)
+    kubeadm_directories = {KUBERNETES_DIRECTORY, MANIFESTS_DIRECTORY, directory, f"{directory}/etcd"}
+    return NeededPaths(
+        certificates_directory=directory,
+        identity=identity_paths,
+        referenced=tuple(sorted(references - generated - kubeadm_directories - {*identity_paths})),
+        other_manifests=tuple(path for path in pods if path not in KUBEADM_MANIFESTS),
+        encryption_config=_find_encryption_config(pods),
+        generated=generated,
+    )
+
+
+def _read_pods(files: Mapping[str, bytes]) -> dict[str, StaticPod]:
+    pods = {}
+    for path, body in sorted(files.items()):
+        directory, name = posixpath.split(path)
+        if directory != MANIFESTS_DIRECTORY or name.startswith("."):  # The kubelet ignores hidden files.
+            continue
+        pod = parse_static_pod(body)
+        # A copy such as kube-apiserver.yaml.bak would compete with the manifest that kubeadm writes.
+        if pod is not None and (path in KUBEADM_MANIFESTS or pod.name not in KUBEADM_COMPONENTS):
+            pods[path] = pod
+    return pods
+
+
+def _flag_values(pod: StaticPod | None, flag: str) -> list[str]:
+    return [value for container in pod.containers for value in container.values(flag)] if pod else []
+
+
+def _find_certificates_directory(pods: Mapping[str, StaticPod]) -> str:
+    paths: set[str] = set()
+    for manifest in KUBEADM_MANIFESTS:
+        if manifest in pods:
+            paths |= find_references(pods[manifest], {}, is_kubernetes_component=True)
+    for marker in _DIRECTORY_MARKERS:
+        for path in sorted(paths):
+            if path.endswith(f"/{marker}"):
+                return path.removesuffix(f"/{marker}")
+    return DEFAULT_CERTIFICATES_DIRECTORY
+
+
+def _has_external_etcd(pods: Mapping[str, StaticPod]) -> bool:
+    servers = _flag_values(pods.get(API_SERVER_MANIFEST), "etcd-servers")
+    is_local = any(host in value for value in servers for host in ("//127.0.0.1:", "//[::1]:", "//localhost:"))
+    return bool(servers) and not is_local and ETCD_MANIFEST not in pods
+
+
+def _find_encryption_config(pods: Mapping[str, StaticPod]) -> str | None:
+    pod = pods.get(API_SERVER_MANIFEST)
+    for container in pod.containers if pod else ():
+        if values := container.values("encryption-provider-config"):
+            return container.host_path(values[-1])
+    return None
+
+
+def select_rebuild_files(files: Iterable[CompanionFile]) -> RebuildFiles:
+    """Select the files for a rebuild from a snapshot's companion files.
+
+    If the files come from several nodes, the node that agrees most with the others is chosen. A file that this node
+    lacks is taken from another node, but never from a node with a different identity.
+    """
+    by_origin: dict[str, dict[str, CompanionFile]] = {}
+    for file in sorted(files, key=lambda file: file.name):
+        origin, path = parse_name(file.name)
+        by_origin.setdefault(origin, {})[path] = file
+    nodes = list(by_origin.values())
+    votes = Counter((path, file.body) for node in nodes for path, file in node.items())
+
+    def rank(node: Mapping[str, CompanionFile]) -> tuple[int, int, int]:
+        selection = _select(node)
+        extra_files = {**selection.referenced, **selection.other_manifests}
+        return (
+            sum(votes[path, file.body] for path, file in selection.identity.items()),
+            len(selection.kubeadm_manifests),
+            sum(votes[path, file.body] for path, file in extra_files.items()),
+        )
+
+    return _select(_merge(sorted(nodes, key=rank, reverse=True)))
+
+
+def _merge(nodes: Sequence[Mapping[str, CompanionFile]]) -> dict[str, CompanionFile]:
+    """Combine the files of the nodes. The first node that has a path supplies the file."""
+    merged: dict[str, CompanionFile] = {}
+    for node in nodes:
+        identity = _select(merged).identity
+        if all(node[path].body == file.body for path, file in identity.items() if path in node):
+            merged = {**node, **merged}
+    return merged
+
+
+def _select(files: Mapping[str, CompanionFile]) -> RebuildFiles:
+    needed = find_needed_paths({path: file.body for path, file in files.items()})
+    referenced = {
+        path: file for path, file in sorted(files.items()) if needed.is_referenced(path) and not _is_manifest(path)
+    }
+    encryption_config = needed.encryption_config
+    if API_SERVER_MANIFEST not in files:  # No flag names the EncryptionConfiguration, so recognize the file itself.
+        key_files = {path: file for path, file in sorted(files.items()) if is_key_file(file)}
+        referenced |= key_files
+        encryption_config = next(iter(key_files), None)
+    return RebuildFiles(
+        identity={path: files[path] for path in needed.identity if path in files},
+        referenced=referenced,
+        other_manifests={path: files[path] for path in needed.other_manifests},
+        kubeadm_manifests={path: files[path] for path in KUBEADM_MANIFESTS if path in files},
+        missing_identity=tuple(path for path in needed.identity if path not in files),
+        missing_referenced=tuple(root for root in needed.referenced if not any(is_below(path, root) for path in files)),
+        certificates_directory=needed.certificates_directory,
+        encryption_config=encryption_config,
+    )
+
+
+def _is_manifest(path: str) -> bool:
+    return is_below(path, MANIFESTS_DIRECTORY)
