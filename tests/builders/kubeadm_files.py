@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
 from functools import cache
 
 import yaml
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from etcd_dr.domain.snapshots.companions import CompanionFile, companion_name
+from fakes.node_keys import NodeAuthority, NodeKey
+from fakes.objects import etcd_entry
 
 PKI = "/etc/kubernetes/pki"
 MANIFESTS = "/etc/kubernetes/manifests"
@@ -66,10 +64,10 @@ def kubeadm_node(*, cluster: str = "prod", pki: str = PKI) -> dict[str, bytes]:
         (f"--cert-file={pki}/etcd/server.crt", "--data-dir=/var/lib/etcd", f"--trusted-ca-file={pki}/etcd/ca.crt"),
         {"/var/lib/etcd": "DirectoryOrCreate", f"{pki}/etcd": "DirectoryOrCreate"},
     )
-    for name in ("controller-manager", "scheduler"):
+    for name, flags in (("controller-manager", [f"--cluster-signing-key-file={pki}/ca.key"]), ("scheduler", [])):
         kubeconfig = f"/etc/kubernetes/{name}.conf"
         files[f"{MANIFESTS}/kube-{name}.yaml"] = static_pod(
-            f"kube-{name}", (f"--kubeconfig={kubeconfig}",), {kubeconfig: "FileOrCreate"}
+            f"kube-{name}", (f"--kubeconfig={kubeconfig}", *flags), {kubeconfig: "FileOrCreate"}
         )
     return files
 
@@ -79,24 +77,26 @@ def as_companions(files: Mapping[str, bytes], origin: str = "local") -> list[Com
 
 
 @cache
-def _identity(cluster: str) -> Mapping[str, bytes]:
-    keys = {name: ec.generate_private_key(ec.SECP256R1()) for name in ("ca", "front-proxy-ca", "etcd/ca", "sa")}
-    files = {"sa.pub": keys["sa"].public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)}
-    for name, key in keys.items():
-        files[f"{name}.key"] = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
-        if name != "sa":
-            files[f"{name}.crt"] = _self_signed(f"{cluster} {name}", key)
+def _identity(_cluster: str) -> Mapping[str, bytes]:
+    token_key = NodeKey()
+    files = {"sa.key": token_key.traditional, "sa.pub": token_key.public}
+    for name in ("ca", "front-proxy-ca", "etcd/ca"):
+        authority = NodeAuthority()
+        files |= {f"{name}.crt": authority.certificate, f"{name}.key": authority.key.traditional}
     return files
 
 
-def _self_signed(common_name: str, key: ec.EllipticCurvePrivateKey) -> bytes:
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, common_name)])
-    builder = x509.CertificateBuilder(
-        issuer_name=name,
-        subject_name=name,
-        public_key=key.public_key(),
-        serial_number=1,
-        not_valid_before=datetime(2020, 1, 1, tzinfo=UTC),
-        not_valid_after=datetime(2120, 1, 1, tzinfo=UTC),
-    ).add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-    return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
+def kubeadm_objects(*, cluster: str = "prod") -> dict[bytes, bytes]:
+    """Return the etcd entries by which a kubeadm cluster and its CAs are recognized."""
+    identity = _identity(cluster)
+    kubeconfig = {"clusters": [{"cluster": {"certificate-authority-data": b64encode(identity["ca.crt"]).decode()}}]}
+    proxy_ca = {"requestheader-client-ca-file": identity["front-proxy-ca.crt"].decode()}
+    return dict(
+        [
+            etcd_entry("Namespace/kube-system", uid=cluster),
+            etcd_entry("ConfigMap/cluster-info", namespace="kube-public", data={"kubeconfig": yaml.dump(kubeconfig)}),
+            etcd_entry("ConfigMap/extension-apiserver-authentication", namespace="kube-system", data=proxy_ca),
+            etcd_entry("ConfigMap/kubeadm-config", namespace="kube-system"),
+            etcd_entry("Pod/kube-apiserver-cp1", namespace="kube-system"),
+        ]
+    )

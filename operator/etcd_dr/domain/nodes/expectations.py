@@ -14,6 +14,18 @@ from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.stale_state import StaleKubernetesState
 
 
+class RebuildProblem(StoredRecord):
+    """A reason why a snapshot and its companion files may not bring the same cluster back on blank machines."""
+
+    code: str
+    """A stable identifier, such as `rebuild.ca_mismatch`."""
+    summary: str
+    paths: tuple[str, ...] = ()
+    """The affected files, as absolute paths on a node."""
+    is_unknown: bool = False
+    """Whether a check could not be completed, as opposed to having failed."""
+
+
 class Expectations(StoredRecord):
     """The environment required by the database and its companion files. Unchecked fields are None."""
 
@@ -31,6 +43,13 @@ class Expectations(StoredRecord):
     content: ClusterFingerprint | None = Field(default=None, exclude_if=lambda value: value is None)
     """Fingerprints that identify the cluster regardless of its etcd cluster ID. Each digest is the SHA-256 of
     `etcd-dr:<cluster>`, a zero byte and the value, so it does not disclose the value."""
+    rebuild: tuple[RebuildProblem, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The result of verifying the companion files against a Kubernetes database. Empty if every check passed."""
+
+    @property
+    def is_kubernetes(self) -> bool | None:
+        """Whether the database holds a Kubernetes cluster, or None if it was not inspected."""
+        return None if self.content is None or self.events is None else bool(self.content.namespaces)
 
     def merged_with(self, newer: Expectations) -> Expectations:
         return self.replace(**{name: value for name, value in vars(newer).items() if value is not None})

@@ -37,7 +37,7 @@ IDENTITY_FILES = (
 """The files that are the same on every control-plane node, relative to the certificates directory."""
 KUBEADM_COMPONENTS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler")
 KUBEADM_MANIFESTS = tuple(f"{MANIFESTS_DIRECTORY}/{component}.yaml" for component in KUBEADM_COMPONENTS)
-ETCD_MANIFEST, API_SERVER_MANIFEST = KUBEADM_MANIFESTS[:2]
+ETCD_MANIFEST, API_SERVER_MANIFEST, _CONTROLLER_MANAGER_MANIFEST = KUBEADM_MANIFESTS[:3]
 
 _ETCD_CLIENT_FILES = ("apiserver-etcd-client.crt", "apiserver-etcd-client.key")
 _ISSUED_FILES = tuple(
@@ -79,6 +79,8 @@ class RebuildFiles:
     certificates_directory: str = DEFAULT_CERTIFICATES_DIRECTORY
     encryption_config: str | None = None
     """The path of the EncryptionConfiguration that the API server uses."""
+    external_keys: tuple[str, ...] = ()
+    """The CA keys that need not exist on a node, because the cluster uses an external CA."""
 
     def identity_file(self, name: str) -> CompanionFile | None:
         """Return one of `IDENTITY_FILES`, or None if it is not stored."""
@@ -94,6 +96,7 @@ class NeededPaths:
     referenced: tuple[str, ...]
     other_manifests: tuple[str, ...]
     encryption_config: str | None
+    external_keys: tuple[str, ...]
     generated: frozenset[str]
     """The files that kubeadm writes on each node."""
 
@@ -114,7 +117,7 @@ def find_needed_paths(files: Mapping[str, bytes]) -> NeededPaths:
     """
     pods = _read_pods(files)
     directory = _find_certificates_directory(pods)
-    identity = IDENTITY_FILES
+    identity: tuple[str, ...] = IDENTITY_FILES
     issued = (*_ISSUED_FILES, *_ETCD_CLIENT_FILES)
     if _has_external_etcd(pods):  # The user supplies the files for etcd, so they are ordinary references.
         identity = tuple(name for name in IDENTITY_FILES if not name.startswith("etcd/"))
@@ -134,6 +137,7 @@ def find_needed_paths(files: Mapping[str, bytes]) -> NeededPaths:
         referenced=tuple(sorted(references - generated - kubeadm_directories - {*identity_paths})),
         other_manifests=tuple(path for path in pods if path not in KUBEADM_MANIFESTS),
         encryption_config=_find_encryption_config(pods),
+        external_keys=tuple(path for path in identity_paths if path.endswith("ca.key") and _has_external_ca(pods)),
         generated=generated,
     )
 
@@ -171,6 +175,13 @@ def _has_external_etcd(pods: Mapping[str, StaticPod]) -> bool:
     servers = _flag_values(pods.get(API_SERVER_MANIFEST), "etcd-servers")
     is_local = any(host in value for value in servers for host in ("//127.0.0.1:", "//[::1]:", "//localhost:"))
     return bool(servers) and not is_local and ETCD_MANIFEST not in pods
+
+
+def _has_external_ca(pods: Mapping[str, StaticPod]) -> bool:
+    """Return whether the controller manager has no signing key, which is how kubeadm sets up an external CA."""
+    pod = pods.get(_CONTROLLER_MANAGER_MANIFEST)
+    flags = ("cluster-signing-key-file", "cluster-signing-kubelet-client-key-file")
+    return pod is not None and not any(value for flag in flags for value in _flag_values(pod, flag))
 
 
 def _find_encryption_config(pods: Mapping[str, StaticPod]) -> str | None:
@@ -235,6 +246,7 @@ def _select(files: Mapping[str, CompanionFile]) -> RebuildFiles:
         missing_referenced=tuple(root for root in needed.referenced if not any(is_below(path, root) for path in files)),
         certificates_directory=needed.certificates_directory,
         encryption_config=encryption_config,
+        external_keys=needed.external_keys,
     )
 
 

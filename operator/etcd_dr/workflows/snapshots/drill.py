@@ -1,7 +1,7 @@
 """Runs a restore drill, which restores a snapshot, starts etcd and checks the data that etcd serves.
 
 1. Fetch the snapshot.
-2. Verify the file.
+2. Verify the file, and verify the companion files against it.
 3. Restore the snapshot as a single member with a unique cluster token.
 4. Start etcd on the loopback interface.
 5. Compare the member's data with the snapshot (`MemberComparison`).
@@ -79,6 +79,7 @@ from etcd_dr.workflows.snapshots.database import PlainFile, verify_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import KeyFileDependencies, try_stored_key_files
 from etcd_dr.workflows.snapshots.member_comparison import MemberComparison
+from etcd_dr.workflows.snapshots.rebuild_check import with_stored_rebuild_check
 from etcd_dr.workflows.transfer import ReadBackResult, fetch_snapshot
 
 _MEMBER = "drill"
@@ -222,6 +223,9 @@ class _Drill:
                     known=self.snapshot.expects,
                 )
                 self.key_files = try_stored_key_files(plain, self.snapshot.manifest, dependencies=dependencies)
+                self.expects = with_stored_rebuild_check(
+                    self.expects, plain, self.snapshot.manifest, trials=self.key_files, dependencies=dependencies
+                )
                 data_dir = directory / f"{_MEMBER}.etcd"
                 self.restore(plain, data_dir)  # 3
                 self.start_and_compare(plain, data_dir, status)  # 4, 5
@@ -440,7 +444,7 @@ class _Drill:
             stored_digest=None if self.scratch else self.snapshot.manifest.stored_digest,
             findings=tuple(f"drill.{check.name}: {check.detail}" for check in self.checks if check.passed is False),
             drill=drill,
-            expects=self.expects if self.expects != self.snapshot.manifest.expects else None,
+            expects=None if self.expects == self.snapshot.manifest.expects == self.snapshot.expects else self.expects,
         )
         return DrillOutcome(
             snapshot=self.snapshot.with_records(verifications=(*self.snapshot.verifications, verification)),

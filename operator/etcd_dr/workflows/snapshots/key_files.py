@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -60,7 +60,7 @@ class KeyFiles:
 
 
 @dataclass(frozen=True, slots=True)
-class _EncryptedSample:
+class EncryptedSample:
     """An encrypted etcd value. `encryption_key` holds the encryption provider and key name."""
 
     key: bytes
@@ -86,9 +86,7 @@ def try_key_files(
         in_use = key_files_in_use(files) | {file.name for file in configured.files}
         by_name = {file.name: file for file in (*files, *configured.files)}
         candidates = [file for file in by_name.values() if file.name in in_use or is_key_file(file)]
-        samples = (
-            _sample_encrypted_values(plain, context, is_quick=is_quick) if candidates or configured.missing else ()
-        )
+        samples = _sample_database(plain, context, is_quick=is_quick) if candidates or configured.missing else ()
         if not samples:
             return ()
         unreadable = (
@@ -102,7 +100,7 @@ def try_key_files(
             for file in configured.missing
         )
         return (
-            *(_try_key_file(file, samples, key_files.read, is_in_use=file.name in in_use) for file in candidates),
+            *(try_key_file(file, samples, key_files.read, is_in_use=file.name in in_use) for file in candidates),
             *unreadable,
         )
     except Cancelled:
@@ -138,38 +136,45 @@ def try_stored_key_files(
     )
 
 
-def _sample_encrypted_values(plain: Path, context: Context, *, is_quick: bool) -> Sequence[_EncryptedSample]:
-    samples: list[_EncryptedSample] = []
-    counts: Counter[tuple[bytes, str]] = Counter()
-    sampled_prefixes: dict[bytes, tuple[bytes, ...]] = {}
+def _sample_database(plain: Path, context: Context, *, is_quick: bool) -> Sequence[EncryptedSample]:
     with boltdb.open_versions(plain, in_place=False) as versions:
         all_records = boltdb.living_records(plain, scratch=plain.parent, stop=context.raise_if_cancelled)
-        for number, (key, record) in enumerate(versions.live() if is_quick else all_records):
-            if number % _CANCEL_CHECK_INTERVAL == 0:
-                context.raise_if_cancelled()
-                if is_quick and number >= (_QUICK_SCAN_KEYS if samples else _MAX_QUICK_SCAN_KEYS):
-                    break
-            # Check only the start of the record, because parsing every value would dominate the run time.
-            head = bytes(record[: len(key) + _HEAD_BYTES])
-            kind = b"/".join(key.split(b"/", 3)[:3])
-            start = head.find(b"k8s:enc:")
-            if start < 0 or head.startswith(sampled_prefixes.get(kind, ()), start):
-                continue
-            value = KeyVersion.parse(record).value or b""
-            stored_object = read_object(key, value) if value.startswith(ENCRYPTED_PREFIXES) else None
-            if stored_object is None:
-                continue
-            counts[kind, stored_object.encrypted] += 1
-            if counts[kind, stored_object.encrypted] <= _SAMPLES_PER_KEY:
-                samples.append(_EncryptedSample(key, value, stored_object.encrypted))
-            if counts[kind, stored_object.encrypted] == _SAMPLES_PER_KEY:
-                prefix = f"k8s:enc:{stored_object.encrypted.replace(' ', ':v1:', 1)}:".encode()
-                sampled_prefixes[kind] = (*sampled_prefixes.get(kind, ()), prefix)
+        return sample_encrypted_values(versions.live() if is_quick else all_records, context, is_quick=is_quick)
+
+
+def sample_encrypted_values(
+    records: Iterable[tuple[bytes, bytes | memoryview]], context: Context, *, is_quick: bool = False
+) -> Sequence[EncryptedSample]:
+    """Return a few values for each resource kind and encryption key. Values encrypted with a KMS are skipped."""
+    samples: list[EncryptedSample] = []
+    counts: Counter[tuple[bytes, str]] = Counter()
+    sampled_prefixes: dict[bytes, tuple[bytes, ...]] = {}
+    for number, (key, record) in enumerate(records):
+        if number % _CANCEL_CHECK_INTERVAL == 0:
+            context.raise_if_cancelled()
+            if is_quick and number >= (_QUICK_SCAN_KEYS if samples else _MAX_QUICK_SCAN_KEYS):
+                break
+        # Check only the start of the record, because parsing every value would dominate the run time.
+        head = bytes(record[: len(key) + _HEAD_BYTES])
+        kind = b"/".join(key.split(b"/", 3)[:3])
+        start = head.find(b"k8s:enc:")
+        if start < 0 or head.startswith(sampled_prefixes.get(kind, ()), start):
+            continue
+        value = KeyVersion.parse(record).value or b""
+        stored_object = read_object(key, value) if value.startswith(ENCRYPTED_PREFIXES) else None
+        if stored_object is None:
+            continue
+        counts[kind, stored_object.encrypted] += 1
+        if counts[kind, stored_object.encrypted] <= _SAMPLES_PER_KEY:
+            samples.append(EncryptedSample(key, value, stored_object.encrypted))
+        if counts[kind, stored_object.encrypted] == _SAMPLES_PER_KEY:
+            prefix = f"k8s:enc:{stored_object.encrypted.replace(' ', ':v1:', 1)}:".encode()
+            sampled_prefixes[kind] = (*sampled_prefixes.get(kind, ()), prefix)
     return samples
 
 
-def _try_key_file(
-    file: CompanionFile, samples: Sequence[_EncryptedSample], read: ReadKeys, *, is_in_use: bool
+def try_key_file(
+    file: CompanionFile, samples: Sequence[EncryptedSample], read: ReadKeys, *, is_in_use: bool
 ) -> KeyFileTrial:
     try:
         keys = read(file.body, file.name)
@@ -184,7 +189,7 @@ def _try_key_file(
     )
 
 
-def _describe_key_problem(undecrypted: Sequence[_EncryptedSample], keys: ValueDecryptor) -> str:
+def _describe_key_problem(undecrypted: Sequence[EncryptedSample], keys: ValueDecryptor) -> str:
     names = {sample.encryption_key: keys.has_key_for(sample.value) for sample in undecrypted}
     missing = [name for name, exists in names.items() if not exists]
     mismatched = [name for name, exists in names.items() if exists]

@@ -5,8 +5,8 @@
 3. Query the members and choose the source member (domain/snapshots/member_choice.py).
 4. Use the cluster ID to check that the store prefix belongs to this cluster (claim.py). Before step 6, ownership is
    also checked against the content of the database.
-5. Request a snapshot from each member in turn until one succeeds (attempt.py). Test the API server's encryption keys
-   against the received database, and compare the database with the change log and the live member list.
+5. Request a snapshot from each member in turn until one succeeds (attempt.py). Verify the companion files against
+   the received database, and compare the database with the change log and the live member list.
 6. Write the companion files, the verification results and finally the manifest (commit.py).
 
 If the store or the local disk fails, the run stops, because trying another member would not help. The run also stops if
@@ -77,6 +77,7 @@ from etcd_dr.workflows.snapshots.commit import (
 )
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import try_key_files
+from etcd_dr.workflows.snapshots.rebuild_check import with_rebuild_check
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
 
 _MAX_DAMAGED_ATTEMPTS = 2
@@ -328,6 +329,9 @@ class _SnapshotRun:
             files = self.companion_files.files if self.companion_files is not None else ()
             self.key_files = try_key_files(
                 plain, files, key_files=self.dependencies.key_files, context=self.dependencies.context, is_quick=True
+            )
+            self.expects = with_rebuild_check(
+                self.expects, plain, files, trials=self.key_files, dependencies=self.dependencies
             )
 
     def _compare_members(self, received: ReceivedSnapshot, live: LiveCluster) -> None:

@@ -42,6 +42,7 @@ from etcd_dr.workflows.snapshots.commit import database_facts, record_verificati
 from etcd_dr.workflows.snapshots.database import PlainFile, verify_consistent, verify_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import KeyFileDependencies, try_stored_key_files
+from etcd_dr.workflows.snapshots.rebuild_check import with_stored_rebuild_check
 from etcd_dr.workflows.transfer import DecodedSnapshot, ReadBackResult, decode_stored, read_back, read_error_result
 
 if TYPE_CHECKING:  # this module loads numpy
@@ -210,23 +211,26 @@ class _VerificationRun:
             )
             status = self._verify_intact(file, decoded)
             if status is not None:
-                self._add_expectations(scratch.path)
                 self.key_files = try_stored_key_files(scratch.path, manifest, dependencies=dependencies)
+                self._add_expectations(scratch.path)
             if status is not None and self.up_to is VerificationLevel.CONSISTENT:
                 self._verify_consistent(file, status)
 
     def _add_expectations(self, plain: Path) -> None:
         """Add the snapshot's environment requirements to the latest verification result.
 
-        They are omitted if they match the manifest. Otherwise, every verification records them, because the catalog
-        reads only the newest result for each verification level.
+        They are omitted if they match the manifest and supersede no earlier result. Otherwise, every verification
+        records them, because the catalog reads only the newest result for each verification level.
         """
         dependencies = self.dependencies
         known = self.snapshot.expects
         expectations = find_expectations(
             plain, cluster=self.manifest.cluster, login=dependencies.login, context=dependencies.context, known=known
         )
-        if expectations != self.manifest.expects:
+        expectations = with_stored_rebuild_check(
+            expectations, plain, self.manifest, trials=self.key_files or (), dependencies=dependencies
+        )
+        if expectations != self.manifest.expects or expectations != known:
             self.verifications[-1] = self.verifications[-1].replace(expects=expectations)
 
     def _read_back(self) -> ReadBackResult:

@@ -1,0 +1,188 @@
+"""Checks that the files for a rebuild are complete, and that they belong to the data in a snapshot.
+
+Public keys are compared instead of certificates, because a renewed CA certificate still verifies the old credentials.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import Iterator, Mapping
+from enum import StrEnum
+
+import yaml
+
+from etcd_dr.domain.nodes.expectations import RebuildProblem
+from etcd_dr.domain.nodes.keys import fingerprint_pem
+from etcd_dr.domain.objects.body import ObjectField
+from etcd_dr.domain.objects.stored import read_object
+from etcd_dr.domain.protobuf import MalformedProtobuf
+from etcd_dr.domain.snapshots.manifest import KeyFileTrial
+from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, RebuildFiles
+from etcd_dr.domain.text import singular_or_plural
+from etcd_dr.domain.yaml_loader import load_yaml
+
+CLUSTER_INFO = b"/configmaps/kube-public/cluster-info"
+EXTENSION_AUTHENTICATION = b"/configmaps/kube-system/extension-apiserver-authentication"
+_CONFIG_MAP_DATA = ObjectField(2, "data")
+_KEY_PAIRS = {
+    "ca.key": "ca.crt",
+    "front-proxy-ca.key": "front-proxy-ca.crt",
+    "etcd/ca.key": "etcd/ca.crt",
+    "sa.key": "sa.pub",
+}
+_MAX_LISTED_PATHS = 4
+
+
+class RebuildCode(StrEnum):
+    """The codes of `RebuildProblem`. They are stable, and are listed in docs/concepts/recovery-readiness.md."""
+
+    IDENTITY_MISSING = "rebuild.identity_missing"
+    FILE_MISSING = "rebuild.file_missing"
+    FILES_UNREADABLE = "rebuild.files_unreadable"
+    CA_MISMATCH = "rebuild.ca_mismatch"
+    KEY_MISMATCH = "rebuild.key_mismatch"
+    SECRETS_UNREADABLE = "rebuild.secrets_unreadable"
+    # The remaining codes always leave the answer unknown.
+    CA_NOT_COMPARED = "rebuild.ca_not_compared"
+    EXTERNAL_CA = "rebuild.external_ca"
+    KMS = "rebuild.kms"
+    MANIFESTS_MISSING = "rebuild.manifests_missing"
+    NOT_KUBEADM = "rebuild.not_kubeadm"
+    NOT_CHECKED = "rebuild.not_checked"
+
+
+def check_completeness(files: RebuildFiles) -> Iterator[RebuildProblem]:
+    external = tuple(path for path in files.missing_identity if path in files.external_keys)
+    missing = tuple(path for path in files.missing_identity if path not in external)
+    if missing:
+        subject = _describe_missing(missing) if files.identity else "the CA keys and the service account key are"
+        yield RebuildProblem(
+            code=RebuildCode.IDENTITY_MISSING,
+            summary=f"{subject} not stored with the snapshot, so a rebuilt cluster would reject existing credentials, "
+            "such as tokens, kubeconfigs and the certificates of workers",
+            paths=missing,
+        )
+    if external:
+        yield RebuildProblem(
+            code=RebuildCode.EXTERNAL_CA,
+            summary=f"the cluster uses an external CA, so {_describe_missing(external)} not stored, and new machines "
+            "need certificates from that CA",
+            paths=external,
+            is_unknown=True,
+        )
+    if files.missing_referenced:
+        yield RebuildProblem(
+            code=RebuildCode.FILE_MISSING,
+            summary=f"{_describe_missing(files.missing_referenced)} needed by a static pod, but not stored with the "
+            "snapshot",
+            paths=files.missing_referenced,
+        )
+    if files.identity and API_SERVER_MANIFEST not in files.kubeadm_manifests:
+        yield RebuildProblem(
+            code=RebuildCode.MANIFESTS_MISSING,
+            summary="the API server's manifest is not stored, so the files that it needs are unknown",
+            paths=(API_SERVER_MANIFEST,),
+            is_unknown=True,
+        )
+
+
+def _describe_missing(paths: tuple[str, ...]) -> str:
+    more = f" and {len(paths) - _MAX_LISTED_PATHS} more" if len(paths) > _MAX_LISTED_PATHS else ""
+    return f"{', '.join(paths[:_MAX_LISTED_PATHS])}{more} {singular_or_plural(len(paths), 'is', 'are')}"
+
+
+def check_key_pairs(files: RebuildFiles) -> Iterator[RebuildProblem]:
+    for private_name, public_name in _KEY_PAIRS.items():
+        private_file = files.identity_file(private_name)
+        public_file = files.identity_file(public_name)
+        if private_file is None or public_file is None:
+            continue
+        private_keys = [block.key for block in fingerprint_pem(private_file.body) if block.is_private]
+        public_keys = [block.key for block in fingerprint_pem(public_file.body)]
+        # The API server accepts every key in sa.pub, but kubeadm signs with the first certificate of a CA bundle.
+        accepted = public_keys if public_name == "sa.pub" else public_keys[:1]
+        if not private_keys or private_keys[0] not in accepted:
+            private_path = f"{files.certificates_directory}/{private_name}"
+            public_path = f"{files.certificates_directory}/{public_name}"
+            yield RebuildProblem(
+                code=RebuildCode.KEY_MISMATCH,
+                summary=f"the stored {private_path} is not the private key of {public_path}",
+                paths=(private_path, public_path),
+            )
+
+
+def check_authorities(files: RebuildFiles, config_maps: Mapping[bytes, bytes]) -> Iterator[RebuildProblem]:
+    """Compare the stored CAs with the CAs that the cluster publishes.
+
+    `config_maps` holds the decrypted values of `CLUSTER_INFO` and `EXTENSION_AUTHENTICATION`, by etcd key.
+    """
+    cluster_cas = _cluster_info_cas(_config_map_entry(config_maps, CLUSTER_INFO, "kubeconfig"))
+    proxy_cas = _config_map_entry(config_maps, EXTENSION_AUTHENTICATION, "requestheader-client-ca-file").encode()
+    comparisons = (
+        ("ca.crt", cluster_cas, "kube-public/cluster-info"),
+        ("front-proxy-ca.crt", proxy_cas, "kube-system/extension-apiserver-authentication"),
+    )
+    for name, published, config_map in comparisons:
+        file = files.identity_file(name)
+        if file is None:
+            continue
+        path = f"{files.certificates_directory}/{name}"
+        published_keys = {block.key for block in fingerprint_pem(published)}
+        stored_keys = {block.key for block in fingerprint_pem(file.body) if block.certificate}
+        if published_keys and published_keys.isdisjoint(stored_keys):
+            yield RebuildProblem(
+                code=RebuildCode.CA_MISMATCH,
+                summary=f"the stored {path} is not the CA in the snapshot's ConfigMap {config_map}",
+                paths=(path,),
+            )
+        elif not published_keys:
+            yield RebuildProblem(
+                code=RebuildCode.CA_NOT_COMPARED,
+                summary=f"cannot compare the stored {path} with the snapshot, which has no readable CA in the "
+                f"ConfigMap {config_map}",
+                paths=(path,),
+                is_unknown=True,
+            )
+
+
+def _config_map_entry(config_maps: Mapping[bytes, bytes], suffix: bytes, entry: str) -> str:
+    # If several clusters share etcd, it is unknown which one the files belong to.
+    matches = [read_object(key, value) for key, value in config_maps.items() if key.endswith(suffix)]
+    try:
+        return matches[0].body.entries(_CONFIG_MAP_DATA).get(entry, "") if len(matches) == 1 and matches[0] else ""
+    except MalformedProtobuf:
+        return ""
+
+
+def _cluster_info_cas(kubeconfig: str) -> bytes:
+    try:
+        clusters = load_yaml(kubeconfig)["clusters"]
+        return b"\n".join(b64decode(entry["cluster"]["certificate-authority-data"]) for entry in clusters)
+    except (yaml.YAMLError, LookupError, TypeError, ValueError):
+        return b""
+
+
+def check_encryption(
+    files: RebuildFiles, trial: KeyFileTrial | None, *, has_encrypted_values: bool, uses_kms: bool
+) -> Iterator[RebuildProblem]:
+    """Evaluate encryption at rest. `trial` is the result for the stored EncryptionConfiguration, if it was tested."""
+    path = files.encryption_config
+    if path is None and (has_encrypted_values or uses_kms):
+        yield RebuildProblem(
+            code=RebuildCode.SECRETS_UNREADABLE,
+            summary="the snapshot's Secrets are encrypted at rest, but the API server's EncryptionConfiguration is "
+            "not stored",
+        )
+    elif path is not None and trial is not None and not trial.decrypts_all:
+        yield RebuildProblem(
+            code=RebuildCode.SECRETS_UNREADABLE,
+            summary=f"the stored {path} decrypts {trial.opened} of {trial.tried} sampled encrypted objects "
+            f"({trial.problem})",
+            paths=(path,),
+        )
+    if uses_kms:
+        yield RebuildProblem(
+            code=RebuildCode.KMS,
+            summary="the snapshot's Secrets are encrypted with a key in a KMS, which etcd-dr cannot test",
+            is_unknown=True,
+        )

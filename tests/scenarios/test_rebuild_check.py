@@ -1,0 +1,207 @@
+"""Verification of a snapshot's companion files against its database, for a rebuild on blank machines."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+
+from builders.environment import FakeEnvironment
+from builders.kubeadm_files import (
+    API_SERVER,
+    MANIFESTS,
+    PKI,
+    api_server,
+    as_companions,
+    kubeadm_node,
+    kubeadm_objects,
+    static_pod,
+)
+from etcd_dr.adapters.kubernetes.encryption import read_keys
+from etcd_dr.domain.snapshots.companions import CompanionLimits
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import VerificationLevel
+from etcd_dr.ports.context import Cancellation
+from etcd_dr.ports.files import GatheredFiles
+from etcd_dr.workflows.companions import CompanionRequest
+from etcd_dr.workflows.snapshots.key_files import KeyFiles
+from etcd_dr.workflows.snapshots.rebuild_check import check_rebuild_files
+from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
+from etcd_dr.workflows.snapshots.verify import verify_snapshot
+from fakes.context import fake_context
+from fakes.encrypted_values import KEY, encrypt_value, encryption_config
+from fakes.etcd_database import EtcdDatabase
+from fakes.objects import snapshot_bytes_of
+
+NODE = kubeadm_node()
+OTHER = kubeadm_node(cluster="other")
+OBJECTS = kubeadm_objects()
+CLUSTER_INFO = b"/registry/configmaps/kube-public/cluster-info"
+SECRET = b"a" * 32
+ENCRYPTION = "/etc/kubernetes/enc/enc.yaml"
+ENCRYPTING_NODE = NODE | {
+    API_SERVER: api_server(f"--encryption-provider-config={ENCRYPTION}", mounts={"/etc/kubernetes/enc": "Directory"}),
+    ENCRYPTION: encryption_config(("aescbc", "key1", SECRET)),
+}
+ENCRYPTED_OBJECTS = OBJECTS | {KEY: encrypt_value("aescbc", SECRET)}
+
+
+def database_of(objects: Mapping[bytes, bytes]) -> EtcdDatabase:
+    database = EtcdDatabase.with_keys(10)
+    for key, value in objects.items():
+        database.put(key, value)
+    return database
+
+
+def without(files: Mapping[str, bytes], *prefixes: str) -> dict[str, bytes]:
+    return {path: body for path, body in files.items() if not path.startswith(prefixes)}
+
+
+def from_other_cluster(*names: str) -> dict[str, bytes]:
+    return NODE | {f"{PKI}/{name}": OTHER[f"{PKI}/{name}"] for name in names}
+
+
+def check(directory: Path, files: Mapping[str, bytes], objects: Mapping[bytes, bytes] = OBJECTS) -> dict[str, str]:
+    """Return `no` or `unknown` for the code of each problem."""
+    database = directory / "snapshot.db"
+    database.write_bytes(snapshot_bytes_of(database_of(objects)))
+    problems = check_rebuild_files(database, as_companions(files), read_keys=read_keys, context=fake_context())
+    return {problem.code: "unknown" if problem.is_unknown else "no" for problem in problems}
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        pytest.param(NODE, {}, id="complete"),
+        pytest.param({}, {"rebuild.identity_missing": "no"}, id="no files"),
+        pytest.param(without(NODE, f"{PKI}/ca.key"), {"rebuild.identity_missing": "no"}, id="no CA key"),
+        pytest.param(without(NODE, MANIFESTS), {"rebuild.manifests_missing": "unknown"}, id="no manifests"),
+        pytest.param(from_other_cluster("ca.crt", "ca.key"), {"rebuild.ca_mismatch": "no"}, id="other CA"),
+        pytest.param(
+            from_other_cluster("front-proxy-ca.crt", "front-proxy-ca.key"),
+            {"rebuild.ca_mismatch": "no"},
+            id="other front proxy CA",
+        ),
+        pytest.param(from_other_cluster("etcd/ca.key"), {"rebuild.key_mismatch": "no"}, id="other CA key"),
+        pytest.param(from_other_cluster("sa.pub"), {"rebuild.key_mismatch": "no"}, id="other sa.pub"),
+        pytest.param(NODE | {f"{PKI}/sa.key": NODE[f"{PKI}/sa.pub"]}, {"rebuild.key_mismatch": "no"}, id="public key"),
+        pytest.param(NODE | {f"{PKI}/ca.key": b""}, {"rebuild.key_mismatch": "no"}, id="empty key"),
+        pytest.param(NODE | {f"{PKI}/sa.pub": OTHER[f"{PKI}/sa.pub"] + NODE[f"{PKI}/sa.pub"]}, {}, id="key rotation"),
+        pytest.param(
+            without(NODE, f"{PKI}/ca.key")
+            | {f"{MANIFESTS}/kube-controller-manager.yaml": static_pod("manager", ["--cluster-signing-key-file="])},
+            {"rebuild.external_ca": "unknown"},
+            id="external CA",
+        ),
+    ],
+)
+def test_identity(tmp_path: Path, files: dict[str, bytes], expected: dict[str, str]) -> None:
+    assert check(tmp_path, files) == expected
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        pytest.param(ENCRYPTING_NODE, {}, id="right key"),
+        pytest.param(without(ENCRYPTING_NODE, ENCRYPTION), {"rebuild.file_missing": "no"}, id="not stored"),
+        pytest.param(NODE, {"rebuild.secrets_unreadable": "no"}, id="not used by the API server"),
+        pytest.param(
+            ENCRYPTING_NODE | {ENCRYPTION: encryption_config(("aescbc", "key1", b"b" * 32))},
+            {"rebuild.secrets_unreadable": "no"},
+            id="wrong key",
+        ),
+        pytest.param(ENCRYPTING_NODE | {ENCRYPTION: b"[oops"}, {"rebuild.secrets_unreadable": "no"}, id="invalid"),
+    ],
+)
+def test_encrypted_secrets(tmp_path: Path, files: dict[str, bytes], expected: dict[str, str]) -> None:
+    assert check(tmp_path, files, ENCRYPTED_OBJECTS) == expected
+
+
+def test_secrets_that_a_kms_encrypted_leave_the_answer_unknown(tmp_path: Path) -> None:
+    objects = OBJECTS | {KEY: b"k8s:enc:kms:v2:vault:data"}
+
+    assert check(tmp_path, ENCRYPTING_NODE, objects) == {"rebuild.kms": "unknown"}
+
+
+def test_an_encrypted_cluster_info_is_decrypted_for_the_comparison(tmp_path: Path) -> None:
+    foreign = kubeadm_objects(cluster="other")[CLUSTER_INFO]
+    objects = OBJECTS | {CLUSTER_INFO: encrypt_value("aescbc", SECRET, value=foreign)}
+
+    assert check(tmp_path, ENCRYPTING_NODE, objects) == {"rebuild.ca_mismatch": "no"}
+
+
+def test_an_unreadable_cluster_info_leaves_the_answer_unknown(tmp_path: Path) -> None:
+    assert check(tmp_path, NODE, OBJECTS | {CLUSTER_INFO: b"damaged"}) == {"rebuild.ca_not_compared": "unknown"}
+
+
+@dataclass(frozen=True)
+class FixedFiles:
+    files: Mapping[str, bytes]
+
+    def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
+        return GatheredFiles(tuple(as_companions(self.files)))
+
+
+def take(env: FakeEnvironment, files: Mapping[str, bytes], objects: Mapping[bytes, bytes] = OBJECTS) -> Snapshot:
+    env.set_database(database_of(objects))
+    companions = CompanionRequest([FixedFiles(files)]) if files else None
+    dependencies = replace(env.ports, companions=companions, key_files=KeyFiles(read_keys))
+    return take_snapshot(TakeSnapshotRequest(reason="on-demand", taken_by="test"), dependencies=dependencies).snapshot
+
+
+def verify(env: FakeEnvironment) -> None:
+    env.clock.advance(60)
+    dependencies = replace(env.ports, key_files=KeyFiles(read_keys))
+    verify_snapshot(env.catalog.snapshots[-1], up_to=VerificationLevel.INTACT, dependencies=dependencies)
+
+
+def recorded_codes(env: FakeEnvironment) -> list[str] | None:
+    problems = env.catalog.snapshots[-1].expects.rebuild
+    return None if problems is None else [problem.code for problem in problems]
+
+
+@pytest.mark.parametrize(
+    ("files", "removed_key", "expected"),
+    [
+        pytest.param(NODE, b"", [], id="kubeadm"),
+        pytest.param({}, b"", ["rebuild.identity_missing"], id="kubeadm without files"),
+        pytest.param({}, b"kubeadm-config", ["rebuild.not_kubeadm"], id="other distribution"),
+        pytest.param({}, b"kube-apiserver-cp1", ["rebuild.not_kubeadm"], id="hosted control plane"),
+        pytest.param({}, b"namespaces/kube-system", None, id="not Kubernetes"),
+    ],
+)
+def test_the_result_is_recorded_when_a_snapshot_is_taken(
+    tmp_path: Path, files: dict[str, bytes], removed_key: bytes, expected: list[str] | None
+) -> None:
+    env = FakeEnvironment(tmp_path)
+    objects = {key: value for key, value in OBJECTS.items() if not (removed_key and key.endswith(removed_key))}
+
+    take(env, files, objects)
+
+    assert recorded_codes(env) == expected
+
+
+def test_a_key_that_only_other_resources_need_is_tested_too(tmp_path: Path) -> None:
+    env = FakeEnvironment(tmp_path)
+    config_map = {b"/registry/configmaps/shop/a": encrypt_value("aescbc", b"c" * 32, name="removed")}
+
+    take(env, ENCRYPTING_NODE, ENCRYPTED_OBJECTS | config_map)
+
+    assert recorded_codes(env) == ["rebuild.secrets_unreadable"]
+
+
+def test_a_verification_records_that_the_stored_files_were_damaged_and_later_repaired(tmp_path: Path) -> None:
+    env = FakeEnvironment(tmp_path)
+    key = env.layout.companions(take(env, NODE).id)
+    intact = env.store.body(key)
+
+    env.store.add_object(key, bytes(len(intact)))
+    verify(env)
+    when_damaged = recorded_codes(env)
+    env.store.add_object(key, intact)
+    verify(env)
+
+    assert when_damaged == ["rebuild.files_unreadable"]
+    assert recorded_codes(env) == []
