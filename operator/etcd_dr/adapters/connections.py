@@ -110,6 +110,16 @@ class InMemoryFile(PosixPath):
     body: bytes
 
 
+class DeferredFile(InMemoryFile):
+    """An in-memory file that does not exist yet. `load` returns its content, or raises ConfigError."""
+
+    load: Callable[[], bytes]
+
+    @property
+    def body(self) -> bytes:  # type: ignore[override]  # The content cannot be assigned.
+        return self.load()
+
+
 class TunneledEtcd(EtcdSection):
     """Connection settings for a cluster in which some members are reachable only through a tunnel.
 

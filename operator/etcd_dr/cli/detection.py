@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from typing import Protocol
 
 from etcd_dr.adapters.platforms.this_host import is_own_address
-from etcd_dr.config.connections import EtcdSection
+from etcd_dr.config.connections import EtcdSection, NodeSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, NodeSetup
+from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, NodeSetup, with_new_machines
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.text import escape_unprintable, format_count, mask_host
 from etcd_dr.errors import ConfigError, EtcdDrError, NodeError, NodeUnreachable, NothingPossible
@@ -21,6 +22,7 @@ from etcd_dr.workflows.nodes.discover import (
     NodeDiscoveryResult,
     discover_for_recovery,
     discover_from_this_host,
+    inspect_new_machines,
     inspect_specified_nodes,
 )
 
@@ -53,7 +55,7 @@ def detect_cluster(invocation: DetectionInvocation, target: Target) -> Target | 
     """
     detector = _create_detector(invocation, target, invocation.context(with_events=False))
     if target.ssh_nodes:
-        discovery = inspect_specified_nodes(detector, _specified_nodes(target))
+        discovery = inspect_specified_nodes(detector, _specified_nodes(target.ssh_nodes))
         _raise_if_unusable(discovery.nodes)
     else:
         discovery = discover_from_this_host(detector, endpoints=_configured_endpoints(target))
@@ -85,12 +87,18 @@ def detect_for_recovery(
             _raise_if_this_host_is_uncertain(detector)
         confirm(nodes, from_store)
 
+    new_machines = inspect_new_machines(detector, _specified_nodes(target.new_nodes))
     if target.ssh_nodes:
-        discovery = inspect_specified_nodes(detector, _specified_nodes(target))
+        discovery = inspect_specified_nodes(detector, _specified_nodes(target.ssh_nodes))
     else:
         discovery = discover_for_recovery(
-            detector, endpoints=_configured_endpoints(target), stored=stored, confirm=confirm_other_nodes
+            detector,
+            endpoints=_configured_endpoints(target),
+            stored=stored,
+            confirm=confirm_other_nodes,
+            new_machines=new_machines,
         )
+    discovery = replace(discovery, nodes=with_new_machines(discovery.nodes, new_machines))
     if not discovery.nodes:
         _raise_if_this_host_is_uncertain(detector)
     _raise_if_unusable(discovery.nodes)
@@ -162,8 +170,8 @@ def _create_detector(
     return detector
 
 
-def _specified_nodes(target: Target) -> list[DiscoveredNode]:
-    return [DiscoveredNode(node.name, node.address or node.name) for node in target.ssh_nodes]
+def _specified_nodes(nodes: Sequence[NodeSection]) -> list[DiscoveredNode]:
+    return [DiscoveredNode(node.name, node.address or node.name) for node in nodes]
 
 
 def _configured_endpoints(target: Target) -> Sequence[str]:
@@ -190,7 +198,9 @@ def _report_discovery(invocation: DetectionInvocation, discovery: NodeDiscoveryR
 
     If this host is one of the nodes, its etcd setup is added to the target.
     """
-    setup = next(node.setup for node in discovery.nodes if node.setup is not None)
+    setup = next((node.setup for node in discovery.nodes if node.setup is not None and not node.setup.is_planned), None)
+    if setup is None:
+        return target
     names = ", ".join(f"{node.name} (this host)" if node.is_local else node.name for node in discovery.nodes)
     line = f"detected etcd as {setup.description} on {format_count(len(discovery.nodes), 'node')}: {names}"
     invocation.note(escape_unprintable(f"{line}{_certificate_text(target.etcd)}"))

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.members.observation import KubernetesStatus
 from etcd_dr.domain.nodes.api_servers import ApiServerPod
+from etcd_dr.domain.nodes.node_objects import NodeMarks, NodeObject
 from etcd_dr.domain.objects.resources import ApiResource, ApiResources
 from etcd_dr.domain.stale_state import BlockingWebhook
 
@@ -55,6 +56,29 @@ class PodTrial:
     rejection: str = ""
 
 
+class ClusterObjects(Protocol):
+    """The objects that change when control-plane machines are replaced. ConfigMaps are named `NAMESPACE/NAME`."""
+
+    def config_map(self, name: str, *, deadline: float) -> Mapping[str, str]:
+        """Return the data of a ConfigMap, which is empty if the ConfigMap does not exist."""
+
+    def update_config_map(self, name: str, data: Mapping[str, str], *, deadline: float) -> None:
+        """Set these keys of a ConfigMap, and keep its other keys."""
+
+    def nodes(self, *, deadline: float) -> tuple[NodeObject, ...]: ...
+
+    def delete_node(self, name: str, *, uid: str | None = None, deadline: float) -> None:
+        """Delete a Node, and delete its pods without waiting for the kubelet.
+
+        If `uid` is given and another Node now has the name, nothing is deleted.
+        """
+
+    def mark_node(self, name: str, marks: NodeMarks, *, deadline: float) -> None:
+        """Add labels and taints to a Node. Raises ResourceMissing, or ResourceConflict on a concurrent update."""
+
+    def restart_kube_proxy(self, *, deadline: float) -> None: ...
+
+
 class ApiServer(Protocol):
     """Administrator access to one kube-apiserver, for checking the control plane after a recovery.
 
@@ -63,6 +87,9 @@ class ApiServer(Protocol):
       `certificate` (the server's certificate was rejected).
     - Revisions are etcd revisions, taken from resourceVersion. Restored objects have lower revisions than later writes.
     """
+
+    @property
+    def objects(self) -> ClusterObjects: ...
 
     def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]: ...
 

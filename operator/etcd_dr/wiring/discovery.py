@@ -100,6 +100,8 @@ class ClusterDetector:
                 self._start_session(node),
                 cluster_urls=lambda: self._configured_endpoints or (self._stored_urls or tuple)(),
                 is_for_recovery=self._stored_urls is not None,
+                host="" if node.is_local else node.address.rpartition("@")[2],
+                is_new=node.is_new,
             )
         except NodeError as error:
             return replace(node, error=error)
@@ -139,7 +141,8 @@ class ClusterDetector:
         target = self._etcd_target(discovery)
         if target.etcd is not None and self._configured_endpoints and not adds_endpoints:
             target = target.replace(etcd=target.etcd.model_copy(update={"endpoints": self._configured_endpoints}))
-        return target.replace(control_plane=self._control_plane(discovery.nodes))
+        new_nodes = tuple(_section_of(node) for node in discovery.nodes if node.is_new)
+        return target.replace(control_plane=self._control_plane(discovery.nodes), new_nodes=new_nodes)
 
     def unreachable_endpoints(self, nodes: Sequence[DiscoveredNode]) -> list[str]:
         unreachable = []
@@ -235,6 +238,8 @@ class ClusterDetector:
 
     def _control_plane(self, nodes: Sequence[DiscoveredNode]) -> ControlPlaneSection:
         setups = {node.name: node.setup for node in nodes if node.setup is not None}
+        # A blank machine that has kubeadm does not make this a kubeadm cluster.
+        setups = {name: setup for name, setup in setups.items() if not setup.is_planned} or setups
         # Unit names can differ, as with the instances of a template.
         if len({"" if setup.platform == "systemd" else setup.location for setup in setups.values()}) > 1:
             differences = "; ".join(f"{name} runs etcd as {setup.description}" for name, setup in setups.items())

@@ -14,8 +14,10 @@ from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
+from etcd_dr.domain.nodes.kubeadm import parse_api_endpoint
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.selection import selector_from_options
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -27,6 +29,7 @@ from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import EtcdPrograms
 from etcd_dr.wiring.members import connect_etcd
+from etcd_dr.wiring.new_members import with_new_members
 from etcd_dr.wiring.recovery import assess_ports, find_differences, journal_sources, recovery_journal, recovery_ports
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_encoder, make_scan_request
 from etcd_dr.workflows.archive import Archive
@@ -84,6 +87,9 @@ class ConfiguredSessionDependencies:
             trust_unsigned=trust_unsigned,
             unselected_stores=session.unselected_stores,
         )
+
+    def with_new_members(self, session: RecoverySession, plan: Plan) -> Target:
+        return with_new_members(session.target, plan, session.control_plane)
 
     def is_statefulset_held(self, section: PodsSection) -> bool:
         from etcd_dr.adapters.kubernetes.statefulset import open_statefulset  # loads the kubernetes library
@@ -157,5 +163,8 @@ def parse_plan_choice(flags: RecoveryPlanOptions) -> RecoveryChoice:
         put_back=tuple(flags.put_back),
         trust_unsigned=tuple(flags.trust_unsigned),
         volumes=tuple(dict.fromkeys(flags.volume)),
+        control_plane_endpoint=""
+        if flags.control_plane_endpoint is None
+        else parse_api_endpoint(flags.control_plane_endpoint),
     )
     return RecoveryChoice(parse_statements(flags.lost, flags.intact), options, flags.format_args())

@@ -273,15 +273,23 @@ class KubernetesApi:
             "PATCH", path, query=query, body=body, content_type=content_type, seconds=_DEFAULT_TIMEOUT_SECONDS
         )
 
-    def delete(self, path: str, *, uid: str | None = None, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS) -> None:
+    def delete(
+        self,
+        path: str,
+        *,
+        uid: str | None = None,
+        grace_seconds: int | None = None,
+        seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS,
+    ) -> None:
         """Delete an object.
 
         Raises ResourceMissing if the object does not exist, and ResourceConflict if `uid` is given and does not match
         the object's UID.
         """
-        self._request_json(
-            "DELETE", path, body=None if uid is None else {"preconditions": {"uid": uid}}, seconds=seconds
-        )
+        options: dict[str, Any] = {} if uid is None else {"preconditions": {"uid": uid}}
+        if grace_seconds is not None:
+            options["gracePeriodSeconds"] = grace_seconds
+        self._request_json("DELETE", path, body=options or None, seconds=seconds)
 
     @contextmanager
     def watch(self, path: str, *, since: str, seconds: int) -> Iterator[ResourceWatch]:

@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
+from etcd_dr.adapters.kubernetes.cluster_objects import KubeClusterObjects
 from etcd_dr.adapters.kubernetes.fields import parse_time
 from etcd_dr.adapters.kubernetes.login import open_server
 from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
@@ -40,6 +41,7 @@ class KubeApiServer:
     def __init__(self, api: KubernetesApi, *, host: str = "") -> None:
         self._api = api
         self._host = host
+        self.objects = KubeClusterObjects(api)
 
     def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]:
         is_ready, output = self._api.check_health("/readyz", seconds=deadline)

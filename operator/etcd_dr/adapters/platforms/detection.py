@@ -12,6 +12,7 @@ from pathlib import PurePosixPath
 
 from etcd_dr.adapters.etcd_settings import READ_CONFIG, EtcdSettings
 from etcd_dr.adapters.platforms import static_pod_scripts
+from etcd_dr.adapters.platforms.blank_machine import inspect_unconfigured
 from etcd_dr.adapters.platforms.inspection import CLIENT_FLAGS, NodeProbe, ScriptSections
 from etcd_dr.adapters.platforms.manifest import ManifestUnreadable, describe_pod, host_path, read_manifest
 from etcd_dr.adapters.platforms.shell import NodeSession
@@ -42,13 +43,21 @@ fi
 
 
 def detect_setup(
-    session: NodeSession, *, cluster_urls: Callable[[], Collection[str]] = tuple, is_for_recovery: bool = False
+    session: NodeSession,
+    *,
+    cluster_urls: Callable[[], Collection[str]] = tuple,
+    is_for_recovery: bool = False,
+    host: str = "",
+    is_new: bool = False,
 ) -> NodeSetup | DistributionServer:
     """Detect how etcd runs on a node.
 
     Returns a `DistributionServer` if etcd is embedded in k3s, RKE2 or k0s, and a `NodeSetup` for other installations.
     If several units can run etcd, `cluster_urls` selects one (see `choose_unit`). Raises NodeError if etcd is not found
     or if its setup is uncertain.
+
+    For a recovery, a blank kubeadm machine that was reached at `host` has a planned setup. So does any other machine
+    without etcd if `is_new` is set, because an interrupted recovery may have started to set it up.
     """
     probe = NodeProbe(session, is_for_doctor=False)
     sections = probe.query(_SHOW_UNITS, PROPERTIES, _API_SERVER_UNIT)
@@ -73,6 +82,10 @@ def detect_setup(
         files = _client_files(api_server, {}, launch.settings, to_host_path=partial(_host_path_or_empty, manifest))
         return NodeSetup("static-pod", directory, launch, tuple(files), api_server.get(_ENCRYPTION_FLAG, ""))
     startups = find_etcd_units(probe)
+    if not startups and is_for_recovery and host:
+        machine = inspect_unconfigured(probe, node=session.node, host=host, manifests_dir=directory)
+        if is_new or not machine.obstacle:
+            return NodeSetup("static-pod", directory, machine.launch, is_planned=True)
     if not startups:
         raise session.fault(
             f"etcd was not found: {directory}/{_DEFAULTS.manifest} does not exist, and no systemd unit runs etcd",

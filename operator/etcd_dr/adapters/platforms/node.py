@@ -359,7 +359,11 @@ class NodeGroup:
 
 
 def open_over_ssh(
-    section: ControlPlaneSection, cancellation: Cancellation, *, create_service: Callable[..., EtcdService]
+    section: ControlPlaneSection,
+    cancellation: Cancellation,
+    *,
+    create_service: Callable[..., EtcdService],
+    node_type: type[ShellNode] = ShellNode,
 ) -> NodeGroup:
     """Return the configured nodes without connecting to them.
 
@@ -369,5 +373,5 @@ def open_over_ssh(
     for node in section.nodes:
         address = node.address or node.name
         shell = open_shell(node, section.ssh, cancellation)
-        nodes.append(ShellNode(shell, partial(create_service, address=address.rpartition("@")[2])))
+        nodes.append(node_type(shell, partial(create_service, address=address.rpartition("@")[2])))
     return NodeGroup(section.platform, nodes)

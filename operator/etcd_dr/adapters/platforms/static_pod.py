@@ -29,7 +29,10 @@ from typing import Any, NamedTuple
 
 from etcd_dr.adapters.etcd_settings import READ_CONFIG
 from etcd_dr.adapters.platforms import scripts, static_pod_scripts
+from etcd_dr.adapters.platforms.blank_machine import inspect_unconfigured
+from etcd_dr.adapters.platforms.data_directory import DataDirectory
 from etcd_dr.adapters.platforms.inspection import CLIENT_FLAGS, NodeProbe, ScriptSections, parse_unit_state
+from etcd_dr.adapters.platforms.kubeadm import ShellKubeadmNode
 from etcd_dr.adapters.platforms.launch.process import find_unexpected_file
 from etcd_dr.adapters.platforms.manifest import (
     EtcdManifest,
@@ -77,6 +80,7 @@ def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Node
         section,
         cancellation,
         create_service=lambda session, address: StaticPodService(session, section.static_pod, address=address),
+        node_type=ShellKubeadmNode,
     )
 
 
@@ -145,6 +149,10 @@ class StaticPodService(EtcdService):
             report = replace(
                 report, unknown_reason=f"the pod manifest {self._file} is missing from {self._manifests_dir}{moved}"
             )
+            if not moved:
+                report = self._inspect_unconfigured(report, probe)
+            if report.is_blank:
+                return report
         if manifest is not None:
             report = replace(report, etcd=manifest.launch, etcd_version=manifest.version)
 
@@ -180,6 +188,15 @@ class StaticPodService(EtcdService):
                 report, probe.query(static_pod_scripts.INSPECT_RUNTIME, container, str(LOG_LINES), KUBELET)
             )
         return replace(report, log_tail=probe.log(static_pod_scripts.ETCD_LOG, container))
+
+    def _inspect_unconfigured(self, report: NodeReport, probe: NodeProbe) -> NodeReport:
+        machine = inspect_unconfigured(probe, node=report.name, host=self._address, manifests_dir=self._manifests_dir)
+        if machine.obstacle:
+            return replace(report, not_blank_reason=machine.obstacle)
+        inspected = DataDirectory.from_launch(machine.launch, self.session).inspect(report, is_running=False)
+        if inspected.data is None:
+            return replace(report, not_blank_reason=str(inspected.missing_disk))
+        return replace(inspected, etcd=machine.launch, unknown_reason="", is_running=False, is_blank=True)
 
     def is_running(self) -> bool | None:
         try:

@@ -53,7 +53,7 @@ def find_nodes(
         raise combine_errors(blocking)
     # Without these flags, a follow-up command would prompt again or fail to find the nodes.
     if not target.ssh_nodes and (discovery.was_confirmed or target.local_setup is None):
-        invocation.add_to_hints([node.flag_value for node in discovery.nodes])
+        invocation.add_to_hints([node.flag_value for node in discovery.nodes if not node.is_new])
     return target
 
 

@@ -223,7 +223,8 @@ def members_page(assessment: Assessment, *, verbose: bool = True) -> Page:
 def _member_problems(members: Iterable[MemberAssessment]) -> Iterator[str]:
     problems: dict[str, list[tuple[str, str]]] = {}
     for member in members:
-        if member.evidence and (member.cause or not member.verdict.is_reachable):
+        is_blank = member.is_new_machine and member.verdict is MemberVerdict.WIPED
+        if member.evidence and not is_blank and (member.cause or not member.verdict.is_reachable):
             problem = member.evidence[-1].removeprefix(f"{member.node}: ")
             host = urlsplit(member.endpoint).hostname or ""
             problems.setdefault(mask_host(problem, host), []).append((member.name or member.node, problem))
@@ -254,6 +255,8 @@ def _member_table(members: Iterable[MemberAssessment], *, is_missing_data: bool)
 
 
 def _format_verdict(member: MemberAssessment) -> str:
+    if member.is_new_machine and member.verdict is MemberVerdict.WIPED:
+        return "blank machine"
     role = "" if member.is_voter or member.verdict is MemberVerdict.LEARNER else ", learner"
     if member.id is None and not member.is_voter:
         role = ", not a member"  # The node is configured, but it is not in the member list.

@@ -30,7 +30,11 @@ from etcd_dr.cli.recovery.wizard import (
     run_wizard,
 )
 from etcd_dr.commands import RecoveryPlanOptions, RestoreCommand
-from etcd_dr.domain.recovery.alternatives import is_serving_without_data_loss, less_destructive_methods
+from etcd_dr.domain.recovery.alternatives import (
+    is_serving_without_data_loss,
+    less_destructive_methods,
+    method_for_new_machines,
+)
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.plan import Plan
@@ -99,7 +103,9 @@ def _plan_restore_interactively(
     if (with_statements := prompt_for_member_states(overview, prompter, choice)) != choice:
         choice = with_statements
         overview = _assess(session, screen, choice)
-    method = _choose_method(overview, prompter)
+    method = method_for_new_machines(overview.assessment, overview.candidates, choice.options)
+    if method is None:
+        method = _choose_method(overview, prompter)
     if method.way is RecoveryMethod.RESTORE:
         _raise_if_restore_is_blocked(session, overview, choice, command=command)
     else:
@@ -122,6 +128,12 @@ def _plan_without_prompts(
     Any choice that would normally require a prompt must be specified with a command-line flag.
     """
     overview = _assess(session, screen, choice)
+    method = method_for_new_machines(overview.assessment, overview.candidates, choice.options)
+    if method is not None and method.way is not RecoveryMethod.RESTORE:
+        plan = session.plan(overview, replace(choice.options, method=method.way), method)
+        _show_plan(screen, overview, plan, verbose=verbose)
+        return plan
+
     alternatives = _alternatives(overview)
     if alternatives and not choice.options.roll_back:
         _show_methods(screen, alternatives)

@@ -95,6 +95,8 @@ def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: HintComp
             members = "1 member" if verification.get("members") == 1 else f"{verification.get('members')} members"
             text = f"{verification['hash']} on {members} at revision {verification.get('revision')}"
             yield "HashKV", f"{text}{', as expected' if verification.get('is_as_predicted') else ''}"
+        if joined := verification.get("joined_members"):
+            yield "members", f"{joined}, with matching hashes"
         if verification.get("written_at_revision") is not None:
             yield "write and read test", f"passed at revision {verification['written_at_revision']}"
         yield from (("Kubernetes", hint_cell(text)) for text in _describe_kubernetes_check(report.kubernetes))

@@ -237,7 +237,7 @@ def execute_plan(
     invocation.add_selection_warnings(map(invocation.hints.complete, plan.chosen.selection_warnings))
     outcome = run_plan(
         plan,
-        session.with_recipients_for(plan).ports(confirm_manual_step=confirm_manual_step),
+        session.for_plan(plan).ports(confirm_manual_step=confirm_manual_step),
         by=whoami(),
         read_facts=lambda: session.current_facts(plan),
         on_entry=_progress_callback(invocation, RecoveryProgressPrinter(Screen(invocation.stderr), plan)),
@@ -301,7 +301,7 @@ def resume(invocation: Invocation, options: RecoverResumeCommand) -> int:
             )
         recovery_plan = require_plan(recovery_id, ports.journal)
         session.require_nodes(recovery_plan)
-        with_recipients = session.with_recipients_for(recovery_plan)
+        with_recipients = session.for_plan(recovery_plan)
         ports = with_recipients.ports(
             trust_unsigned=options.trust_unsigned or (), confirm_manual_step=confirm_manual_step
         )

@@ -53,7 +53,8 @@ class NodeSetup:
     """A description of how etcd is set up on one node.
 
     `location` is the static pod directory or the name of the systemd unit. `client_files` lists the TLS files that a
-    client could use, in order of preference.
+    client could use, in order of preference. `is_planned` is true if the node has no etcd yet, and kubeadm would set
+    it up in this way.
     """
 
     platform: Literal["static-pod", "systemd"]
@@ -61,6 +62,7 @@ class NodeSetup:
     launch: LaunchConfig
     client_files: tuple[NodeClientFiles, ...] = ()
     encryption_config: str = ""
+    is_planned: bool = False
 
     @property
     def description(self) -> str:
@@ -71,7 +73,8 @@ class NodeSetup:
 class DiscoveredNode:
     """A node and its inspection result.
 
-    Inspection sets either `setup`, `server` (for k3s, RKE2 or k0s) or `error`.
+    Inspection sets either `setup`, `server` (for k3s, RKE2 or k0s) or `error`. `is_new` is true if the user specified
+    the node with `--new-node`.
     """
 
     name: str
@@ -81,6 +84,7 @@ class DiscoveredNode:
     setup: NodeSetup | None = None
     server: DistributionServer | None = None
     error: NodeError | None = field(default=None, compare=False)
+    is_new: bool = False
 
     @property
     def is_inspected(self) -> bool:
@@ -94,6 +98,10 @@ class DiscoveredNode:
     def flag_value(self) -> str:
         """The value of --ssh-node that selects this node."""
         return f"{self.name}={self.address}"
+
+    def is_any_of(self, others: Iterable[DiscoveredNode]) -> bool:
+        """Return whether this node has the address of one of the other nodes."""
+        return any(not {self.address, *self.hosts}.isdisjoint({other.address, *other.hosts}) for other in others)
 
     def runs_member(self, member: MemberListEntry) -> bool:
         if hosts := hosts_of(member):
@@ -164,6 +172,23 @@ def with_unique_names(nodes: Iterable[DiscoveredNode]) -> tuple[DiscoveredNode, 
     counts = Counter(node.name for node in named)
     unique = (node if counts[node.name] == 1 else replace(node, name=node_name(node.address)) for node in named)
     return tuple(sorted(unique, key=lambda node: node.name))
+
+
+def with_new_machines(
+    nodes: Iterable[DiscoveredNode], new_machines: Sequence[DiscoveredNode]
+) -> tuple[DiscoveredNode, ...]:
+    """Combine the old nodes with the new machines, which take over the old addresses and names that they use.
+
+    An old node whose name is taken is kept under its address, because its machine may still be running.
+    """
+    new_machines = with_unique_names(new_machines)
+    taken = {machine.name for machine in new_machines}
+    old_nodes = [
+        replace(node, name=node_name(node.address)) if node.name in taken else node
+        for node in nodes
+        if not node.is_any_of(new_machines)
+    ]
+    return (*old_nodes, *new_machines)
 
 
 def _default_name(node: DiscoveredNode) -> str:

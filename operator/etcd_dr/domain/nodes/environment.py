@@ -46,6 +46,7 @@ _CA_CONSEQUENCES = {
 _DEFAULT_CA_CONSEQUENCE = (
     "TLS authentication with the API server fails for kubelets, kubeconfigs and pods that use the old CA"
 )
+GONE_NODES = "kubernetes.gone_nodes"
 
 
 class EnvironmentDifference(StoredRecord):
@@ -369,7 +370,7 @@ def compare_stale_resources(
     if missing := find_missing_nodes(resources, machines):
         names = [node.name for node in missing]
         yield EnvironmentDifference(
-            code="kubernetes.gone_nodes",
+            code=GONE_NODES,
             summary="the snapshot lists control-plane nodes that are no longer part of the cluster: "
             f"{', '.join(names)}",
             after=hint("If these machines are permanently gone, delete their Node objects:", delete_nodes_hint(names)),

@@ -186,3 +186,14 @@ def _is_ca(certificate: Certificate) -> bool:
         return certificate.extensions.get_extension_for_class(BasicConstraints).value.ca
     except (ExtensionNotFound, ValueError):
         return False
+
+
+def certificate_hosts(body: bytes) -> tuple[str, ...]:
+    """Return the DNS names and IP addresses of the first certificate in a PEM file, or nothing if it is invalid."""
+    from cryptography import x509  # noqa: PLC0415 - cryptography is slow to import
+
+    try:
+        names = x509.load_pem_x509_certificate(body).extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    except (ValueError, x509.ExtensionNotFound):
+        return ()
+    return tuple(str(name.value) for name in names.value if isinstance(name, x509.DNSName | x509.IPAddress))

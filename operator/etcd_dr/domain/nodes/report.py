@@ -194,6 +194,8 @@ class NodeReport:
 
     If so, `etcd` holds the settings that kubeadm would give the member.
     """
+    not_blank_reason: str = ""
+    """The reason why a machine without an etcd manifest is not blank."""
 
     # Platform-specific details
     talos: TalosReport | None = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
 
 
 def less_destructive_methods(
@@ -30,6 +30,15 @@ def less_destructive_methods(
         if candidate.is_possible and candidate.way not in (RecoveryMethod.NOTHING, RecoveryMethod.RESTORE)
     ]
     return list(filter(may_keep_more, methods))
+
+
+def method_for_new_machines(
+    assessment: Assessment, candidates: Sequence[Candidate], options: PlanOptions
+) -> Candidate | None:
+    """Return the recommended method if the user asks to replace machines, and not for a particular restore point."""
+    if not assessment.new_machines or options.selector is not None or options.roll_back:
+        return None
+    return next((candidate for candidate in candidates if candidate.is_recommended), None)
 
 
 def is_serving_without_data_loss(assessment: Assessment) -> bool:

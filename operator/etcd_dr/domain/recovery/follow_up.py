@@ -8,7 +8,8 @@ and must be restarted. Otherwise, API servers serve stale objects from their wat
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
+from types import MappingProxyType
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
@@ -104,6 +105,9 @@ _HELM_RELEASE_HINT = hint(
     "settings may delete snapshots. To see the restored release, run:",
     ShellCommand("helm list --all-namespaces"),
 )
+_CONFIGURED_ADDRESSES_HINT = (
+    "If the etcd-dr configuration or another etcd client lists the addresses of the members, update that list."
+)
 _OTHER_CLIENT_TASKS = (
     (
         "Restart all clients that watch this etcd cluster. Their existing watches fail with 'required revision has "
@@ -120,15 +124,18 @@ def follow_up_tasks(
     is_store_available: bool,
     emptied_nodes: Collection[str] = (),
     is_restore: bool = False,
+    new_machines: Mapping[str, str] = MappingProxyType({}),
 ) -> tuple[str, ...]:
     """Return the tasks that the user must perform after the recovery.
 
-    `new_cluster` is None if the recovery keeps the existing cluster.
+    `new_cluster` is None if the recovery keeps the existing cluster. `new_machines` is `Plan.new_machines`.
     """
     cluster = assessment.cluster
     is_talos = assessment.is_talos
     leaves_data = any(m.node in emptied_nodes and not m.is_empty for m in assessment.members)
-    tasks = _new_cluster_tasks(assessment, new_cluster) if new_cluster is not None else []
+    tasks = _new_cluster_tasks(assessment, new_cluster, new_machines) if new_cluster is not None else []
+    if new_machines and not is_talos:
+        tasks.append(_CONFIGURED_ADDRESSES_HINT)
     if new_cluster is not None and not is_talos and not is_store_available:
         tasks.append(
             hint(
@@ -168,7 +175,9 @@ def _stores_kubernetes(assessment: Assessment) -> bool:
     return any(node is not None and API_SERVER in node.writers for node in nodes)
 
 
-def _new_cluster_tasks(assessment: Assessment, new_cluster: NewClusterSpec) -> list[str]:
+def _new_cluster_tasks(
+    assessment: Assessment, new_cluster: NewClusterSpec, new_machines: Mapping[str, str]
+) -> list[str]:
     is_talos = assessment.is_talos
     has_writers = (
         any(member.writers for member in new_cluster.membership.members)
@@ -176,7 +185,7 @@ def _new_cluster_tasks(assessment: Assessment, new_cluster: NewClusterSpec) -> l
     )
     if is_talos:
         tasks = list(_TALOS_TASKS)
-    elif api_server_nodes(assessment, new_cluster.membership.nodes):
+    elif api_server_nodes(assessment, new_cluster.membership.nodes) or new_cluster.membership.founder:
         tasks = list(_KUBEADM_TASKS)
     else:
         tasks = list(_KUBERNETES_TASKS if has_writers else _OTHER_CLIENT_TASKS)
@@ -186,7 +195,7 @@ def _new_cluster_tasks(assessment: Assessment, new_cluster: NewClusterSpec) -> l
             "Restart every etcd client. The revision was not bumped (--no-bump), so clients may see the same "
             "revision numbers again.",
         )
-    tasks += _excluded_member_tasks(assessment, new_cluster)
+    tasks += _excluded_member_tasks(assessment, new_cluster, new_machines)
     lost = ", ".join(m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST)
     if is_talos:
         if lost:
@@ -207,7 +216,9 @@ def _new_cluster_tasks(assessment: Assessment, new_cluster: NewClusterSpec) -> l
     return tasks
 
 
-def _excluded_member_tasks(assessment: Assessment, new_cluster: NewClusterSpec) -> Iterator[str]:
+def _excluded_member_tasks(
+    assessment: Assessment, new_cluster: NewClusterSpec, new_machines: Mapping[str, str]
+) -> Iterator[str]:
     """Yield advice about the members that are not part of the new cluster, and about replacing lost machines."""
     lost = {m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST}
     # A member without a name never started, so there is no process to keep stopped. Its address may be a typo.
@@ -232,11 +243,13 @@ def _excluded_member_tasks(assessment: Assessment, new_cluster: NewClusterSpec) 
     omitted_lost = lost & excluded.keys()
     if not omitted_lost:
         return
-    if assessment.is_talos or api_server_nodes(assessment, new_cluster.membership.nodes):
+    membership = new_cluster.membership
+    are_nodes_deleted = membership.founder is not None or bool(membership.joiners)
+    if assessment.is_talos or (api_server_nodes(assessment, membership.nodes) and not are_nodes_deleted):
         yield _delete_lost_nodes_task(assessment)
     # After a restore to new machines, the lost machines already have replacements.
     old_size = sum(member.id is not None for member in assessment.voters)
-    if omitted_lost - without_node or len(new_cluster.membership.members) < old_size:
+    if omitted_lost - without_node - set(new_machines.values()) or len(membership.all_nodes) < old_size:
         yield _replace_lost_machines_task(assessment)
 
 
@@ -260,12 +273,11 @@ def _replace_lost_machines_task(assessment: Assessment) -> str:
         return hint(task, platform.rejoin_hint())
     if assessment.is_talos:
         return hint(task, platform.add_member_hint(), update)
-    if platform.has_kubelet:
-        return hint(task, platform.rejoin_hint(), update)
     return hint(
-        task,
-        "Install and configure etcd on the new machine, but do not start it.",
-        update,
-        "Then run this command to add the member:",
-        ShellCommand("etcd-dr recover run"),
+        "To restore fault tolerance, replace each lost machine.",
+        "Install a container runtime, the kubelet and kubeadm on the new machine."
+        if platform.has_kubelet
+        else "Install and configure etcd on the new machine, but do not start it.",
+        "Then add the machine to the cluster:",
+        ShellCommand("etcd-dr recover run --new-node NAME=ADDRESS"),
     )

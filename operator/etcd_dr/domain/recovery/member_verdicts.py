@@ -341,6 +341,10 @@ class _MemberEvaluator:
             self._record_contradiction(UserDeclaration.INTACT, f"its files were deleted from {data.directory}")
         elif not self._cluster.is_wiped(self._row, data):
             self._evaluate_data(state, data, findings)
+        elif state.is_blank:
+            self._verdict = MemberVerdict.WIPED
+            self._evidence.append(f"{state.name}: the machine is blank")
+            self._record_contradiction(UserDeclaration.INTACT, "its machine is blank")
         elif self._row.is_voter and member and not member.name:
             self._verdict = MemberVerdict.NEVER_STARTED
             self._evidence.append(

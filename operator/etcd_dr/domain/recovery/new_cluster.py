@@ -29,7 +29,7 @@ from etcd_dr.domain.health.report import quota_bytes
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES, restored_size_bytes
 from etcd_dr.domain.nodes.platforms import get_platform
-from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery import kubeadm_steps, steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
     NO_MISSING_COMPANIONS,
@@ -40,6 +40,7 @@ from etcd_dr.domain.recovery.candidate import (
 )
 from etcd_dr.domain.recovery.estimates import format_size_estimate
 from etcd_dr.domain.recovery.histories import diverged_members
+from etcd_dr.domain.recovery.new_machines import machine_name
 from etcd_dr.domain.recovery.plan import (
     KUBELET_KUBECONFIG,
     RENEW_KUBELET_HINT,
@@ -68,11 +69,16 @@ class NewMembers:
     """The members selected for a new cluster.
 
     `excluded` maps the name of each excluded member to the reason for its exclusion.
+
+    A blank kubeadm machine is one of the initial `members` only if there is no other node. It is then the `founder`.
+    The other blank machines are `joiners`, which join after the cluster has started.
     """
 
     members: tuple[NewMember, ...]
     excluded: Mapping[str, str] = field(default_factory=dict)
     preconditions: Preconditions = NO_PRECONDITIONS
+    founder: MemberAssessment | None = None
+    joiners: tuple[MemberAssessment, ...] = ()
 
     @property
     def exclusion_notes(self) -> tuple[str, ...]:
@@ -81,6 +87,10 @@ class NewMembers:
     @property
     def nodes(self) -> tuple[str, ...]:
         return tuple(member.node for member in self.members)
+
+    @property
+    def all_nodes(self) -> tuple[str, ...]:
+        return (*self.nodes, *(machine.node for machine in self.joiners))
 
 
 def choose_new_members(assessment: Assessment) -> NewMembers:
@@ -91,7 +101,10 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
         return NewMembers((), preconditions=preconditions)
     members = []
     excluded = {}
+    blank = [member for member in assessment.members if member.needs_kubeadm]
     for member in assessment.members:
+        if member.needs_kubeadm:
+            continue
         state = member.node_state.value
         launch = member.launch
         if reason := _exclusion_reason(member):
@@ -101,6 +114,10 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
             endpoint = member.endpoint or next(iter(urls), "")
             writers = tuple(state.writers)
             members.append(NewMember(launch.member_name, member.node, launch.peer_urls, urls, endpoint, writers))
+    founder = blank.pop(0) if blank and not members else None
+    if founder is not None and (launch := founder.launch) is not None:
+        urls = launch.client_urls
+        members.append(NewMember(machine_name(founder), founder.node, launch.peer_urls, urls, urls[0]))
     name_counts = Counter(member.name for member in members)
     members = [replace(m, name=f"{m.name}-{m.node}") if name_counts[m.name] > 1 else m for m in members]
 
@@ -108,7 +125,7 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
         obstacle = _find_obstacle(assessment, members)
     else:
         obstacle = combine_problems(f"{name}: {reason}" for name, reason in excluded.items())
-    return NewMembers(tuple(members), excluded, Preconditions(obstacle))
+    return NewMembers(tuple(members), excluded, Preconditions(obstacle), founder, tuple(blank))
 
 
 def _configure_nodes_hint(assessment: Assessment) -> str:
@@ -206,6 +223,8 @@ class NewClusterSpec:
     manual_steps: tuple[str, ...] = ()
     is_auth_enabled: bool = False
     stale_address_keys: tuple[str, ...] = ()
+    files_snapshot_id: str = ""
+    control_plane_endpoint: str = ""
 
 
 def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
@@ -217,6 +236,7 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     4. Replace the data and start the members.
     5. Disarm inherited alarms and verify the cluster.
     6. Start the clients and take a snapshot. The clients on all nodes are started before any lengthy readiness check.
+    7. Let any blank kubeadm machines join. The snapshot is then taken last, so that it lists all members.
     """
     assessment = plan.assessment
     members = spec.membership.members
@@ -235,6 +255,10 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     )
     if not is_stopped:
         add_fetch_step(plan, spec)
+        _check_blank_machines(plan, spec)
+    if spec.membership.founder is not None:
+        _start_on_blank_machine(plan, spec)
+        return
     for instruction in spec.manual_steps:  # These come after the fetch, because they may stop the survivor.
         plan.add(steps.ManualStep, instruction=instruction)
     if spec.replaced_cluster_id:
@@ -268,6 +292,7 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     plan.add_on_nodes(steps.CopyData, [member.node for member in copied], in_parallel=True)
     if is_stopped:
         add_fetch_step(plan, spec)
+        _check_blank_machines(plan, spec)
         plan.start_phase()
         add_build_steps(plan, spec)
 
@@ -278,7 +303,48 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
         plan.add(steps.PlaceData, node=member.node, member=member.name)
     _restore_companions(plan, spec)
     _start_members(plan, nodes)
-    _verify_and_finish(plan, spec)
+    _verify(plan, spec)
+    _start_clients(plan, spec)
+
+
+def _check_blank_machines(plan: StepList, spec: NewClusterSpec) -> None:
+    membership = spec.membership
+    founder = membership.founder
+    kubeadm_steps.check_machines(
+        plan,
+        [founder, *membership.joiners] if founder else membership.joiners,
+        survivors=[] if founder else [m for m in plan.assessment.members if m.node in membership.nodes],
+        donor="" if founder else next(iter(api_server_nodes(plan.assessment, membership.nodes)), membership.nodes[0]),
+        endpoint=spec.control_plane_endpoint,
+        files_snapshot_id=spec.files_snapshot_id,
+        etcd_version=spec.source.etcd_version,
+    )
+
+
+def _start_on_blank_machine(plan: StepList, spec: NewClusterSpec) -> None:
+    """Add the remaining steps if no node has survived. Nothing has to be stopped or moved aside."""
+    [member] = spec.membership.members
+    plan.add_on_nodes(steps.PrepareMachine, [member.node])
+    add_build_steps(plan, spec)
+    plan.add_on_nodes(steps.PlaceData, [member.node], member=member.name)
+    plan.add_on_nodes(steps.StartKubelet, [member.node])
+    plan.add_on_nodes(steps.StartEtcd, [member.node], why="the cluster starts with a single member")
+    _verify(plan, spec)
+    plan.add(steps.AcceptClusterId, cluster_id=spec.expected.cluster_id)
+    kubeadm_steps.init_control_plane(plan, member.node)
+    _join_and_finish(plan, spec, [member.node])
+
+
+def _join_and_finish(plan: StepList, spec: NewClusterSpec, api_nodes: Sequence[str]) -> None:
+    joiners = spec.membership.joiners
+    if joiners:
+        kubeadm_steps.join_machines(plan, joiners)
+        endpoints = [member.endpoint for member in spec.membership.members]
+        endpoints += [machine.launch.client_urls[0] for machine in joiners if machine.launch is not None]
+        _await_cluster(plan, spec, endpoints)
+        plan.add(steps.VerifyJoinedMembers, endpoints=endpoints, lowest_revision=spec.lowest_revision)
+    plan.verify_kubernetes([*api_nodes, *(machine.node for machine in joiners)])
+    plan.take_snapshot(in_parallel=True, why=FIRST_SNAPSHOT_REASON)
 
 
 def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec, *, copied: Sequence[MemberAssessment]) -> int:
@@ -341,34 +407,46 @@ def _start_members(plan: StepList, nodes: Sequence[str]) -> None:
         )
 
 
-def _verify_and_finish(plan: StepList, spec: NewClusterSpec) -> None:
-    # 5. Verify the cluster.
-    members = spec.membership.members
-    nodes = api_server_nodes(plan.assessment, spec.membership.nodes)
+def _await_cluster(plan: StepList, spec: NewClusterSpec, endpoints: Sequence[str]) -> None:
     plan.add(
         steps.AwaitCluster,
-        endpoints=[member.endpoint for member in members],
+        endpoints=endpoints,
         cluster_id=spec.expected.cluster_id,
         member_ids={member.name: member.id for member in spec.expected.members},
         deadline_seconds=max(_MIN_DEADLINE_SECONDS, 60 + (spec.source.live_keys or 0) / _STARTUP_KEYS_PER_SECOND),
     )
+
+
+def _verify(plan: StepList, spec: NewClusterSpec) -> None:
+    members = spec.membership.members
+    _await_cluster(plan, spec, [member.endpoint for member in members])
     add_alarm_steps(plan, spec)
     plan.verify(members, lowest_revision=spec.lowest_revision)
-
-    # 6. Start the clients and take a snapshot.
     if spec.stale_address_keys:
         plan.add(steps.RemoveAddresses, keys=spec.stale_address_keys, endpoint=members[0].endpoint)
-    plan.start_first_api_server(nodes)
+
+
+def _start_clients(plan: StepList, spec: NewClusterSpec) -> None:
+    nodes = api_server_nodes(plan.assessment, spec.membership.nodes)
+    if not spec.control_plane_endpoint:  # The test pod cannot run while the kubelet has the old endpoint.
+        plan.start_first_api_server(nodes)
     plan.start_phase()
-    for member in members:
+    for member in spec.membership.members:
         if member.writers:
             title = f"start {' and '.join(member.writers)} on {member.node}"
             plan.add(steps.LiftFence, node=member.node, title=title)
     plan.add(steps.AcceptClusterId, in_parallel=True, cluster_id=spec.expected.cluster_id)
     plan.await_api_servers(nodes)
-    plan.take_snapshot(in_parallel=bool(nodes), why=FIRST_SNAPSHOT_REASON)
+    if not spec.membership.joiners:
+        plan.take_snapshot(in_parallel=bool(nodes), why=FIRST_SNAPSHOT_REASON)
+        plan.restart_kubelets(nodes)
+        plan.verify_kubernetes(nodes)
+        return
+    if spec.control_plane_endpoint:
+        plan.add(steps.UpdateEndpoint, nodes=nodes)
     plan.restart_kubelets(nodes)
-    plan.verify_kubernetes(nodes)
+    kubeadm_steps.delete_lost_nodes(plan)
+    _join_and_finish(plan, spec, nodes)
 
 
 def add_fetch_step(plan: StepList, spec: NewClusterSpec) -> None:

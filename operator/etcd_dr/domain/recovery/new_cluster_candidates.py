@@ -53,6 +53,7 @@ from etcd_dr.domain.recovery.losses import (
     with_missing_data,
 )
 from etcd_dr.domain.recovery.new_cluster import NewMembers, QuotaUsage, choose_new_members, quota_increase_steps
+from etcd_dr.domain.recovery.new_machines import JOIN_EFFECT, find_files_snapshot, new_identity_warning
 from etcd_dr.domain.recovery.old_members import check_old_members
 from etcd_dr.domain.recovery.past_failures import PastRecovery, find_repeated_failure
 from etcd_dr.domain.recovery.source_choice import (
@@ -160,10 +161,10 @@ class RecoverySituation:
                 + check_old_members(self.assessment, stopped_nodes=self.new_membership.nodes)
                 + compatibility.preconditions
             )
-        required_bytes = dict.fromkeys(self.new_membership.nodes, restored_size_bytes(source_bytes))
+        required_bytes = dict.fromkeys(self.new_membership.all_nodes, restored_size_bytes(source_bytes))
         disk_space = Preconditions("; ".join(find_disk_space_shortages(self.assessment, required_bytes)))
         membership = self.new_membership
-        old_members = check_old_members(self.assessment, stopped_nodes=membership.nodes)
+        old_members = check_old_members(self.assessment, stopped_nodes=membership.all_nodes)
         return membership.preconditions + old_members + compatibility.preconditions + tools + disk_space
 
     @property
@@ -181,9 +182,9 @@ class RecoverySituation:
     def estimate_seconds(self, *, source_seconds: float, plain_bytes: int, keys: int | None = None) -> float | None:
         """Estimate the recovery's duration, including `source_seconds` for fetching the data.
 
-        Returns None on Talos, because no timing measurements are available for that platform.
+        Returns None on Talos and for blank machines, because no timing measurements are available for them.
         """
-        if self.assessment.is_talos:
+        if self.assessment.is_talos or any(member.needs_kubeadm for member in self.assessment.members):
             return None
         rates = self.rates
         member_count = len(self.new_membership.members)
@@ -204,6 +205,9 @@ class RecoverySituation:
         if self.assessment.is_talos:
             return talos.new_cluster_effects(self.assessment, self.new_membership)
         empty_nodes = {m.node for m in self.assessment.members if m.is_empty}
+        joins = [NodeEffect(node=machine.node, effect=JOIN_EFFECT) for machine in self.new_membership.joiners]
+        if (founder := self.new_membership.founder) is not None:
+            return (NodeEffect(node=founder.node, effect="install the recovered data, then run kubeadm init"), *joins)
         effects = []
         for member in self.new_membership.members:
             stop = f"stop {', '.join(member.writers)} and etcd" if member.writers else "stop etcd"
@@ -211,7 +215,7 @@ class RecoverySituation:
             effects.append(
                 NodeEffect(node=member.node, effect=f"{stop}{move}, then start etcd with the recovered data")
             )
-        return tuple(effects)
+        return (*effects, *joins)
 
 
 def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCandidates:
@@ -423,6 +427,9 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
             f"{changes}"
         )
 
+    identity_warnings = []
+    if (founder := situation.new_membership.founder) is not None:
+        identity_warnings = [new_identity_warning(find_files_snapshot(snapshot, situation.snapshots), founder.node)]
     manual_steps = preconditions.manual_steps
     # Do not suggest a manual restore if the old cluster may still have newer data.
     if situation.new_membership.preconditions.manual_steps and old_cluster_preconditions == NO_PRECONDITIONS:
@@ -438,9 +445,10 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
         moment=restore_point,
         given_up=_discarded_changes(choice, later),
         summary=summary,
-        warnings=(*choice.warnings, *choice.selection_warnings),
+        warnings=_flatten_nonempty(identity_warnings, choice.warnings, choice.selection_warnings),
         selection_warnings=choice.selection_warnings,
         reasons=_flatten_nonempty(
+            identity_warnings,
             choice.warnings,
             _unmounted_disk_warnings(assessment),
             choice.reasons,
@@ -503,7 +511,7 @@ def _restore_loss(situation: RecoverySituation, choice: SnapshotChoice, snapshot
 
 
 def _unmounted_disk_warnings(assessment: Assessment) -> Iterator[str]:
-    empty = [m.node for m in assessment.members if m.is_empty]
+    empty = [m.node for m in assessment.members if m.is_empty and not m.is_new_machine]
     if empty and not assessment.is_talos:
         yield (
             f"check that the data disk is mounted on {', '.join(empty)}. If it is not, mount the disk instead of "

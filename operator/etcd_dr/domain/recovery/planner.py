@@ -41,6 +41,7 @@ from etcd_dr.domain.recovery.new_cluster_candidates import (
     RecoverySituation,
     build_new_cluster_candidates,
 )
+from etcd_dr.domain.recovery.new_machines import find_files_snapshot, new_machine_obstacle, pair_machines
 from etcd_dr.domain.recovery.past_failures import find_repeated_failure
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
@@ -59,7 +60,15 @@ from etcd_dr.domain.recovery.start_and_repair import (
     start_candidate,
 )
 from etcd_dr.domain.recovery.step_list import StepList
-from etcd_dr.domain.recovery.steps import FenceWriters, ReplaceFiles, RestoreCompanions, SetDataAside, StartEtcd, Step
+from etcd_dr.domain.recovery.steps import (
+    FenceWriters,
+    ReplaceFiles,
+    RestoreCompanions,
+    SetDataAside,
+    StartEtcd,
+    Step,
+    UpdateEndpoint,
+)
 from etcd_dr.domain.recovery.volumes import VolumeReservation, unsupported_reserve_candidate
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.snapshots.revision_bump import bump_for
@@ -112,12 +121,13 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
 def _block_if_uncertain(candidate: Candidate, assessment: Assessment) -> Candidate:
     """Block a method that needs a node on which etcd's data directory is uncertain.
 
-    A new cluster needs every node, except the nodes of members that the user declared lost.
+    A new cluster needs every node, except the nodes of members that the user declared lost. An unusable new
+    machine blocks every method, because it may show another cluster.
     """
     creates_cluster = candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
     changes_members = candidate.way in (RecoveryMethod.START, RecoveryMethod.REPLACE)
     nodes = {effect.node for effect in candidate.effects} if changes_members else set()
-    obstacle = combine_problems(
+    obstacle = new_machine_obstacle(assessment) or combine_problems(
         state.uncertain_launch
         for member in assessment.members
         if (state := member.node_state.value) is not None
@@ -405,11 +415,19 @@ def build_plan(
     elif assessment.is_talos:
         talos.plan_existing_cluster(steps, candidate)
     elif candidate.way is RecoveryMethod.REPLACE:
-        plan_replacement(steps, candidate, lost_files)
+        plan_replacement(steps, candidate, lost_files, endpoint=situation.options.control_plane_endpoint)
     else:
         plan_start_or_repair(steps, candidate)
     if volumes is not None:
         volumes.abandon_unused_volumes(steps)
+    if situation.options.control_plane_endpoint and not any(isinstance(step, UpdateEndpoint) for step in steps):
+        raise UsageError(
+            "the plan does not set up any blank kubeadm machine, so it cannot change the endpoint",
+            subject="--control-plane-endpoint",
+            next_step="Remove --control-plane-endpoint, or specify the blank machines with --new-node NAME=ADDRESS.",
+        )
+    planned_nodes = {step.node for step in steps}
+    new_machines = {node: lost for node, lost in pair_machines(assessment).items() if node in planned_nodes}
     return Plan(
         recovery_id=origin.recovery_id,
         cluster=assessment.cluster,
@@ -441,9 +459,11 @@ def build_plan(
                 is_store_available=is_store_available,
                 emptied_nodes=_nodes_with_step(steps, SetDataAside),
                 is_restore=candidate.way is RecoveryMethod.RESTORE,
+                new_machines=new_machines,
             ),
         ),
         statements=dict(assessment.declarations),
+        new_machines=new_machines,
         trusted_unsigned=tuple(str(s.id) for s in situation.snapshots if not s.signature.is_acceptable),
     )
 
@@ -554,4 +574,6 @@ def _define_new_cluster(
         stale_address_keys=snapshot.expects.left.addresses
         if snapshot and snapshot.expects and snapshot.expects.left
         else (),
+        files_snapshot_id=str(find_files_snapshot(snapshot, snapshots).id) if snapshot and planned.founder else "",
+        control_plane_endpoint=situation.options.control_plane_endpoint,
     )

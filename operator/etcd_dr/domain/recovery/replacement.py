@@ -1,7 +1,7 @@
 """Plans the replacement of members while the cluster has quorum.
 
 - Each plan replaces one member, and the cluster is then reassessed. As an exception, running members whose files were
-  deleted are all replaced in one plan, because they can crash at any time.
+  deleted are all replaced in one plan, because they can crash at any time. All new machines also join in one plan.
 - A member is not replaced if too few healthy voters would remain, if it is a leader with incorrect data, or if it is
   unclear which members have the correct data. A stopped member with intact data is started instead.
 - The user must select a member explicitly if it has data that the others lack, or if a snapshot has newer data than the
@@ -16,6 +16,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
@@ -23,7 +24,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES
 from etcd_dr.domain.nodes.platforms import get_platform
-from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery import kubeadm_steps, steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
@@ -37,6 +38,7 @@ from etcd_dr.domain.recovery.candidate import (
 from etcd_dr.domain.recovery.estimates import find_disk_space_shortages, format_size_estimate
 from etcd_dr.domain.recovery.histories import diverged_members, replacement_loss
 from etcd_dr.domain.recovery.losses import NO_LOSS
+from etcd_dr.domain.recovery.new_machines import JOIN_EFFECT, lost_members
 from etcd_dr.domain.recovery.plan import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT, api_server_nodes
 from etcd_dr.domain.recovery.start_and_repair import await_members, initial_cluster_for_join
 from etcd_dr.domain.recovery.step_list import StepList
@@ -68,11 +70,18 @@ def replacement_candidates(assessment: Assessment, rates: RestoreRates, options:
     )
     if with_deleted_files:
         yield _build_candidate(assessment, with_deleted_files, rates, options)
-    members = [m for m in assessment.members if m not in with_deleted_files and _is_replaceable(assessment, m)]
+    if assessment.new_machines:
+        yield _build_candidate(assessment, assessment.new_machines, rates, options)
+    covered = [
+        *with_deleted_files,
+        *assessment.new_machines,
+        *(lost_members(assessment) if assessment.new_machines else ()),
+    ]
+    members = [m for m in assessment.members if m not in covered and _is_replaceable(assessment, m)]
     candidates = [_build_candidate(assessment, (member,), rates, options) for member in members]
     voters = {m.name for m in assessment.voters}
     yield from sorted(candidates, key=lambda c: (c.target not in voters, not c.is_possible, c.target))
-    if not members and not with_deleted_files:
+    if not members and not covered:
         yield Candidate(
             way=RecoveryMethod.REPLACE,
             summary="replace failed members one at a time",
@@ -103,6 +112,11 @@ def lost_voters_to_remove(assessment: Assessment, members: Sequence[MemberAssess
     ]
 
 
+def _members_to_remove_first(assessment: Assessment, members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
+    """Return the lost voters, and the members whose addresses now belong to new machines."""
+    return [*lost_voters_to_remove(assessment, members), *(m for m in members if m.is_new_machine and m.id is not None)]
+
+
 def _is_replaceable(assessment: Assessment, member: MemberAssessment) -> bool:
     if member.id is None:
         return assessment.has_quorum and bool(member.node) and not member.verdict.is_reachable
@@ -119,7 +133,9 @@ def _build_candidate(
     first = members[0]
     names = ", ".join(m.name for m in members)
     action = f"replace {names}" if first.id is not None else f"add node {first.node} as a member"
-    lost_voters = ", ".join(m.name for m in lost_voters_to_remove(assessment, members))
+    if first.is_new_machine:
+        action = f"add {', '.join(member.node for member in members)} to the cluster"
+    lost_voters = ", ".join(m.name for m in _members_to_remove_first(assessment, members))
     removal = f"remove {lost_voters} from the cluster, then " if lost_voters else ""
     subject = "each member in turn" if len(members) > 1 else "the member"
     is_requested = options.method is RecoveryMethod.REPLACE and options.member == first.name
@@ -136,7 +152,7 @@ def _build_candidate(
         summary=f"{removal}{action} ({subject} joins as an empty learner and is promoted after it catches up)",
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
         loss=replacement_loss(assessment, first),
-        expected_seconds=seconds * len(members),
+        expected_seconds=None if first.needs_kubeadm else seconds * len(members),
         effects=tuple(NodeEffect(node=m.node or m.name, effect=_describe_effect(m, database_bytes)) for m in members),
         manual_steps=(*_manual_steps(assessment, first), *terms.manual_steps),
     )
@@ -159,6 +175,8 @@ def is_stray_member(assessment: Assessment, member: MemberAssessment) -> bool:
 
 
 def _describe_effect(member: MemberAssessment, database_bytes: int) -> str:
+    if member.needs_kubeadm:
+        return JOIN_EFFECT
     has_no_data = member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED)
     is_empty = has_no_data or (member.data is not None and member.data.is_empty)
     return (
@@ -181,7 +199,8 @@ def _manual_steps(assessment: Assessment, member: MemberAssessment) -> tuple[str
             hint(
                 f"If {member.name} is permanently lost, remove it from the cluster:",
                 ShellCommand(assessment.format_command(remove, member)),
-                "Then set up a replacement node, add it to the configuration, and create a new plan.",
+                "To replace it with a blank machine instead, run:",
+                ShellCommand(f"etcd-dr recover run --new-node {shlex.quote(member.name)}=ADDRESS"),
             )
         ),
     )
@@ -308,6 +327,8 @@ def _node_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
             f"Use the following steps only if {member.node} is a new machine.",
             _new_machine_hint(assessment, member),
         )
+    if member.needs_kubeadm and not _find_donor(assessment):
+        return "a blank machine needs the files of a healthy control-plane node, but no such node is accessible"
     if launch.problem:
         return f"cannot configure etcd on {member.node} to join the cluster: {launch.problem}"
     unknown = [m.name for m in assessment.members if m.id is not None and m.name != member.name and not m.peer_urls]
@@ -321,6 +342,11 @@ def _node_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
         or _version_obstacle(assessment, member)
         or "; ".join(find_disk_space_shortages(assessment, needed))
     )
+
+
+def _find_donor(assessment: Assessment) -> str:
+    healthy = (member.node for member in assessment.voters if member.verdict is MemberVerdict.HEALTHY)
+    return next(iter(api_server_nodes(assessment, healthy)), "")
 
 
 def _new_machine_hint(assessment: Assessment, member: MemberAssessment) -> str:
@@ -351,28 +377,40 @@ def _version_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
     )
 
 
-def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCompanions) -> None:
+def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCompanions, *, endpoint: str) -> None:
     assessment = plan.assessment
     members = replaced_members(assessment, candidate.target)
     database_bytes = assessment.live_database_bytes
     plan.add(steps.Preflight, node_bytes_needed={member.node: database_bytes + WAL_BYTES for member in members})
-    snapshot_before_replacement(plan, members)
     others = [m for m in assessment.voters if m.verdict.is_reachable and m not in members and m.endpoint]
-    lost_voters = lost_voters_to_remove(assessment, members)
-    for member in lost_voters:
+    blank = [member for member in members if member.needs_kubeadm]
+    survivors = [m for m in assessment.members if m.id is not None and m not in lost_members(assessment)]
+    kubeadm_steps.check_machines(plan, blank, survivors=survivors, donor=_find_donor(assessment), endpoint=endpoint)
+    snapshot_before_replacement(plan, members)
+
+    removed = _members_to_remove_first(assessment, members)
+    for member in removed:
         _stop_and_remove(plan, member, through=others)
+    if blank:
+        _join_with_kubeadm(plan, blank, others=others, changes_endpoint=bool(endpoint))
+        return
+
     nodes = api_server_nodes(assessment, [member.node for member in members])
+    joined: dict[str, tuple[str, ...]] = {}
     for member in members:
         node = member.node
         name = member.configured_name
-        joins = initial_cluster_for_join(assessment, member, without=lost_voters)
+        joins = joined | initial_cluster_for_join(assessment, member, without=removed)
+        if member.is_new_machine:
+            joined[name] = joins[name]
         if node in nodes:
             why = (
                 "if kube-apiserver keeps running while the local etcd is down, it hangs and prevents the kubelet "
                 "from starting etcd again. API servers on other nodes are not stopped"
             )
             plan.add_on_nodes(steps.FenceWriters, [node], why=why)
-        _stop_and_remove(plan, member, through=others)
+        if member not in removed:
+            _stop_and_remove(plan, member, through=others)
         plan.add_on_nodes(steps.SetDataAside, [node])
         plan.add(steps.AddLearner, member=name, peer_urls=joins[name])
         if paths := lost_files.restorable_paths(node):
@@ -395,6 +433,21 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCo
     plan.await_nodes(nodes)
 
 
+def _join_with_kubeadm(
+    plan: StepList, machines: Sequence[MemberAssessment], *, others: Sequence[MemberAssessment], changes_endpoint: bool
+) -> None:
+    if changes_endpoint:
+        nodes = api_server_nodes(plan.assessment, [member.node for member in others])
+        plan.add(steps.UpdateEndpoint, nodes=nodes)
+        plan.restart_kubelets(nodes, why="the kubelet reads the endpoint only at startup")
+    kubeadm_steps.delete_lost_nodes(plan)
+    kubeadm_steps.join_machines(plan, machines)
+    await_members(plan, others, added=machines, deadline_seconds=_MIN_DEADLINE_SECONDS)
+    verify_replaced(plan, machines, others=others)
+    plan.await_nodes([machine.node for machine in machines])
+    plan.take_snapshot(in_parallel=True, why=SNAPSHOT_AFTER_REPLACEMENT_REASON)
+
+
 def snapshot_before_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> None:
     """Add a step that takes a snapshot before `members` are replaced.
 
@@ -414,6 +467,6 @@ def verify_replaced(plan: StepList, members: Sequence[MemberAssessment], *, othe
 
 def _stop_and_remove(plan: StepList, member: MemberAssessment, *, through: Sequence[MemberAssessment]) -> None:
     plan.start_phase()
-    if member.node and member.node_state.value is not None:
+    if member.node and member.node_state.value is not None and not member.needs_kubeadm:
         plan.add(steps.StopEtcd, node=member.node, why="a removed member must not keep running")
     plan.remove_member(member, through=through)

@@ -21,6 +21,7 @@ from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.nodes.environment import reset_passwords_hint
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState, StepFacts
+from etcd_dr.domain.recovery.kubeadm_report import new_machine_tasks
 from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, VerifyCluster
@@ -33,6 +34,7 @@ _RUNNING_VERDICTS = (MemberVerdict.ANSWERS, MemberVerdict.LEARNER, MemberVerdict
 """Members with these verdicts are assumed to be running, because they responded or the user started them."""
 _FACT_LABELS = {
     "voters": "voting members",
+    "joined_members": "members with matching data after the joins",
     "is_as_predicted": "data hash matches the recovery source",
     "written_at_revision": "revision of the test write",
     "snapshot_id": "snapshot ID",
@@ -125,13 +127,16 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     snapshot = facts_by_kind["take-snapshot"]
     pod_ran_at = datetime.fromisoformat(str(kubernetes["pod_ran_at"])) if kubernetes.get("pod_ran_at") else None
     verification = facts_by_kind["verify-cluster"] or facts_by_kind["talos-verify"]
+    if joined := facts_by_kind["verify-members"]:
+        verification = verification | {"joined_members": joined["members"], "voters": joined["voters"]}
     fetched = facts_by_kind["fetch-snapshot"] | facts_by_kind["fetch-survivor"]
     other_users = str(fetched.get("other_users") or "")
     unrecovered = unrecovered_members(plan) if progress.state is RecoveryState.FINISHED else ()
 
     follow_up = [
-        *unrecovered_member_advice(plan, unrecovered, facts_by_kind["await-cluster"] | verification),
+        *unrecovered_member_advice(plan, unrecovered, facts_by_kind["await-cluster"] | verification | joined),
         *_safety_snapshot_advice(safety_snapshot),
+        *new_machine_tasks(facts_by_kind["check-machines"]),
     ]
     follow_up += [
         hint(f"Environment difference: {difference.summary}.", difference.after)
@@ -256,10 +261,12 @@ def unrecovered_members(plan: Plan) -> tuple[MemberFact, ...]:
                 nodes.add(step.node)
             case VerifyCluster():
                 nodes |= set(step.nodes or ())
+    nodes |= plan.new_machines.keys()
+    members = [m for m in plan.facts.members if m.name not in plan.new_machines.values()]
     if plan.expected is not None:  # The new cluster replaces all old members, so only the nodes matter.
-        return tuple(m for m in plan.facts.members if m.node and m.node not in nodes)
+        return tuple(m for m in members if m.node and m.node not in nodes)
     stopped = {step.node for step in plan.steps if isinstance(step, StopEtcd)}
-    others = (m for m in plan.facts.members if m.name not in names and m.node not in nodes)
+    others = (m for m in members if m.name not in names and m.node not in nodes)
     return tuple(m for m in others if m.verdict not in _RUNNING_VERDICTS or m.node in stopped)
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
+from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.text import format_count
 
@@ -61,7 +62,7 @@ class PlanStep(BaseModel):
         return self.kind.startswith("talos-")
 
     def placeholder_values(self) -> dict[str, Any]:
-        return {name: ", ".join(value) if isinstance(value, tuple) else value for name, value in self}
+        return {name: ", ".join(map(str, value)) if isinstance(value, tuple) else value for name, value in self}
 
     def with_formatted_texts(self) -> Self:
         values = self.placeholder_values()
@@ -594,6 +595,24 @@ class VerifyCluster(MemberStep):
         return self.endpoints or self.nodes or ()
 
 
+class VerifyJoinedMembers(MemberStep):
+    """Compare the members of a new cluster again after more members have joined it.
+
+    Unlike `VerifyCluster`, this step uses the current revision, because the restored revision may be compacted.
+    """
+
+    kind: Literal["verify-members"] = "verify-members"
+    title: str = "verify the cluster with all members"
+    why: str = "the members that joined must have the same data as the verified members"
+    check: str = "all members have the same hash, and a test write and a linearizable read succeed"
+    endpoints: tuple[str, ...]
+    lowest_revision: int
+
+    @property
+    def contact_points(self) -> tuple[str, ...]:
+        return self.endpoints
+
+
 class TalosPreflight(PlanStep):
     """Check that every Talos node is ready for the recovery.
 
@@ -781,6 +800,108 @@ class AwaitNodes(PlanStep):
     deadline_seconds: float
 
 
+class KubeadmMachine(BaseModel):
+    """A blank machine. `name` becomes the name of its Node and its member, and `replaces` is a lost member's name."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    node: str
+    name: str
+    address: str
+    replaces: str = ""
+
+
+class CheckMachines(PlanStep):
+    """Check that kubeadm can set up the blank machines. The other kubeadm steps read their inputs from this step."""
+
+    kind: Literal["check-machines"] = "check-machines"
+    title: str = "check the new machines"
+    why: str = "a machine that cannot be set up must be found before the cluster is changed"
+    check: str = (
+        "each machine has the right kubeadm version and the images, passes kubeadm's preflight checks, can find the "
+        "API endpoint, and has no data or keys of another cluster. The needed files are available"
+    )
+    machines: tuple[KubeadmMachine, ...] = Field(min_length=1, description="the machines in the order of their setup")
+    lost: tuple[MachineName, ...]
+    kept: tuple[MachineName, ...]
+    donor: str = Field(description="the surviving node that provides the files; empty if no node has survived")
+    files_snapshot_id: str = Field(description="the snapshot that provides the files if there is no donor")
+    endpoint: str = Field(description="the value of `--control-plane-endpoint`")
+    etcd_version: str = Field(description="the etcd version of the cluster's data, if it is known")
+
+    @property
+    def first_node(self) -> str:
+        """The node that serves the Kubernetes API while the machines join."""
+        return self.donor or self.machines[0].node
+
+    def machine(self, node: str) -> KubeadmMachine:
+        return next(machine for machine in self.machines if machine.node == node)
+
+
+class PrepareMachine(NodeStep):
+    kind: Literal["prepare-machine"] = "prepare-machine"
+    title: str = "install the cluster's files on {node}, and issue its certificates"
+    why: str = "with the old CAs and service account key, existing tokens, kubeconfigs and workers remain valid"
+    check: str = "kubeadm has written the node's certificates, its kubeconfigs and the etcd manifest"
+    undo: str = "remove the keys and the Kubernetes configuration from the machine"
+
+
+class StartKubelet(NodeStep):
+    kind: Literal["start-kubelet"] = "start-kubelet"
+    title: str = "configure and start the kubelet on {node}"
+    why: str = "etcd starts alone, so that it is verified before an API server writes to it"
+    check: str = "kubeadm has started the kubelet"
+
+
+class InitControlPlane(PlanStep):
+    kind: Literal["kubeadm-init"] = "kubeadm-init"
+    title: str = "run kubeadm init on {node}"
+    why: str = "kubeadm creates the control plane around the restored data. The add-ons are not reinstalled"
+    check: str = "the control plane is healthy, and kubeadm's ConfigMaps describe it"
+
+
+class UpdateEndpoint(PlanStep):
+    """Change the references to the old API endpoint in the cluster and on the surviving `nodes`."""
+
+    kind: Literal["update-endpoint"] = "update-endpoint"
+    title: str = "update the API endpoint if it has changed"
+    why: str = "kube-proxy, the kubelets and joining machines would otherwise connect to the old endpoint"
+    check: str = "the ConfigMaps, and the kubeconfigs and certificates on the control-plane nodes, have the endpoint"
+    undo: str = "change the references back"
+    nodes: tuple[str, ...]
+
+
+class RecordNodes(PlanStep):
+    kind: Literal["record-nodes"] = "record-nodes"
+    title: str = "record the labels and taints of the lost machines"
+    why: str = "each new machine inherits them from the machine that it replaces"
+    check: str = "the journal lists the old Nodes, and the labels and taints for each new machine"
+
+
+class MarkNode(NodeStep):
+    kind: Literal["mark-node"] = "mark-node"
+    title: str = "label and taint {node}"
+    why: str = "pods that were placed on the lost machine, such as the etcd-dr operator, select the same labels"
+    check: str = "the Node has the recorded labels and taints"
+
+
+class DeleteNodes(PlanStep):
+    shares_phase: ClassVar[bool] = True
+    kind: Literal["delete-nodes"] = "delete-nodes"
+    title: str = "delete the Nodes of the lost machines and their pods"
+    why: str = "Kubernetes would wait five minutes before it replaces the pods, and a Node blocks the reuse of its name"
+    check: str = "the recorded Nodes and their pods no longer exist"
+
+
+class JoinControlPlane(MemberStep):
+    kind: Literal["kubeadm-join"] = "kubeadm-join"
+    title: str = "run kubeadm join on {node}"
+    why: str = "kubeadm adds the member as a learner, promotes it, and starts the control plane on the machine"
+    check: str = "kubeadm succeeds, and the Node has the recorded labels and taints"
+    undo: str = "remove the member and the Node, move the member's data aside, and make the machine blank again"
+    peer_urls: tuple[str, ...]
+
+
 class AcceptClusterId(PlanStep):
     kind: Literal["accept-cluster-id"] = "accept-cluster-id"
     title: str = "register the new cluster ID {cluster_id} in the store"
@@ -823,7 +944,7 @@ class ManualStep(PlanStep):
 
 _SourceStep = Preflight | FetchSnapshot | FetchSurvivor
 _HostStep = FenceWriters | LiftFence | StopEtcd | CopyData | BuildData | SetDataAside | PlaceData | StartEtcd
-_ClusterStep = AwaitJoined | AwaitCluster | DisarmAlarms | VerifyCluster
+_ClusterStep = AwaitJoined | AwaitCluster | DisarmAlarms | VerifyCluster | VerifyJoinedMembers
 _MemberChangeStep = RemoveMember | UpdatePeerUrls | AddLearner | PromoteLearner | CompactHistory | DefragmentMember
 _FileOrStoreStep = RestoreCompanions | ReplaceFiles | AcceptClusterId | TakeSnapshot
 _TalosStep = (
@@ -832,6 +953,8 @@ _TalosStep = (
 _KubernetesStep = (
     RemoveAddresses | RestartKubelet | StartFirstApiServer | AwaitApiServer | VerifyKubernetes | AwaitNodes
 )
+_KubeadmStep = CheckMachines | PrepareMachine | StartKubelet | InitControlPlane | JoinControlPlane
+_NodeObjectStep = UpdateEndpoint | RecordNodes | MarkNode | DeleteNodes
 _VolumeStep = ReserveVolume | BindVolume | CheckVolumes | AbandonVolumes
 Step = Annotated[
     _SourceStep
@@ -842,6 +965,8 @@ Step = Annotated[
     | _FileOrStoreStep
     | _TalosStep
     | _KubernetesStep
+    | _KubeadmStep
+    | _NodeObjectStep
     | ManualStep,
     Field(discriminator="kind"),
 ]

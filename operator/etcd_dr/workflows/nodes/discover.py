@@ -74,15 +74,28 @@ def inspect_specified_nodes(inspector: NodeInspector, specified: Sequence[Discov
     return NodeDiscoveryResult(with_unique_names(_inspect_all(nodes, inspector)))
 
 
+def inspect_new_machines(inspector: NodeInspector, machines: Sequence[DiscoveredNode]) -> list[DiscoveredNode]:
+    return _inspect_all([replace(machine, is_new=True) for machine in machines], inspector)
+
+
 def discover_for_recovery(
-    inspector: NodeInspector, *, endpoints: Sequence[str], stored: Sequence[MemberListEntry], confirm: ConfirmNodes
+    inspector: NodeInspector,
+    *,
+    endpoints: Sequence[str],
+    stored: Sequence[MemberListEntry],
+    confirm: ConfirmNodes,
+    new_machines: Sequence[DiscoveredNode] = (),
 ) -> NodeDiscoveryResult:
     """Discover every node of the cluster and inspect its etcd setup.
 
     `endpoints` are the configured etcd endpoints, and `stored` is the newest snapshot's member list. Raises ConfigError
     if the snapshot and the running cluster have no member in common. Errors from `confirm` propagate.
+
+    The result omits any node whose address now belongs to one of `new_machines`.
     """
     local = inspector.inspect_this_host()
+    if local is not None and local.is_any_of(new_machines):
+        local = None
     nodes = [local] if local is not None and _is_member(local, endpoints, inspector) else []
     members = _live_members(nodes, inspector, stored)
     nodes = add_members(nodes, members)
@@ -94,7 +107,9 @@ def discover_for_recovery(
         _raise_if_other_cluster(trusted, stored)
         nodes = add_members(trusted, stored)
     nodes = [_as_local(node, local) for node in nodes]
-    if unconfirmed := [node for node in nodes[len(trusted) :] if not node.is_local]:
+    unconfirmed = [node for node in nodes[len(trusted) :] if not node.is_local and not node.is_any_of(new_machines)]
+    nodes = [node for node in nodes if not node.is_any_of(new_machines)]
+    if unconfirmed:
         confirm(with_unique_names(nodes), unconfirmed)
     nodes = _inspect_all(nodes, inspector)
 

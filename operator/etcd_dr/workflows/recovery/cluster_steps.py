@@ -65,6 +65,7 @@ Talos stops trying after 10 minutes. A successful promotion can take 135 seconds
 _MAX_HASH_ATTEMPTS = 5
 _AGREEMENT_TIMEOUT_SECONDS = 60.0
 _WRITE_TEST_SKIPPED = "the write test was skipped because no etcd client certificates are configured"
+_VerifyStep = steps.VerifyCluster | steps.VerifyJoinedMembers
 _SKIPPED_WITHOUT_STORE: StepFacts = {"skipped": "this recovery does not write to the store"}
 
 
@@ -358,7 +359,7 @@ def _check_member_list(
         raise ConditionNotMet(f"member {unresponsive[0].label} is in the member list but is not responding")
 
 
-def verify_cluster(step: steps.VerifyCluster, execution: RecoveryExecution) -> StepFacts:
+def verify_cluster(step: _VerifyStep, execution: RecoveryExecution) -> StepFacts:
     """Verify the recovered cluster, and raise VerificationFailed if a check fails.
 
     1. All members must be voters, and must report the same member list and leader. No old cluster may be serving.
@@ -380,7 +381,7 @@ def verify_cluster(step: steps.VerifyCluster, execution: RecoveryExecution) -> S
     return membership | _compare_live(step, etcd_execution, endpoints) | {"not_compared": ""}
 
 
-def _endpoints_on_nodes(step: steps.VerifyCluster, execution: RecoveryExecution) -> Sequence[str]:
+def _endpoints_on_nodes(step: _VerifyStep, execution: RecoveryExecution) -> Sequence[str]:
     """Return the etcd endpoints on `step.contact_points`, or all endpoints if none match.
 
     Other nodes are skipped because they may be down until a later recovery repairs them.
@@ -390,9 +391,7 @@ def _endpoints_on_nodes(step: steps.VerifyCluster, execution: RecoveryExecution)
     return [endpoint for endpoint in endpoints if url_host_port(endpoint)[0] in hosts] or endpoints
 
 
-def _check_agreement(
-    step: steps.VerifyCluster, execution: RecoveryExecution, previous_mismatches: set[str]
-) -> StepFacts:
+def _check_agreement(step: _VerifyStep, execution: RecoveryExecution, previous_mismatches: set[str]) -> StepFacts:
     """Check that all members report the same member list and leader, and return a summary of the membership.
 
     If the lists differ, `ConditionNotMet` is raised, because a membership change may be in progress. If the same
@@ -430,8 +429,8 @@ def _check_agreement(
     return {"members": len(lists), "voters": voters, "leader": leader}
 
 
-def _compare_live(step: steps.VerifyCluster, execution: RecoveryExecution, endpoints: Sequence[str]) -> StepFacts:
-    predicted = predicted_hash(execution)
+def _compare_live(step: _VerifyStep, execution: RecoveryExecution, endpoints: Sequence[str]) -> StepFacts:
+    predicted = predicted_hash(execution) if isinstance(step, steps.VerifyCluster) else None
     member_ids = execution.retry(lambda: _identify_members(step, endpoints, execution))
     hashes = execution.retry(
         lambda: _read_hashes(member_ids, execution, revision=predicted.revision if predicted else None)
@@ -466,9 +465,7 @@ def _compare_with_snapshot(member_ids: Mapping[str, int], current: HashKv, execu
     check_snapshot_hash(list(hashes.values()), execution.plan)
 
 
-def _identify_members(
-    step: steps.VerifyCluster, endpoints: Sequence[str], execution: RecoveryExecution
-) -> dict[str, int]:
+def _identify_members(step: _VerifyStep, endpoints: Sequence[str], execution: RecoveryExecution) -> dict[str, int]:
     """Return the member ID of each endpoint.
 
     Raises `ConditionNotMet` if a load balancer routes two endpoints to one member.
@@ -544,7 +541,7 @@ def _read_hash(endpoint: str, member_id: int, execution: RecoveryExecution, *, r
             return member.hash_kv(revision=0, deadline=deadline)
 
 
-def _compare_snapshots(step: steps.VerifyCluster, execution: RecoveryExecution) -> StepFacts:
+def _compare_snapshots(step: _VerifyStep, execution: RecoveryExecution) -> StepFacts:
     paths = {name: execution.workspace.path("verify", f"{name}.db") for name in step.contact_points}
     try:
         statuses = {name: _save_node_snapshot(name, path, execution) for name, path in paths.items()}

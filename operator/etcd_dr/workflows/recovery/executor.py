@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.steps import (
     AwaitMembersStep,
     BuildData,
+    CheckMachines,
     FetchSnapshot,
     FetchSurvivor,
     ManualStep,
@@ -42,7 +43,10 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery import (
     cluster_steps,
     data_directories,
+    endpoint_step,
     kubernetes_steps,
+    machine_check,
+    machine_steps,
     member_steps,
     node_steps,
     source_data,
@@ -137,6 +141,16 @@ STEP_HANDLERS = {
     "await-api-server": StepHandler(kubernetes_steps.await_api_server),
     "verify-kubernetes": StepHandler(kubernetes_steps.verify_kubernetes),
     "await-nodes": StepHandler(kubernetes_steps.await_nodes),
+    "check-machines": StepHandler(machine_check.check_machines),
+    "prepare-machine": StepHandler(machine_steps.prepare_machine, undo=machine_steps.make_blank),
+    "start-kubelet": StepHandler(machine_steps.start_kubelet),
+    "kubeadm-init": StepHandler(machine_steps.init_control_plane),
+    "update-endpoint": StepHandler(endpoint_step.update_endpoint, undo=endpoint_step.undo_update_endpoint),
+    "record-nodes": StepHandler(machine_steps.record_nodes),
+    "mark-node": StepHandler(machine_steps.mark_node),
+    "delete-nodes": StepHandler(machine_steps.delete_nodes),
+    "kubeadm-join": StepHandler(machine_steps.join_control_plane, undo=machine_steps.undo_join),
+    "verify-members": StepHandler(cluster_steps.verify_cluster),
     "by-hand": StepHandler(await_manual_step),
 }
 
@@ -172,7 +186,7 @@ def _pending_step_ids(execution: RecoveryExecution) -> set[str]:
     pending |= {
         step.id for step in builds if step.member in unplaced and not data_directories.is_built(step, execution)
     }
-    if any(step.id in pending for step in builds):
+    if any(isinstance(step, BuildData | CheckMachines) and step.id in pending for step in steps):
         fetches = [step for step in steps if isinstance(step, FetchSnapshot | FetchSurvivor) and step.id in done]
         pending |= {step.id for step in fetches if not source_data.is_fetched(step, execution)}
     if any(isinstance(step, AwaitMembersStep) and step.id in pending for step in steps):

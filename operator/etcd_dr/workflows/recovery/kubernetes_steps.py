@@ -1,6 +1,5 @@
 """Final recovery steps that restart and verify a kubelet-managed Kubernetes control plane.
 
-- Each node's kube-apiserver is queried directly, using that node's admin kubeconfig.
 - If an API server is inaccessible, for example because of a firewall, the check is recorded as skipped. The step does
   not fail, because etcd has already been verified.
 - The steps wait only for the nodes that they list. The data may contain other control-plane nodes that are lost.
@@ -9,120 +8,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TypeVar
 
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.health.log_causes import format_log_excerpt
 from etcd_dr.domain.nodes.api_servers import control_plane_problems
-from etcd_dr.domain.nodes.environment import unavailable_webhooks_difference
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import API_SERVER
 from etcd_dr.domain.stale_state import parse_masterlease_address
-from etcd_dr.errors import ApiUnreachable, ConfigError, KubernetesError, MemberTimeout, NodeError, NodeFault
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.errors import NodeError, NodeFault
 from etcd_dr.ports.kubernetes import ApiServer
+from etcd_dr.workflows.recovery.api_server import (
+    NO_API_ACCESS,
+    ApiServerInaccessible,
+    ApiServerPoller,
+    check_webhooks,
+    open_api_server,
+)
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
 
 _LEADER_ELECTED_COMPONENTS = ("kube-controller-manager", "kube-scheduler")
-_UNAUTHORIZED = 401
-_DROPPED_PACKETS_TIMEOUT_SECONDS = 20.0
 _KUBELET_FAST_RETRY_SECONDS = 8.0
 """The period during which a newly started kubelet tries to reach the API server every few seconds.
 
 After this period, the kubelet waits 6 to 60 seconds between attempts.
 """
-_NO_API_ACCESS = "the node has no kube-apiserver or no admin kubeconfig"
-_ETCD_IS_HEALTHY_HINT = "The problem is not in etcd, which has been verified and is serving requests."
-ResultT = TypeVar("ResultT")
-
-
-class _ApiServerInaccessible(Exception):
-    """A kube-apiserver cannot be accessed from this machine."""
-
-
-@dataclass(frozen=True, slots=True)
-class _ApiServerPoller:
-    """Polls a node's kube-apiserver until a check passes or the monotonic deadline `expires_at` is reached.
-
-    If connections still time out after `dropped_seconds`, the server is considered unreachable from this machine,
-    because a stopped server would cause "connection refused" instead.
-    """
-
-    node: str
-    server: ApiServer
-    execution: RecoveryExecution
-    expires_at: float
-    dropped_seconds: float
-
-    def poll(self, check: Callable[[ApiServer], ResultT]) -> ResultT:
-        """Retry `check` while it raises `ConditionNotMet` or KubernetesError.
-
-        Raises NodeFault on a timeout or certificate error, and `_ApiServerInaccessible` if the server drops packets or
-        rejects the credentials.
-        """
-        clock = self.execution.context.clock
-        started_at = clock.monotonic()
-
-        def attempt() -> ResultT:
-            try:
-                return check(self.server)
-            except KubernetesError as error:
-                reason = error.context.get("reason") if isinstance(error, ApiUnreachable) else None
-                if reason == "dropped" and clock.monotonic() - started_at >= self.dropped_seconds:
-                    raise _ApiServerInaccessible(
-                        f"{self.node}: {error.subject} is unreachable from this machine"
-                    ) from error
-                if error.context.get("status") == _UNAUTHORIZED:
-                    renew = "to renew it, run `kubeadm certs renew admin.conf` on the node"
-                    raise _ApiServerInaccessible(
-                        f"{self.node}: the API server rejected the node's admin kubeconfig ({renew})"
-                    ) from error
-                if reason == "certificate":
-                    raise self._node_fault(error.message) from error
-                raise ConditionNotMet(error.message) from error
-
-        try:
-            return self.execution.retry(attempt, seconds=max(0.0, self.expires_at - started_at))
-        except MemberTimeout as error:
-            raise self._node_fault(error.message) from error
-
-    def _node_fault(self, message: str) -> NodeFault:
-        try:
-            log = self.execution.node(self.node).writer_log(API_SERVER, deadline=self.execution.limits.node_deadline)
-        except NodeError:
-            log = ()
-        webhook_hint = _check_webhooks(self).get("closed_webhooks") if "webhook" in message else None
-        advice = webhook_hint or hint("Diagnose the node:", ShellCommand(f"etcd-dr doctor --node {self.node}"))
-        return NodeFault(
-            message,
-            subject=self.node,
-            next_step=hint(_ETCD_IS_HEALTHY_HINT, str(advice), format_log_excerpt(log).lstrip("\n")),
-            context={"log": "\n".join(log[-8:])},
-        )
-
-
-@contextmanager
-def _open_api_server(
-    node: str,
-    execution: RecoveryExecution,
-    *,
-    seconds: float,
-    dropped_seconds: float = _DROPPED_PACKETS_TIMEOUT_SECONDS,
-) -> Iterator[_ApiServerPoller]:
-    access = execution.node(node).api_access(deadline=execution.limits.node_deadline)
-    if access is None or execution.ports.kubernetes is None:
-        raise _ApiServerInaccessible(f"{node}: {_NO_API_ACCESS}")
-    try:
-        connection = execution.ports.kubernetes(access)
-    except ConfigError as error:
-        raise _ApiServerInaccessible(f"{node}: {error}") from error
-    with closing(connection) as server:
-        yield _ApiServerPoller(node, server, execution, execution.context.clock.monotonic() + seconds, dropped_seconds)
 
 
 def start_first_node(step: steps.StartFirstApiServer, execution: RecoveryExecution) -> StepFacts:
@@ -139,9 +50,7 @@ def start_first_node(step: steps.StartFirstApiServer, execution: RecoveryExecuti
     expires_at = clock.monotonic() + step.deadline_seconds
     try:
         node.start_writers(recovery_id=execution.recovery_id, deadline=step.deadline_seconds)
-        with _open_api_server(
-            step.node, execution, seconds=expires_at - clock.monotonic(), dropped_seconds=0
-        ) as poller:
+        with open_api_server(step.node, execution, seconds=expires_at - clock.monotonic(), dropped_seconds=0) as poller:
             node.restart_kubelet(deadline=step.deadline_seconds)
             restarted_at = clock.monotonic()
             # Any response is enough, because authorization works before all readiness checks pass.
@@ -152,7 +61,7 @@ def start_first_node(step: steps.StartFirstApiServer, execution: RecoveryExecuti
             writers = node.lift_fence(recovery_id=execution.recovery_id, deadline=step.deadline_seconds)
             facts = {"writers": ", ".join(writers), "ended_leases": ", ".join(released), "asked": step.node}
             return facts | _run_test_pod(poller)
-    except _ApiServerInaccessible as reason:
+    except ApiServerInaccessible as reason:
         return {"not_asked": str(reason)}
     except NodeError as error:
         return {"gave_up": error.message}
@@ -194,9 +103,9 @@ def remove_addresses(step: steps.RemoveAddresses, execution: RecoveryExecution) 
 
 def await_api_server(step: steps.AwaitApiServer, execution: RecoveryExecution) -> StepFacts:
     try:
-        with _open_api_server(step.node, execution, seconds=step.deadline_seconds) as poller:
+        with open_api_server(step.node, execution, seconds=step.deadline_seconds) as poller:
             released = poller.poll(lambda server: _release_leases_if_ready(server, execution=execution))
-    except _ApiServerInaccessible as reason:
+    except ApiServerInaccessible as reason:
         return {"not_asked": str(reason)}
     return {"ended_leases": ", ".join(released)}
 
@@ -215,7 +124,7 @@ def verify_kubernetes(step: steps.VerifyKubernetes, execution: RecoveryExecution
     return _query_any_api_server(step, execution, _run_test_pod)
 
 
-def _run_test_pod(poller: _ApiServerPoller) -> StepFacts:
+def _run_test_pod(poller: ApiServerPoller) -> StepFacts:
     execution = poller.execution
     name = f"etcd-dr-{execution.recovery_id.lower()}"
     limits = execution.limits
@@ -248,11 +157,11 @@ def await_nodes(step: steps.AwaitNodes, execution: RecoveryExecution) -> StepFac
         unresponsive = server.unresponsive_nodes(since=restored_revision, deadline=limits.call_deadline)
         return {"silent_nodes": ", ".join(unresponsive) or None}
 
-    def query(poller: _ApiServerPoller) -> StepFacts:
+    def query(poller: ApiServerPoller) -> StepFacts:
         accesses = {node: execution.node(node).api_access(deadline=limits.node_deadline) for node in step.nodes}
         hosts = {node: access.host for node, access in accesses.items() if access is not None}
-        facts = poller.poll(partial(check, hosts=hosts)) | _check_webhooks(poller)
-        if unchecked := [f"{node}: {_NO_API_ACCESS}" for node in step.nodes if node not in hosts]:
+        facts = poller.poll(partial(check, hosts=hosts)) | check_webhooks(poller)
+        if unchecked := [f"{node}: {NO_API_ACCESS}" for node in step.nodes if node not in hosts]:
             return facts | {"not_asked": "; ".join(unchecked)}
         return facts
 
@@ -262,7 +171,7 @@ def await_nodes(step: steps.AwaitNodes, execution: RecoveryExecution) -> StepFac
 def _query_any_api_server(
     step: steps.VerifyKubernetes | steps.AwaitNodes,
     execution: RecoveryExecution,
-    query: Callable[[_ApiServerPoller], StepFacts],
+    query: Callable[[ApiServerPoller], StepFacts],
 ) -> StepFacts:
     reasons = []
     for node in step.nodes:
@@ -272,9 +181,9 @@ def _query_any_api_server(
             reasons.append(earlier_reason)
             continue
         try:
-            with _open_api_server(node, execution, seconds=step.deadline_seconds) as poller:
+            with open_api_server(node, execution, seconds=step.deadline_seconds) as poller:
                 return query(poller) | {"asked": node}
-        except _ApiServerInaccessible as reason:
+        except ApiServerInaccessible as reason:
             reasons.append(str(reason))
     return {"not_asked": "; ".join(dict.fromkeys(reasons))}
 
@@ -303,14 +212,3 @@ def _restored_revision(execution: RecoveryExecution) -> int:
     verified = execution.facts_of("verify-cluster") if execution.plan.expected is not None else None
     revision = (verified or {}).get("current_revision")
     return revision if isinstance(revision, int) else 0
-
-
-def _check_webhooks(poller: _ApiServerPoller) -> StepFacts:
-    try:
-        webhooks = poller.server.unavailable_webhooks(deadline=poller.execution.limits.change_deadline)
-    except KubernetesError:
-        return {}
-    if not webhooks:
-        return {}
-    difference = unavailable_webhooks_difference(webhooks)
-    return {"closed_webhooks": hint(f"{difference.summary[:1].upper()}{difference.summary[1:]}.", difference.after)}

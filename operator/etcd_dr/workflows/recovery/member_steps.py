@@ -315,7 +315,7 @@ def _find_leader_endpoint(client: RecoveryMemberClient, execution: RecoveryExecu
     return client.place
 
 
-def remove_promoted(step: steps.PromoteLearner, execution: RecoveryExecution) -> StepFacts:
+def remove_promoted(step: steps.PromoteLearner | steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
     """Undo a promotion by removing the member from the cluster.
 
     The member must be removed because aborting the recovery also reverts the member's data directory.

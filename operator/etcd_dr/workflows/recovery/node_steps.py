@@ -280,7 +280,7 @@ def replace_files(step: steps.ReplaceFiles, execution: RecoveryExecution) -> Ste
     companions = next(
         (
             snapshot.manifest.companions
-            for snapshot in _trusted_snapshots(execution)
+            for snapshot in trusted_snapshots(execution)
             if str(snapshot.id) == step.snapshot_id
         ),
         None,
@@ -308,7 +308,7 @@ def revert_files(step: steps.ReplaceFiles, execution: RecoveryExecution) -> Step
     return {"put_back": ", ".join(reverted)}
 
 
-def _trusted_snapshots(execution: RecoveryExecution) -> tuple[Snapshot, ...]:
+def trusted_snapshots(execution: RecoveryExecution) -> tuple[Snapshot, ...]:
     catalog = read_catalog(execution.archive())
     return catalog.with_trusted(execution.plan.trusted_unsigned).snapshots
 
@@ -318,7 +318,7 @@ def _companion_sources(execution: RecoveryExecution) -> list[Snapshot]:
     source_id = source.name if source is not None and source.kind == "snapshot" else ""
     snapshots = [
         snapshot
-        for snapshot in reversed(_trusted_snapshots(execution))
+        for snapshot in reversed(trusted_snapshots(execution))
         if str(snapshot.id) == source_id or (not source_id and snapshot.manifest.companions is not None)
     ]
     if not snapshots:

@@ -62,6 +62,7 @@ _IRREVERSIBLE_STEP_WARNINGS = {
     ("accept-cluster-id",): "The old and new cluster IDs both remain registered in the store. No action is needed.",
     ("take-snapshot",): "If a snapshot of the new cluster was saved, it remains in the store.",
     ("put-companions",): "Companion files that the recovery restored remain on the nodes.",
+    ("delete-nodes",): "The Nodes of the lost machines may remain deleted. The journal lists their labels and taints.",
     ("reserve-volume",): "The reattached PersistentVolumes remain reserved for their original PVCs.",
     ("bind-volume",): "Volumes whose reclaim policy was set to Retain keep that policy.",
     ("talos-wipe",): "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",

@@ -15,7 +15,7 @@ from etcd_dr import __version__
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.nodes.environment import EnvironmentDifference, manual_comparison_hints
+from etcd_dr.domain.nodes.environment import GONE_NODES, EnvironmentDifference, manual_comparison_hints
 from etcd_dr.domain.recovery.assessment import Assessment, CurrentClusterState, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import (
     DEFAULT_OPTIONS,
@@ -27,7 +27,7 @@ from etcd_dr.domain.recovery.candidate import (
 )
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
-from etcd_dr.domain.recovery.steps import ManualStep, ReplaceFiles
+from etcd_dr.domain.recovery.steps import DeleteNodes, ManualStep, ReplaceFiles
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.manifest import recipients_of
@@ -59,6 +59,7 @@ from etcd_dr.workflows.external_backups.scan import BackupScanRequest, ExternalB
 from etcd_dr.workflows.external_backups.store import ExternalBackupStore
 from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.journal.status import select_recovery_id
+from etcd_dr.workflows.nodes.selection import SelectedNodes
 from etcd_dr.workflows.readiness.kit import try_key
 from etcd_dr.workflows.readiness.store_checks import raise_if_unreadable
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
@@ -110,6 +111,9 @@ class SessionDependencies(Protocol):
     def for_assessment(self, session: RecoverySession) -> AssessPorts: ...
 
     def for_execution(self, session: RecoverySession, *, trust_unsigned: Sequence[str]) -> RecoveryPorts: ...
+
+    def with_new_members(self, session: RecoverySession, plan: Plan) -> Target:
+        """Return the session's target, extended so that it can connect to the members on the plan's new machines."""
 
     def is_statefulset_held(self, section: PodsSection) -> bool:
         """Return whether pod scheduling is blocked. Raises KubernetesError if the StatefulSet cannot be read."""
@@ -360,7 +364,8 @@ class RecoverySession:
         self, overview: RecoveryOverview, options: PlanOptions = DEFAULT_OPTIONS, chosen: Candidate | None = None
     ) -> Plan:
         author = PlanAuthor(self.author, __version__, self.context)
-        find_lost = partial(self._find_lost_files, put_back=options.put_back)
+        old_nodes = self._old_nodes(overview.assessment)
+        find_lost = partial(self._find_lost_files, old_nodes, put_back=options.put_back)
         plan = plan_recovery(
             overview.result, overview.candidates, author=author, chosen=chosen, options=options, find_lost=find_lost
         )
@@ -374,14 +379,21 @@ class RecoverySession:
         self.check_encryption(plan)
         if plan.new_machines:
             plan = plan.model_copy(update={"addresses": self._node_addresses()})
-        return self._with_environment_differences(plan, overview.result)
+        return self._with_environment_differences(plan, overview.result, old_nodes)
+
+    def _old_nodes(self, assessment: Assessment) -> ControlPlane | None:
+        """Return the nodes to compare with a snapshot. The files of the old nodes do not fit new machines."""
+        if self.control_plane is None or not assessment.new_machines:
+            return self.control_plane
+        kept = {m.node for m in assessment.members if m.node_state.value is not None and not m.is_new_machine}
+        return SelectedNodes(self.control_plane, kept)
 
     def _node_addresses(self) -> dict[str, str]:
         section = self.target.control_plane
         nodes = section.nodes if section is not None else self.target.new_nodes
         return {node.name: node.address or node.name for node in nodes}
 
-    def _with_environment_differences(self, plan: Plan, result: AssessmentResult) -> Plan:
+    def _with_environment_differences(self, plan: Plan, result: AssessmentResult, nodes: ControlPlane | None) -> Plan:
         snapshots = result.catalog.value.snapshots if result.catalog.value else ()
         snapshot = next((stored for stored in snapshots if str(stored.id) == plan.facts.snapshot_id), None)
         restores = snapshot is not None
@@ -393,12 +405,17 @@ class RecoverySession:
             snapshot,
             self.target,
             self.archive,
-            control_plane=self.control_plane,
+            control_plane=nodes,
             restores=restores,
             put_back={step.node: tuple(step.files) for step in plan.steps if isinstance(step, ReplaceFiles)},
         )
+        if any(isinstance(step, DeleteNodes) for step in plan.steps):
+            differences = tuple(difference for difference in differences if difference.code != GONE_NODES)
+        replaced = plan.new_machines.values()
         uninspected_nodes = [
-            member.node for member in result.assessment.members if member.node and member.node_state.value is None
+            member.node
+            for member in result.assessment.members
+            if member.node and member.node_state.value is None and member.name not in replaced
         ]
         manual_checks = manual_comparison_hints(
             snapshot.manifest.expects, uninspected_nodes, snapshot_id=str(snapshot.id)
@@ -409,7 +426,7 @@ class RecoverySession:
         """Check in advance that the snapshots taken during the recovery can be encrypted."""
         if not self._takes_snapshot(plan):
             return
-        encryption = self.with_recipients_for(plan).target.require_recipients()
+        encryption = self._with_recipients_for(plan).target.require_recipients()
         ensure_configured(self.dependencies.encoder(self.target, encryption))
         if self.target.encryption.enabled and not encryption.enabled:
             self.warn(
@@ -442,7 +459,14 @@ class RecoverySession:
                 "key with --recipient KEY."
             )
 
-    def with_recipients_for(self, plan: Plan) -> Self:
+    def for_plan(self, plan: Plan) -> Self:
+        """Return the session with which to run or resume a plan."""
+        session = self._with_recipients_for(plan)
+        return (
+            replace(session, target=self.dependencies.with_new_members(session, plan)) if plan.new_machines else session
+        )
+
+    def _with_recipients_for(self, plan: Plan) -> Self:
         encryption = self.target.encryption
         is_configured = not encryption.enabled or encryption.recipients or encryption.recipients_files
         if is_configured or self.stores is None or not self._takes_snapshot(plan):
@@ -457,15 +481,17 @@ class RecoverySession:
     def _takes_snapshot(self, plan: Plan) -> bool:
         return not self.without_store and any(step.kind == "take-snapshot" for step in plan.steps)
 
-    def _find_lost_files(self, snapshot: Snapshot, *, put_back: Sequence[str] = ()) -> MissingCompanions:
+    def _find_lost_files(
+        self, nodes: ControlPlane | None, snapshot: Snapshot, *, put_back: Sequence[str] = ()
+    ) -> MissingCompanions:
         """Find the companion files that are missing from the nodes, and check whether the snapshot contains them.
 
         `put_back` lists existing files that the user wants to overwrite. If `put_back` is not empty and the snapshot's
         companion files cannot be read, an error is raised.
         """
-        if self.control_plane is None or self.stores is None:
+        if nodes is None or self.stores is None:
             return NO_MISSING_COMPANIONS
-        missing = find_missing_companions(self.control_plane, snapshot.manifest.companions, deadline=_FILE_SECONDS)
+        missing = find_missing_companions(nodes, snapshot.manifest.companions, deadline=_FILE_SECONDS)
         if not missing and not put_back:
             return NO_MISSING_COMPANIONS
         facts = snapshot.manifest.companions
@@ -475,7 +501,7 @@ class RecoverySession:
             if facts is not None:
                 files = read_companions(self.archive, snapshot.id, facts, decoder=decoder)
                 if put_back:
-                    replaced = choose_replacement_files(self.control_plane, files, put_back, deadline=_FILE_SECONDS)
+                    replaced = choose_replacement_files(nodes, files, put_back, deadline=_FILE_SECONDS)
         except EtcdDrError:
             if put_back:
                 raise

@@ -1,0 +1,77 @@
+"""Implements `ClusterObjects` with the Kubernetes API."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+from etcd_dr.adapters.kubernetes.api import KubernetesApi
+from etcd_dr.domain.nodes.node_objects import NodeMarks, NodeObject
+from etcd_dr.errors import ResourceConflict, ResourceMissing
+from etcd_dr.ports.kubernetes import KubernetesObject
+
+_NODES = "/api/v1/nodes"
+
+
+class KubeClusterObjects:
+    def __init__(self, api: KubernetesApi) -> None:
+        self._api = api
+
+    def config_map(self, name: str, *, deadline: float) -> Mapping[str, str]:
+        try:
+            return self._api.get(_config_map_path(name), seconds=deadline).get("data") or {}
+        except ResourceMissing:
+            return {}
+
+    def update_config_map(self, name: str, data: Mapping[str, str], *, deadline: float) -> None:
+        self._api.merge(_config_map_path(name), {"data": dict(data)}, seconds=deadline)
+
+    def nodes(self, *, deadline: float) -> tuple[NodeObject, ...]:
+        return tuple(map(_parse_node, self._api.get(_NODES, seconds=deadline).get("items") or ()))
+
+    def delete_node(self, name: str, *, uid: str | None = None, deadline: float) -> None:
+        try:
+            self._api.delete(f"{_NODES}/{name}", uid=uid, seconds=deadline)
+        except ResourceMissing:
+            pass  # An earlier attempt may not have deleted the pods.
+        except ResourceConflict:
+            return
+        # The garbage collector would delete these pods only after a minute, and no replacement starts until then.
+        pods = self._api.get("/api/v1/pods", fieldSelector=f"spec.nodeName={name}", seconds=deadline)
+        for pod in pods.get("items") or ():
+            self._delete_pod(pod, deadline, grace_seconds=0)
+
+    def mark_node(self, name: str, marks: NodeMarks, *, deadline: float) -> None:
+        current = self._api.get(f"{_NODES}/{name}", seconds=deadline)
+        node = _parse_node(current)
+        metadata = {"resourceVersion": current["metadata"]["resourceVersion"], "labels": marks.label_changes(node)}
+        patch = {"metadata": metadata, "spec": {"taints": marks.merged_taints(node)}}
+        self._api.merge(f"{_NODES}/{name}", patch, seconds=deadline)
+
+    def restart_kube_proxy(self, *, deadline: float) -> None:
+        # A rolling restart would stall, because workers cannot report their status until they get the new endpoint.
+        path = "/api/v1/namespaces/kube-system/pods"
+        for pod in self._api.get(path, labelSelector="k8s-app=kube-proxy", seconds=deadline).get("items") or ():
+            self._delete_pod(pod, deadline)
+
+    def _delete_pod(self, pod: KubernetesObject, deadline: float, *, grace_seconds: int | None = None) -> None:
+        metadata = pod["metadata"]
+        path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}"
+        with suppress(ResourceMissing, ResourceConflict):
+            self._api.delete(path, uid=metadata["uid"], grace_seconds=grace_seconds, seconds=deadline)
+
+
+def _config_map_path(name: str) -> str:
+    namespace, _, name = name.partition("/")
+    return f"/api/v1/namespaces/{namespace}/configmaps/{name}"
+
+
+def _parse_node(node: KubernetesObject) -> NodeObject:
+    metadata = node["metadata"]
+    return NodeObject(
+        name=metadata["name"],
+        uid=metadata["uid"],
+        labels=metadata.get("labels") or {},
+        taints=(node.get("spec") or {}).get("taints") or (),
+        addresses=frozenset(entry["address"] for entry in (node.get("status") or {}).get("addresses") or ()),
+    )

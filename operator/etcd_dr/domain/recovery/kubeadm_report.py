@@ -1,0 +1,46 @@
+"""The tasks that remain after kubeadm has set up new machines. They depend on what the `check-machines` step found."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.plan import KUBELET_KUBECONFIG
+from etcd_dr.hints import ShellCommand, hint
+
+
+def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
+    new_keys = str(checked.get("new_keys") or "").split(", ")
+    old_endpoint = checked.get("old_endpoint")
+    endpoint = checked.get("endpoint")
+    if "ca.crt" in new_keys:
+        yield hint(
+            "The cluster has a new CA. Replace all kubeconfigs, starting from /etc/kubernetes/admin.conf.",
+            "To get the join command for the workers, run on a control-plane node:",
+            ShellCommand("kubeadm token create --print-join-command"),
+            "Then reset each worker, which stops its pods, and run the join command on it:",
+            ShellCommand("kubeadm reset"),
+        )
+    elif old_endpoint != endpoint:
+        expression = f"s|server: https://.*|server: https://{endpoint}|"
+        yield hint(
+            f"The API endpoint has changed from {old_endpoint} to {endpoint}. Run on each worker:",
+            ShellCommand(f"sed -i {shlex.quote(expression)} {KUBELET_KUBECONFIG}"),
+            ShellCommand("timeout 60 systemctl restart kubelet"),
+            "Also change the endpoint in your kubeconfigs, and in any CNI plugin that connects to it directly.",
+        )
+    if "sa.key" in new_keys:
+        yield (
+            "The cluster has a new service account key. Restart all pods that use the Kubernetes API, and recreate "
+            "the Secrets of long-lived tokens."
+        )
+    if dropped := checked.get("dropped_edits"):
+        yield f"These settings of the old manifests were not carried over. Apply them if you need them: {dropped}."
+    if carried := checked.get("carried_edits"):
+        yield (
+            f"These manual edits of the old manifests were carried over: {carried}. Add them to the kubeadm-config "
+            "ConfigMap, or the next `kubeadm upgrade` removes them."
+        )
+    if static_pods := checked.get("static_pods"):
+        yield f"These static pods were copied unchanged. Check any setting that names a machine: {static_pods}."

@@ -1,0 +1,77 @@
+"""Plans the steps that turn blank machines into kubeadm control-plane nodes.
+
+If no node has survived, the first machine gets the restored data, and `kubeadm init` builds the control plane around
+it. All other machines join with `kubeadm join`, one at a time. The opposite order does not work: restoring over a new
+cluster would discard everything that kubeadm has written to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from urllib.parse import urlsplit
+
+from etcd_dr.domain.nodes.discovery import hosts_of
+from etcd_dr.domain.nodes.node_objects import MachineName
+from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.assessment import MemberAssessment
+from etcd_dr.domain.recovery.new_machines import lost_members, machine_name, pair_machines
+from etcd_dr.domain.recovery.step_list import StepList
+
+
+def check_machines(
+    plan: StepList,
+    machines: Sequence[MemberAssessment],
+    *,
+    survivors: Sequence[MemberAssessment],
+    donor: str,
+    endpoint: str,
+    files_snapshot_id: str = "",
+    etcd_version: str | None = None,
+) -> None:
+    """Add the step that describes and checks the machines. `donor` is empty if the first machine starts the cluster."""
+    if not machines:
+        return
+    pairs = pair_machines(plan.assessment)
+    plan.add(
+        steps.CheckMachines,
+        machines=[
+            steps.KubeadmMachine(
+                node=machine.node,
+                name=machine_name(machine),
+                address=urlsplit(machine.launch.peer_urls[0]).hostname or "",
+                replaces=pairs[machine.node],
+            )
+            for machine in machines
+            if machine.launch is not None
+        ],
+        lost=[
+            MachineName(name=m.name, addresses=tuple(dict.fromkeys(hosts_of(m)))) for m in lost_members(plan.assessment)
+        ],
+        kept=[MachineName(name=m.configured_name, addresses=tuple(dict.fromkeys(hosts_of(m)))) for m in survivors],
+        donor=donor,
+        files_snapshot_id=files_snapshot_id,
+        endpoint=endpoint,
+        etcd_version=etcd_version or plan.assessment.etcd_version or "",
+    )
+
+
+def init_control_plane(plan: StepList, node: str) -> None:
+    """Add the steps that start Kubernetes on the first machine, whose etcd has been verified."""
+    plan.add(steps.InitControlPlane, node=node)
+    plan.add(steps.UpdateEndpoint, nodes=())
+    plan.add(steps.RecordNodes)
+    plan.add_on_nodes(steps.MarkNode, [node])  # The taint must exist before the scheduler gets its lease.
+    plan.await_api_servers([node])
+    plan.add(steps.DeleteNodes)
+
+
+def delete_lost_nodes(plan: StepList) -> None:
+    plan.add(steps.RecordNodes)
+    plan.start_phase()
+    plan.add(steps.DeleteNodes)
+
+
+def join_machines(plan: StepList, machines: Sequence[MemberAssessment]) -> None:
+    for machine in machines:
+        if machine.launch is not None:
+            plan.add(steps.JoinControlPlane, node=machine.node, peer_urls=machine.launch.peer_urls)

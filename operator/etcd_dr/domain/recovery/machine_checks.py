@@ -1,0 +1,106 @@
+"""The rules that decide whether kubeadm can set up a blank machine. Each raises RecoveryError or NodeFault."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Iterable, Sequence
+
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.nodes.kubeadm import KubeadmSettings
+from etcd_dr.domain.nodes.node_objects import NodeObject, find_old_nodes
+from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
+from etcd_dr.domain.text import join_host_port
+from etcd_dr.errors import NodeFault, RecoveryError
+
+_MINOR_VERSION = re.compile(r"\d+\.\d+")
+_IMAGE_VERSION = re.compile(rb"(?m)^\s*image: \S+:v?(\d+\.\d+\.\d+)")
+_CHANGE_ENDPOINT = "abort this recovery and start it again with --control-plane-endpoint HOST"
+
+
+def choose_endpoint(step: CheckMachines, settings: KubeadmSettings, *, port: int) -> str:
+    """Return the `HOST:PORT` at which the recovered cluster's nodes reach the API."""
+    if settings.has_external_etcd:
+        raise RecoveryError(
+            "the cluster uses an external etcd, so kubeadm cannot create its members",
+            next_step="Abort this recovery. Install etcd and its systemd unit on the new machines, and start again.",
+        )
+    if endpoint := step.endpoint or settings.configured_endpoint:
+        return endpoint
+    if step.donor or len(step.machines) > 1:
+        raise RecoveryError(
+            "the cluster has no controlPlaneEndpoint, which kubeadm requires for a second control-plane node",
+            next_step=f"To add an endpoint, {_CHANGE_ENDPOINT}.",
+        )
+    return join_host_port(step.machines[0].address, port)
+
+
+def check_names(step: CheckMachines, nodes: Iterable[NodeObject]) -> None:
+    names = [machine.name for machine in step.machines]
+    nodes = [node for node in nodes if node.name in names]
+    old_nodes = find_old_nodes(nodes, lost=step.lost, kept=step.kept, new_names=names)
+    if taken := [node.name for node in nodes if node not in old_nodes]:
+        raise RecoveryError(
+            f"another machine of the cluster is already named {taken[0]}",
+            next_step="Abort this recovery, and start it again with another name in --new-node.",
+        )
+
+
+def check_kubeadm_version(machine: KubeadmMachine, version: str, settings: KubeadmSettings) -> None:
+    needed = _MINOR_VERSION.search(settings.kubernetes_version)
+    installed = _MINOR_VERSION.search(version)
+    if needed is not None and (installed is None or installed[0] != needed[0]):
+        raise NodeFault(
+            f"the machine has kubeadm {version.strip()}, but the cluster runs Kubernetes {settings.kubernetes_version}",
+            subject=machine.node,
+            next_step=f"Install kubeadm and the kubelet {settings.kubernetes_version} on the machine.",
+        )
+
+
+def check_etcd_version(step: CheckMachines, machine: KubeadmMachine, etcd_manifest: bytes) -> None:
+    """Check that the etcd in a generated manifest has the minor version of the cluster's data, or the next one."""
+    image = _IMAGE_VERSION.search(etcd_manifest)
+    new = EtcdVersion.parse(image[1].decode()) if image else None
+    old = EtcdVersion.parse(step.etcd_version)
+    if new is not None and old is not None and not (new.major == old.major and 0 <= new.minor - old.minor <= 1):
+        raise NodeFault(
+            f"kubeadm would install etcd {new}, which cannot use the data of etcd {old}",
+            subject=machine.node,
+            next_step=f"Install a kubeadm release that includes etcd {old.major}.{old.minor}. For the releases, see "
+            "`etcd-dr docs etcd-releases`.",
+        )
+
+
+def check_endpoint(
+    step: CheckMachines,
+    machine: KubeadmMachine,
+    endpoint: str,
+    *,
+    addresses: Sequence[str] | None,
+    is_refused: bool,
+) -> None:
+    """Check that the endpoint can lead to a running API server when the machine is set up.
+
+    `addresses` are the results of resolving the endpoint on the machine, or None if they are unknown. `is_refused` is
+    true if the cluster's API is running, but the machine cannot connect to the endpoint. Any address that belongs to
+    no machine is assumed to be a load balancer.
+    """
+    if addresses is None:
+        return
+    earlier = step.machines[: step.machines.index(machine)] or (() if step.donor else (machine,))
+    serving = [*(address for kept in step.kept for address in kept.addresses), *(m.address for m in earlier)]
+    machines = {*(address for lost in step.lost for address in lost.addresses), *(m.address for m in step.machines)}
+    if not addresses:
+        problem = "does not resolve"
+    elif set(addresses) <= machines - set(serving):
+        problem = f"leads to {', '.join(addresses)}, where no API server will be running yet"
+    elif is_refused and len(addresses) == 1 and not ipaddress.ip_address(addresses[0].partition("%")[0]).is_loopback:
+        problem = "does not accept connections"
+    else:
+        return
+    raise NodeFault(
+        f"the API endpoint {endpoint} {problem}",
+        subject=machine.node,
+        next_step=f"Point the endpoint's DNS record or load balancer at {serving[0]}. To use another endpoint, "
+        f"{_CHANGE_ENDPOINT}.",
+    )

@@ -1,0 +1,124 @@
+"""The rules for blank machines that replace lost machines.
+
+A new machine is an empty member like any other, so it does not affect the choice of a recovery method. It only has to
+be empty, and its name has to be free. `kubeadm_steps.py` plans the setup of machines that have no etcd yet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
+from etcd_dr.domain.recovery.problems import combine_problems
+from etcd_dr.domain.snapshots.rebuild_files import DEFAULT_CERTIFICATES_DIRECTORY, IDENTITY_FILES
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.hints import hint
+
+JOIN_EFFECT = "run kubeadm join, and replicate the data from the leader"
+
+
+def machine_name(machine: MemberAssessment) -> str:
+    """Return the name of the member on a new machine. Without `--new-node`, the machine keeps the old member's name."""
+    is_specified = machine.inspection is not None and machine.inspection.is_new
+    keeps_name = machine.needs_kubeadm and not is_specified and machine.member is not None and machine.member.name
+    return machine.name if keeps_name else machine.configured_name
+
+
+def lost_members(assessment: Assessment) -> list[MemberAssessment]:
+    """Return the members whose machines are gone, including those whose address now belongs to a new machine."""
+    return [
+        member
+        for member in assessment.members
+        if member.member is not None and (member.verdict is MemberVerdict.SAID_LOST or member.is_new_machine)
+    ]
+
+
+def pair_machines(assessment: Assessment) -> dict[str, str]:
+    """Map the node of each new machine to the lost member that it replaces, or to an empty string.
+
+    Machines are paired by name, then by address, and the rest in order.
+    """
+    unpaired = [member.name for member in lost_members(assessment)]
+    pairs = {}
+    for preferred in (machine_name, lambda machine: machine.name, lambda _: next(iter(unpaired), "")):
+        for machine in assessment.new_machines:
+            if machine.node not in pairs and (name := preferred(machine)) in unpaired:
+                pairs[machine.node] = name
+                unpaired.remove(name)
+    return {machine.node: pairs.get(machine.node, "") for machine in assessment.new_machines}
+
+
+def new_machine_obstacle(assessment: Assessment) -> str:
+    """Return the reason why the new machines cannot be used, or an empty string."""
+    if assessment.is_talos:
+        return ""
+    return combine_problems(_obstacle(assessment, machine) for machine in assessment.new_machines)
+
+
+def _obstacle(assessment: Assessment, machine: MemberAssessment) -> str:
+    state = machine.node_state.value
+    if state is None:
+        failure = machine.node_state.failure
+        return f"cannot inspect the new machine {machine.node}" + (f": {failure.message}" if failure else "")
+    if state.etcd is None and not state.not_blank_reason:
+        return hint(state.unknown_launch_message, "Install etcd and its unit on the new machine, but do not start it.")
+
+    reason = state.not_blank_reason
+    if machine.is_live or machine.verdict not in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):
+        reason = reason or "it has etcd data"
+    elif assessment.platform == "static-pod" and not state.is_blank:
+        reason = "it has an etcd manifest"
+    if reason:
+        return hint(
+            f"{machine.node} is not a blank machine: {reason}",
+            "Check the address. If the machine is a node of this cluster, do not specify it with --new-node.",
+            "etcd-dr never overwrites etcd data or a Kubernetes node, because they may belong to another cluster.",
+        )
+
+    name = machine_name(machine)
+    lost = lost_members(assessment)
+    if any(member.member is not None and member.name == name and member not in lost for member in assessment.members):
+        return hint(
+            f"the new machine {machine.node} cannot be named {name}, because the old machine of that member responds",
+            "Shut down the old machine, or choose another name.",
+        )
+    if sum(machine_name(other) == name for other in assessment.new_machines) > 1:
+        return f"several new machines would be named {name}"
+    return ""
+
+
+def find_files_snapshot(restored: Snapshot, snapshots: Sequence[Snapshot]) -> Snapshot:
+    """Return the snapshot whose companion files are used to restore `restored` on blank machines.
+
+    Some snapshots lack the cluster's keys, such as those that a recovery takes. Another snapshot's files are verified
+    against the restored data before they are used.
+    """
+    preferred = [restored, *reversed(snapshots)]
+    return next((snapshot for snapshot in preferred if not missing_identity_files(snapshot)), restored)
+
+
+def missing_identity_files(snapshot: Snapshot) -> list[str]:
+    companions = snapshot.manifest.companions
+    names = [entry.name for entry in companions.files] if companions is not None else []
+
+    def is_stored(file: str) -> bool:
+        return any(name.endswith(f"/{file}") and not name.endswith(f"/etcd/{file}") for name in names)
+
+    return [file for file in IDENTITY_FILES if not is_stored(file)]
+
+
+def new_identity_warning(files_snapshot: Snapshot, node: str) -> str:
+    """Describe what stops working if the cluster's keys are not stored, or return an empty string."""
+    missing = missing_identity_files(files_snapshot)
+    if not missing:
+        return ""
+    effects = []
+    if {"ca.crt", "ca.key"} & set(missing):
+        effects += ["existing kubeconfigs stop working", "every worker must join the cluster again"]
+    if {"sa.key", "sa.pub"} & set(missing):
+        effects.append("existing service account tokens stop working")
+    return hint(
+        f"the backup lacks {', '.join(missing)}, so kubeadm creates new keys"
+        + (f": {', '.join(effects)}" if effects else ""),
+        f"If you have these files, copy them to {DEFAULT_CERTIFICATES_DIRECTORY} on {node} before the recovery.",
+    )

@@ -1,0 +1,68 @@
+"""Protocols for setting up a blank machine as a kubeadm control-plane node.
+
+The conventions of `ports/control_plane.py` apply.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol, runtime_checkable
+
+
+@dataclass(frozen=True, slots=True)
+class NodeFile:
+    """The permission bits and the contents of a file. `body` can contain secrets and must not be logged."""
+
+    mode: int
+    body: bytes = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class EndpointProbe:
+    """An endpoint as one machine sees it. A field is None if the machine lacks the tool to determine it."""
+
+    addresses: tuple[str, ...] | None
+    accepts_connections: bool | None
+
+
+@runtime_checkable
+class KubeadmNode(Protocol):
+    """A node on which kubeadm can run. Each recovery has a work directory on the node, which only root can read."""
+
+    @property
+    def name(self) -> str: ...
+
+    def read_files(self, paths: Collection[str], *, deadline: float) -> Mapping[str, NodeFile]:
+        """Return the files at or below the absolute `paths`. Missing paths are skipped, and symlinks are followed."""
+
+    def read_static_pods(self, *, deadline: float) -> Mapping[str, NodeFile]:
+        """Return the static pod manifests by their usual paths, including those that a recovery has moved aside."""
+
+    def probe_endpoint(self, host: str, port: int, *, deadline: float) -> EndpointProbe: ...
+
+    def write_work_files(self, files: Mapping[str, bytes], *, recovery_id: str, deadline: float) -> str:
+        """Write files to the work directory by their relative paths, and return the directory's absolute path."""
+
+    def delete_work_files(self, names: Sequence[str], *, recovery_id: str, deadline: float) -> None: ...
+
+    def run_kubeadm(self, *arguments: str, recovery_id: str, deadline: float) -> str:
+        """Run kubeadm in the work directory, and return its standard output. Arguments must not contain secrets.
+
+        kubeadm keeps running if the connection is lost. The next call waits until it has finished. With `--dry-run`,
+        kubeadm writes its files to the subdirectory `dry-run`.
+        """
+
+    def install_files(
+        self, files: Mapping[str, NodeFile], *, data_dir: str, recovery_id: str, deadline: float
+    ) -> tuple[str, ...]:
+        """Start setting up a blank machine: create the files that it lacks, and return their paths.
+
+        `data_dir` is the data directory that etcd will use.
+        """
+
+    def make_blank(self, *, recovery_id: str, deadline: float) -> bool:
+        """Undo everything since `install_files`, and return False if that method was never called.
+
+        The node's containers, keys and configuration are removed. etcd's data is only moved aside.
+        """

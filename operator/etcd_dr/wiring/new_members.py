@@ -1,0 +1,57 @@
+"""Extends the etcd connection settings to the members that a recovery creates on new machines."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any
+
+from etcd_dr.adapters.connections import DeferredFile
+from etcd_dr.config.target import Target
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.steps import AwaitCluster, PrepareMachine
+from etcd_dr.domain.snapshots.rebuild_files import ETCD_MANIFEST, find_needed_paths
+from etcd_dr.errors import ConfigError
+from etcd_dr.ports.control_plane import ControlPlane, Node
+
+_MAX_FILE_BYTES = 1 << 20
+_FILE_SECONDS = 30.0
+_TLS_FILES = {"cacert": "etcd/ca.crt", "cert": "etcd/healthcheck-client.crt", "key": "etcd/healthcheck-client.key"}
+
+
+def with_new_members(target: Target, plan: Plan, control_plane: ControlPlane | None) -> Target:
+    """Return the target with the endpoints of the new members first, followed by the old endpoints.
+
+    If no node has survived, no valid client certificate exists yet. It is read from the first machine when it is
+    needed, after kubeadm has issued it.
+    """
+    if target.etcd is None or control_plane is None:
+        return target
+    endpoints = [url for step in plan.steps if isinstance(step, AwaitCluster) for url in step.endpoints]
+    settings: dict[str, Any] = {"endpoints": tuple(dict.fromkeys((*endpoints, *target.etcd.endpoints)))}
+    founders = {step.node for step in plan.steps if isinstance(step, PrepareMachine)}
+    for node in control_plane.nodes:
+        if node.name in founders:
+            settings |= _deferred_tls_files(node)
+    return target.replace(etcd=target.etcd.model_copy(update=settings))
+
+
+def _deferred_tls_files(node: Node) -> dict[str, DeferredFile]:
+    @cache
+    def read(path: str) -> bytes:
+        body = node.read_file(path, limit_bytes=_MAX_FILE_BYTES, deadline=_FILE_SECONDS)
+        if body is None:
+            raise ConfigError(
+                "the file that kubeadm has created for etcd does not exist",
+                subject=f"{node.name}:{path}",
+                next_step="Check whether the machine was reset. If so, abort the recovery and start it again.",
+            )
+        return body
+
+    def deferred(name: str) -> DeferredFile:
+        file = DeferredFile(f"{node.name}:{name}")
+        file.load = lambda: read(
+            f"{find_needed_paths({ETCD_MANIFEST: read(ETCD_MANIFEST)}).certificates_directory}/{name}"
+        )
+        return file
+
+    return {setting: deferred(name) for setting, name in _TLS_FILES.items()}

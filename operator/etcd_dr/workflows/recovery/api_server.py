@@ -1,0 +1,118 @@
+"""Polls the kube-apiserver of one node directly, using that node's admin kubeconfig."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from typing import TypeVar
+
+from etcd_dr.domain.health.log_causes import format_log_excerpt
+from etcd_dr.domain.nodes.environment import unavailable_webhooks_difference
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.plan import API_SERVER
+from etcd_dr.errors import ApiUnreachable, ConfigError, KubernetesError, MemberTimeout, NodeError, NodeFault
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.kubernetes import ApiServer
+from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
+
+_UNAUTHORIZED = 401
+_DROPPED_PACKETS_TIMEOUT_SECONDS = 20.0
+NO_API_ACCESS = "the node has no kube-apiserver or no admin kubeconfig"
+_ETCD_IS_HEALTHY_HINT = "The problem is not in etcd, which has been verified and is serving requests."
+ResultT = TypeVar("ResultT")
+
+
+class ApiServerInaccessible(Exception):
+    """A kube-apiserver cannot be accessed from this machine."""
+
+
+@dataclass(frozen=True, slots=True)
+class ApiServerPoller:
+    """Polls a node's kube-apiserver until a check passes or the monotonic deadline `expires_at` is reached.
+
+    If connections still time out after `dropped_seconds`, the server is considered unreachable from this machine,
+    because a stopped server would cause "connection refused" instead.
+    """
+
+    node: str
+    server: ApiServer
+    execution: RecoveryExecution
+    expires_at: float
+    dropped_seconds: float
+
+    def poll(self, check: Callable[[ApiServer], ResultT]) -> ResultT:
+        """Retry `check` while it raises `ConditionNotMet` or KubernetesError.
+
+        Raises NodeFault on a timeout or certificate error, and `ApiServerInaccessible` if the server drops packets or
+        rejects the credentials.
+        """
+        clock = self.execution.context.clock
+        started_at = clock.monotonic()
+
+        def attempt() -> ResultT:
+            try:
+                return check(self.server)
+            except KubernetesError as error:
+                reason = error.context.get("reason") if isinstance(error, ApiUnreachable) else None
+                if reason == "dropped" and clock.monotonic() - started_at >= self.dropped_seconds:
+                    raise ApiServerInaccessible(
+                        f"{self.node}: {error.subject} is unreachable from this machine"
+                    ) from error
+                if error.context.get("status") == _UNAUTHORIZED:
+                    renew = "to renew it, run `kubeadm certs renew admin.conf` on the node"
+                    raise ApiServerInaccessible(
+                        f"{self.node}: the API server rejected the node's admin kubeconfig ({renew})"
+                    ) from error
+                if reason == "certificate":
+                    raise self._node_fault(error.message) from error
+                raise ConditionNotMet(error.message) from error
+
+        try:
+            return self.execution.retry(attempt, seconds=max(0.0, self.expires_at - started_at))
+        except MemberTimeout as error:
+            raise self._node_fault(error.message) from error
+
+    def _node_fault(self, message: str) -> NodeFault:
+        try:
+            log = self.execution.node(self.node).writer_log(API_SERVER, deadline=self.execution.limits.node_deadline)
+        except NodeError:
+            log = ()
+        webhook_hint = check_webhooks(self).get("closed_webhooks") if "webhook" in message else None
+        advice = webhook_hint or hint("Diagnose the node:", ShellCommand(f"etcd-dr doctor --node {self.node}"))
+        return NodeFault(
+            message,
+            subject=self.node,
+            next_step=hint(_ETCD_IS_HEALTHY_HINT, str(advice), format_log_excerpt(log).lstrip("\n")),
+            context={"log": "\n".join(log[-8:])},
+        )
+
+
+@contextmanager
+def open_api_server(
+    node: str,
+    execution: RecoveryExecution,
+    *,
+    seconds: float,
+    dropped_seconds: float = _DROPPED_PACKETS_TIMEOUT_SECONDS,
+) -> Iterator[ApiServerPoller]:
+    access = execution.node(node).api_access(deadline=execution.limits.node_deadline)
+    if access is None or execution.ports.kubernetes is None:
+        raise ApiServerInaccessible(f"{node}: {NO_API_ACCESS}")
+    try:
+        connection = execution.ports.kubernetes(access)
+    except ConfigError as error:
+        raise ApiServerInaccessible(f"{node}: {error}") from error
+    with closing(connection) as server:
+        yield ApiServerPoller(node, server, execution, execution.context.clock.monotonic() + seconds, dropped_seconds)
+
+
+def check_webhooks(poller: ApiServerPoller) -> StepFacts:
+    try:
+        webhooks = poller.server.unavailable_webhooks(deadline=poller.execution.limits.change_deadline)
+    except KubernetesError:
+        return {}
+    if not webhooks:
+        return {}
+    difference = unavailable_webhooks_difference(webhooks)
+    return {"closed_webhooks": hint(f"{difference.summary[:1].upper()}{difference.summary[1:]}.", difference.after)}

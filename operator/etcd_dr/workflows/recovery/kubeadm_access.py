@@ -1,0 +1,123 @@
+"""The inputs that the kubeadm steps share: the machines in the plan, the Kubernetes API and the cluster's files."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TypeVar
+
+from etcd_dr.domain.nodes.kubeadm import SETTINGS_CONFIG_MAPS, KubeadmSettings
+from etcd_dr.domain.recovery.steps import CheckMachines
+from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, parse_name
+from etcd_dr.domain.snapshots.rebuild_files import RebuildFiles, find_needed_paths, select_rebuild_files
+from etcd_dr.errors import NodeFault, NodeUnreachable, SnapshotNotFound
+from etcd_dr.ports.kubeadm import KubeadmNode, NodeFile
+from etcd_dr.ports.kubernetes import ClusterObjects
+from etcd_dr.workflows.companions import read_companions
+from etcd_dr.workflows.recovery.api_server import ApiServerInaccessible, open_api_server
+from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.node_steps import trusted_snapshots
+
+CONFIG_FILE = "kubeadm.yaml"
+KUBEADM_SECONDS = 1200.0
+"""The timeout for one kubeadm command. kubeadm has its own timeouts of up to five minutes for each wait."""
+
+ResultT = TypeVar("ResultT")
+Files = Mapping[str, NodeFile]
+
+
+def planned_setup(execution: RecoveryExecution) -> CheckMachines:
+    return next(step for step in execution.plan.steps if isinstance(step, CheckMachines))
+
+
+def kubeadm_node(execution: RecoveryExecution, name: str) -> KubeadmNode:
+    node = execution.node(name)
+    if not isinstance(node, KubeadmNode):
+        raise NodeFault(
+            "the plan runs kubeadm, but the node is not on the static-pod platform",
+            subject=name,
+            next_step="Resume the recovery with the configuration that was used to create the plan.",
+        )
+    return node
+
+
+def run_kubeadm(execution: RecoveryExecution, node: str, *arguments: str) -> str:
+    runner = kubeadm_node(execution, node)
+    return runner.run_kubeadm(*arguments, recovery_id=execution.recovery_id, deadline=KUBEADM_SECONDS)
+
+
+def call_api(execution: RecoveryExecution, call: Callable[[ClusterObjects], ResultT]) -> ResultT:
+    """Call the API server of the first node, and retry until the call succeeds."""
+    node = planned_setup(execution).first_node
+    try:
+        with open_api_server(node, execution, seconds=execution.limits.node_deadline) as poller:
+            return poller.poll(lambda server: call(server.objects))
+    except ApiServerInaccessible as reason:
+        raise NodeUnreachable(
+            f"cannot use the Kubernetes API: {reason}",
+            next_step="Allow connections from this machine to the node's API server, or resume the recovery on the node.",
+        ) from reason
+
+
+def read_live_settings(execution: RecoveryExecution) -> KubeadmSettings:
+    deadline = execution.limits.call_deadline
+    return KubeadmSettings.parse(
+        call_api(
+            execution,
+            lambda objects: {name: objects.config_map(name, deadline=deadline) for name in SETTINGS_CONFIG_MAPS},
+        )
+    )
+
+
+def read_stored_files(execution: RecoveryExecution) -> Files:
+    """Return the companion files of the planned snapshot. If several nodes have a path, one version is chosen."""
+    snapshot_id = planned_setup(execution).files_snapshot_id
+    snapshot = next((stored for stored in trusted_snapshots(execution) if str(stored.id) == snapshot_id), None)
+    if snapshot is None:
+        raise SnapshotNotFound("the snapshot with the control-plane files no longer exists", subject=snapshot_id)
+    if snapshot.manifest.companions is None:
+        return {}
+    decoder = execution.ports.tools.decoder
+    stored = read_companions(execution.archive(), snapshot.id, snapshot.manifest.companions, decoder=decoder)
+    selection = select_rebuild_files(stored)
+    files = {parse_name(file.name)[1]: file for file in stored} | {
+        **selection.identity,
+        **selection.referenced,
+        **selection.other_manifests,
+        **selection.kubeadm_manifests,
+    }
+    unselected_keys = set(selection.missing_identity)  # They would come from a node with another identity.
+    return {path: NodeFile(file.mode, file.body) for path, file in files.items() if path not in unselected_keys}
+
+
+def read_node_files(execution: RecoveryExecution, name: str) -> Files:
+    """Return a node's static pod manifests, and the keys and files that they need."""
+    manifests = kubeadm_node(execution, name).read_static_pods(deadline=execution.limits.node_deadline)
+    return with_files_of_node(execution, name, manifests)
+
+
+def with_files_of_node(execution: RecoveryExecution, name: str, files: Files) -> Files:
+    """Read the files that the manifests in `files` need from a node. The node's versions take precedence."""
+    node = kubeadm_node(execution, name)
+    requested: set[str] = set()
+    while True:
+        needed = find_needed_paths({path: file.body for path, file in files.items()})
+        paths = {*needed.identity, *needed.referenced} - requested
+        if not paths:
+            return files
+        requested |= paths
+        files = {**files, **node.read_files(sorted(paths), deadline=execution.limits.node_deadline)}
+
+
+def as_companions(files: Files) -> list[CompanionFile]:
+    return [CompanionFile(f"{LOCAL}{path}", file.mode, file.body) for path, file in files.items()]
+
+
+def shared_files(files: Files) -> tuple[RebuildFiles, Files]:
+    """Return the selection for a rebuild, and the files that every new machine gets.
+
+    kubeadm cannot use a certificate without its key, or a key without its certificate. It creates a new pair instead.
+    """
+    selection = select_rebuild_files(as_companions(files))
+    incomplete = {path.rpartition(".")[0] for path in selection.missing_identity}
+    identity = [path for path in selection.identity if path.rpartition(".")[0] not in incomplete]
+    return selection, {path: files[path] for path in (*identity, *selection.referenced, *selection.other_manifests)}

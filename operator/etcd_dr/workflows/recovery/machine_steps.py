@@ -1,0 +1,173 @@
+"""Recovery steps that set up blank machines with kubeadm, and that replace the Nodes of lost machines.
+
+- kubeadm issues all certificates and writes all manifests. Its phases reuse what already exists, so a step is resumed
+  by running kubeadm again. Its preflight checks are skipped, because `machine_check.py` has already run them.
+- A joining machine gets the keys directly from the first node. They are never stored in the cluster or on this machine.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+
+from etcd_dr.domain.nodes.kubeadm import DISCOVERY_FILE, discovery_kubeconfig
+from etcd_dr.domain.nodes.node_objects import MachineName, NodeMarks, find_node, find_old_nodes
+from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.errors import NodeError, NodeFault
+from etcd_dr.ports.kubernetes import ClusterObjects
+from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.kubeadm_access import (
+    CONFIG_FILE,
+    Files,
+    call_api,
+    kubeadm_node,
+    planned_setup,
+    read_live_settings,
+    read_node_files,
+    read_stored_files,
+    run_kubeadm,
+    shared_files,
+)
+from etcd_dr.workflows.recovery.member_steps import remove_promoted
+
+# The add-on phase would overwrite a customized kube-proxy or CoreDNS, and `mark_node` replaces mark-control-plane.
+_SKIPPED_INIT_PHASES = "preflight,certs,kubeconfig,etcd,mark-control-plane,addon,show-join-command"
+_JOIN_CONFIG_FILE = "join.yaml"
+_ADMIN_KUBECONFIG = "--kubeconfig=/etc/kubernetes/admin.conf"
+_TOKEN = re.compile(r"(?m)^([a-z0-9]{6})\.[a-z0-9]{16}$")
+
+
+def prepare_machine(step: steps.PrepareMachine, execution: RecoveryExecution) -> StepFacts:
+    stored = read_stored_files(execution)
+    paths = str(_checked(execution)["files"]).splitlines()
+    created = _install_files(step.node, {path: stored[path] for path in paths if path in stored}, execution)
+    for phase in (("certs", "all"), ("kubeconfig", "all"), ("etcd", "local")):
+        run_kubeadm(execution, step.node, "init", "phase", *phase, f"--config={CONFIG_FILE}")
+    return {"written": ", ".join(created)}
+
+
+def make_blank(step: steps.PrepareMachine | steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
+    node = kubeadm_node(execution, step.node)
+    return {
+        "was_set_up": node.make_blank(recovery_id=execution.recovery_id, deadline=execution.limits.copy_deadline(0))
+    }
+
+
+def start_kubelet(step: steps.StartKubelet, execution: RecoveryExecution) -> StepFacts:
+    run_kubeadm(execution, step.node, "init", "phase", "kubelet-start", f"--config={CONFIG_FILE}")
+    return {}
+
+
+def init_control_plane(step: steps.InitControlPlane, execution: RecoveryExecution) -> StepFacts:
+    flags = (f"--config={CONFIG_FILE}", f"--skip-phases={_SKIPPED_INIT_PHASES}", "--skip-token-print")
+    run_kubeadm(execution, step.node, "init", *flags)
+    return {}
+
+
+def record_nodes(_: steps.RecordNodes, execution: RecoveryExecution) -> StepFacts:
+    """Record the Nodes to delete, and the labels and taints that each new machine inherits."""
+    setup = planned_setup(execution)
+    nodes = call_api(execution, lambda objects: objects.nodes(deadline=execution.limits.change_deadline))
+    # If the first machine has an old name, its kubelet has already taken over that Node.
+    running = [] if setup.donor else [MachineName(name=setup.machines[0].name, addresses=())]
+    names = [machine.name for machine in setup.machines]
+    old_nodes = find_old_nodes(nodes, lost=setup.lost, kept=[*setup.kept, *running], new_names=names)
+
+    lost = {machine.name: machine for machine in setup.lost}
+    marks = {}
+    for machine in setup.machines:
+        predecessor = next((node for node in nodes if node.name == machine.name and node.is_control_plane), None)
+        if predecessor is None and machine.replaces in lost:
+            predecessor = find_node(old_nodes, lost[machine.replaces])
+        marks[machine.node] = NodeMarks.inherited_from(predecessor).model_dump()
+    return {"old_nodes": json.dumps({node.name: node.uid for node in old_nodes}), "marks": json.dumps(marks)}
+
+
+def delete_nodes(_: steps.DeleteNodes, execution: RecoveryExecution) -> StepFacts:
+    old_nodes: dict[str, str] = json.loads(str(_recorded(execution)["old_nodes"]))
+    deadline = execution.limits.change_deadline
+
+    def delete(objects: ClusterObjects) -> None:
+        for name, uid in old_nodes.items():
+            objects.delete_node(name, uid=uid, deadline=deadline)
+
+    call_api(execution, delete)
+    return {"deleted": ", ".join(old_nodes)}
+
+
+def mark_node(step: steps.MarkNode | steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
+    name = planned_setup(execution).machine(step.node).name
+    marks = _marks(step.node, execution)
+    call_api(execution, lambda objects: objects.mark_node(name, marks, deadline=execution.limits.change_deadline))
+    return {"labels": ", ".join(marks.labels), "taints": ", ".join(taint["key"] for taint in marks.taints)}
+
+
+def join_control_plane(step: steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
+    setup = planned_setup(execution)
+    machine = setup.machine(step.node)
+    node = kubeadm_node(execution, step.node)
+    recovery_id = execution.recovery_id
+    deadline = execution.limits.node_deadline
+    selection, files = shared_files(read_node_files(execution, setup.first_node))
+    _install_files(step.node, files, execution)
+    _delete_own_node(step, execution)  # kubeadm rejects the Node that an interrupted join has registered.
+
+    checked = _checked(execution)
+    config = read_live_settings(execution).join_config(
+        name=machine.name,
+        address=machine.address,
+        port=int(checked["port"] or 0),
+        taints=_marks(step.node, execution).taints,
+    )
+    output = run_kubeadm(execution, setup.first_node, "token", "create", "--ttl=30m", _ADMIN_KUBECONFIG)
+    token = _TOKEN.search(output)
+    authority = selection.identity_file("ca.crt")
+    if token is None or authority is None:
+        raise NodeFault("cannot get a bootstrap token and the CA certificate", subject=setup.first_node)
+    discovery = discovery_kubeconfig(str(checked["endpoint"]), ca_certificate=authority.body, token=token[0])
+    node.write_work_files(
+        {_JOIN_CONFIG_FILE: config, DISCOVERY_FILE: discovery}, recovery_id=recovery_id, deadline=deadline
+    )
+    run_kubeadm(execution, step.node, "join", f"--config={_JOIN_CONFIG_FILE}", "--skip-phases=preflight")
+
+    with suppress(NodeError):  # The token also expires by itself.
+        node.delete_work_files([DISCOVERY_FILE], recovery_id=recovery_id, deadline=deadline)
+        run_kubeadm(execution, setup.first_node, "token", "delete", token[1], _ADMIN_KUBECONFIG)
+    return mark_node(step, execution)
+
+
+def undo_join(step: steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
+    if execution.plan.expected is not None:  # The abort discards the entire new cluster.
+        return make_blank(step, execution)
+    run_kubeadm(execution, step.node, "version")  # An interrupted join may still be about to add the member.
+    facts = remove_promoted(step, execution) | make_blank(step, execution)
+    _delete_own_node(step, execution)
+    return facts
+
+
+def _delete_own_node(step: steps.JoinControlPlane, execution: RecoveryExecution) -> None:
+    name = planned_setup(execution).machine(step.node).name
+    call_api(execution, lambda objects: objects.delete_node(name, deadline=execution.limits.change_deadline))
+
+
+def _install_files(node: str, files: Files, execution: RecoveryExecution) -> tuple[str, ...]:
+    return kubeadm_node(execution, node).install_files(
+        files,
+        data_dir=str(_checked(execution)["data_dir"]),
+        recovery_id=execution.recovery_id,
+        deadline=execution.limits.copy_deadline(0),
+    )
+
+
+def _checked(execution: RecoveryExecution) -> StepFacts:
+    return execution.facts_of("check-machines") or {}
+
+
+def _recorded(execution: RecoveryExecution) -> StepFacts:
+    return execution.facts_of("record-nodes") or {}
+
+
+def _marks(node: str, execution: RecoveryExecution) -> NodeMarks:
+    return NodeMarks.model_validate(json.loads(str(_recorded(execution)["marks"]))[node])
