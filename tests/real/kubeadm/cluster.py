@@ -5,14 +5,15 @@
     cluster.kubectl("get", "nodes")
     cluster.wait_until_pods_run()
 
-Each node's /etc/hosts resolves the API server's name to the node's own address. The cluster therefore needs no load
-balancer, and a failed node does not affect API access on the other nodes.
+By default, each node's /etc/hosts resolves the API server's name to the node's own address. The cluster therefore needs
+no load balancer, and a failed node does not affect API access on the other nodes.
 """
 
 from __future__ import annotations
 
 import base64
 import json
+import re
 import secrets
 import shutil
 from collections.abc import Mapping
@@ -29,6 +30,7 @@ from tools.kubeadm import KubeadmAssets
 from tools.node_disk import COREDNS_TAG, PAUSE_IMAGE, REGISTRY
 
 API_NAME = "api.rig.invalid"
+PATCHES = "/root/patches"
 _KUBEADM_API_VERSION = "kubeadm.k8s.io/v1beta4"
 _SOCKET = "unix:///run/containerd/containerd.sock"
 _TIMEOUTS = {"controlPlaneComponentHealthCheck": "12m", "kubernetesAPICall": "5m", "discovery": "10m"}
@@ -42,10 +44,20 @@ _CONTROL_PLANE_TOLERATIONS = [
 
 
 class KubeadmCluster:
-    """One cluster on the machines `cp1`, `cp2` and so on."""
+    """One cluster on the machines `cp1`, `cp2` and so on.
+
+    Set these attributes before `init` to change the cluster:
+
+    - `load_balancer` is the address to which the API server's name resolves on all machines.
+    - `settings` are added to the ClusterConfiguration.
+    - `files` are written to each control-plane node, by path. kubeadm applies the patches in `PATCHES`.
+    """
 
     def __init__(self, network: Network, *, kit: KubeadmAssets, etcd: EtcdBinaries) -> None:
         self.network = network
+        self.load_balancer = ""
+        self.settings: dict[str, Any] = {}
+        self.files: dict[str, str] = {}
         self.machines: dict[str, Machine] = {}
         self._kit = kit
         self._etcd = etcd
@@ -56,10 +68,10 @@ class KubeadmCluster:
             network.directory / "etcd.tar", name=f"{REGISTRY}/etcd:{etcd.version}", programs=programs
         )
 
-    def machine(self, name: str) -> Machine:
+    def machine(self, name: str, *, number: int = 0) -> Machine:
         """Return the machine with this name. If it does not exist, create and boot it without joining the cluster."""
         if name not in self.machines:
-            machine = Machine(self.network, name, number=int(name.removeprefix("cp")), kit=self._kit)
+            machine = Machine(self.network, name, number=number or int(name.removeprefix("cp")), kit=self._kit)
             self._write_pod_network(machine)
             machine.boot()
             self.machines[name] = machine
@@ -81,6 +93,7 @@ class KubeadmCluster:
             "bootstrapTokens": [{"token": self._token}],
             "certificateKey": self._certificate_key,
             "timeouts": _TIMEOUTS,
+            **self._write_files(machine),
         }
         cluster = {
             "kind": "ClusterConfiguration",
@@ -91,6 +104,7 @@ class KubeadmCluster:
             "etcd": {"local": {"imageTag": self._etcd.version}},
             "dns": {"imageTag": COREDNS_TAG},
             "proxy": {"disabled": True},  # kube-proxy runs as a systemd unit, and has no image.
+            **self.settings,
         }
         kubelet = {
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -98,7 +112,7 @@ class KubeadmCluster:
             "cgroupDriver": "cgroupfs",
             "failSwapOn": False,
         }
-        self._point_api_name(machine, at=machine)
+        self.point_api_name(machine, at=machine)
         self._kubeadm(
             machine, "init", init_config, cluster, kubelet, options=["--upload-certs", "--skip-phases=addon/kube-proxy"]
         )
@@ -106,25 +120,40 @@ class KubeadmCluster:
     def join(self, name: str, *, through: str = "cp1") -> None:
         """Join a machine to the cluster as a control-plane node."""
         machine = self.machine(name)
-        join_config = {
+        control_plane = {
+            "certificateKey": self._certificate_key,
+            "localAPIEndpoint": {"advertiseAddress": machine.address},
+        }
+        join_config = self._join_config(name) | {"controlPlane": control_plane} | self._write_files(machine)
+        self.point_api_name(machine, at=self.machines[through])
+        self._kubeadm(machine, "join", join_config)
+        self.point_api_name(machine, at=machine)
+
+    def join_worker(self, name: str, *, number: int) -> None:
+        machine = self.machine(name, number=number)
+        self.point_api_name(machine, at=self.machines["cp1"])
+        self._kubeadm(machine, "join", self._join_config(name))
+
+    def _join_config(self, name: str) -> dict[str, Any]:
+        endpoint = (
+            self.settings.get("controlPlaneEndpoint", f"{API_NAME}:6443") or f"{self.machines['cp1'].address}:6443"
+        )
+        token = {"token": self._token, "apiServerEndpoint": endpoint, "unsafeSkipCAVerification": True}
+        return {
             "kind": "JoinConfiguration",
-            "discovery": {
-                "bootstrapToken": {
-                    "token": self._token,
-                    "apiServerEndpoint": f"{API_NAME}:6443",
-                    "unsafeSkipCAVerification": True,
-                }
-            },
+            "discovery": {"bootstrapToken": token},
             "nodeRegistration": {"name": name, "criSocket": _SOCKET},
-            "controlPlane": {
-                "certificateKey": self._certificate_key,
-                "localAPIEndpoint": {"advertiseAddress": machine.address},
-            },
             "timeouts": _TIMEOUTS,
         }
-        self._point_api_name(machine, at=self.machines[through])
-        self._kubeadm(machine, "join", join_config)
-        self._point_api_name(machine, at=machine)
+
+    def _write_files(self, machine: Machine) -> dict[str, Any]:
+        """Write `files` to a machine, and return the kubeadm setting that applies the patches."""
+        for path, text in self.files.items():
+            file = machine.disk / path.lstrip("/")
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(text)
+        has_patches = any(path.startswith(PATCHES) for path in self.files)
+        return {"patches": {"directory": PATCHES}} if has_patches else {}
 
     def cut_power(self) -> None:
         """Power off all machines without a shutdown."""
@@ -159,7 +188,7 @@ class KubeadmCluster:
         machine = self.machines[name]
         admin_config = (machine.disk / "etc/kubernetes/admin.conf").read_text()
         path = self.network.directory / f"{name}.kubeconfig"
-        path.write_text(admin_config.replace(API_NAME, machine.address))
+        path.write_text(re.sub(r"server: .*", f"server: https://{machine.address}:6443", admin_config))
         return path
 
     def kubectl(self, *args: str | Path, node: str = "cp1", stdin: str | None = None, seconds: float = 120) -> str:
@@ -231,11 +260,10 @@ class KubeadmCluster:
         machine.run("kubeadm", verb, "--config=/etc/kubeadm.yaml", ignored, *(options or []), seconds=900)
         machine.run("systemctl", "start", "kube-proxy")
 
-    @staticmethod
-    def _point_api_name(machine: Machine, *, at: Machine) -> None:
+    def point_api_name(self, machine: Machine, *, at: Machine) -> None:
         hosts = machine.disk / "etc/hosts"
         others = [line for line in hosts.read_text().splitlines() if API_NAME not in line]
-        hosts.write_text("\n".join([*others, f"{at.address} {API_NAME}", ""]))
+        hosts.write_text("\n".join([*others, f"{self.load_balancer or at.address} {API_NAME}", ""]))
 
     @staticmethod
     def _write_pod_network(machine: Machine) -> None:

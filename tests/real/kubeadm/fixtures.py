@@ -84,10 +84,15 @@ def make_site(
     stock_program: Callable[[str], Path],
 ) -> Iterator[Callable[..., Site]]:
     """Create one KubeadmSite or SystemdSite with this number of nodes."""
-    with _network() as network, ExternalS3Server(network.directory / "store", network) as store:
+    with (
+        _network() as network,
+        ExternalS3Server(network.directory / "store", network) as store,
+        contextlib.ExitStack() as cleanup,
+    ):
 
         def create(site_type: type[KubeadmSite | SystemdSite], size: int) -> Site:
             site = site_type(network, store, kit=kubeadm_assets, archive=release_archive, zstd=stock_program("zstd"))
+            cleanup.enter_context(site.cleanup)
             site.create(size, kube_etcd)
             return site
 

@@ -36,7 +36,7 @@ TEST_HOST_ADDRESS = "10.0.0.100"
 _BOOT = Path(__file__).with_name("boot.sh")
 _CGROUP_ROOT = Path("/sys/fs/cgroup")
 _CGROUP_PREFIX = "etcd-dr-test-"
-_MAX_MACHINES = 5
+_MAX_MACHINES = 9
 _CLONE_NEWNET = 0x40000000  # sched.h
 _PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 

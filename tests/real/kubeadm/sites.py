@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import shutil
@@ -38,6 +39,7 @@ class Site:
         self._kit = kit
         self._archive = archive
         self._zstd = zstd
+        self.cleanup = contextlib.ExitStack()
         store.make_bucket("company-backups")
 
     def user(self, machine: Machine, name: str) -> User:

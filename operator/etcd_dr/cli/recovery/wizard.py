@@ -153,7 +153,7 @@ def _assess(session: RecoverySession, prompter: Prompter, choice: RecoveryChoice
 def prompt_for_member_states(overview: RecoveryOverview, prompter: Prompter, choice: RecoveryChoice) -> RecoveryChoice:
     statements = dict(choice.statements)
     for member in overview.assessment.members:
-        if member.verdict not in _UNINSPECTED_VERDICTS or member.name in statements:
+        if member.verdict not in _UNINSPECTED_VERDICTS or member.declaration is not None:
             continue
         prompter.screen.line()
         draw(

@@ -525,7 +525,9 @@ class _MemberEvaluator:
     def _apply_declaration(self) -> None:
         if self._declaration is UserDeclaration.LOST:
             self._verdict = MemberVerdict.SAID_LOST
-            self._evidence.append("the member was declared permanently lost (--lost)")
+            is_replaced = any(i.is_new and i.node == self._row.name for i in self._cluster.inputs.inspections)
+            flag = "--new-node" if is_replaced else "--lost"
+            self._evidence.append(f"the member was declared permanently lost ({flag})")
         elif self._declaration is UserDeclaration.INTACT:
             self._verdict = MemberVerdict.SAID_INTACT
             self._evidence.append("the member's data was declared intact (--intact)")

@@ -1,0 +1,204 @@
+"""A kubeadm cluster that is set up like a production cluster, and whose control-plane machines can be replaced.
+
+It has a load balancer, a worker, an audit policy in kubeadm's settings, another static pod, and Secrets that are
+encrypted at rest. As in the Kubernetes documentation, encryption is enabled in the manifest and not in kubeadm's
+settings.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import secrets
+import subprocess
+from typing import Any
+
+from real.kubeadm.cluster import PATCHES, KubeadmCluster
+from real.kubeadm.load_balancer import load_balancer
+from real.kubeadm.machines import Machine, wait_for
+from real.kubeadm.sites import CREDENTIALS, RELEASE, STORE_FLAG, KubeadmSite
+from real.kubeadm.user import User
+from real.peers.local_cluster import EtcdBinaries
+from tools.node_disk import PAUSE_IMAGE
+
+WORKER = "worker"
+ENCRYPTION_CONFIG = "/etc/kubernetes/enc/enc.yaml"
+AUDIT_POLICY = "/etc/kubernetes/audit/policy.yaml"
+_WORKER_NUMBER = 4
+_SECRET_VALUE = "open sesame"
+_AUDIT_SETTINGS = {
+    "apiServer": {
+        "extraArgs": [{"name": "audit-policy-file", "value": AUDIT_POLICY}, {"name": "audit-log-path", "value": "-"}],
+        "extraVolumes": [{"name": "audit", "hostPath": "/etc/kubernetes/audit", "mountPath": "/etc/kubernetes/audit"}],
+    }
+}
+_ENCRYPTION_PATCH = [
+    {"op": "add", "path": "/spec/containers/0/command/-", "value": f"--encryption-provider-config={ENCRYPTION_CONFIG}"},
+    {
+        "op": "add",
+        "path": "/spec/containers/0/volumeMounts/-",
+        "value": {"name": "enc", "mountPath": "/etc/kubernetes/enc"},
+    },
+    {"op": "add", "path": "/spec/volumes/-", "value": {"name": "enc", "hostPath": {"path": "/etc/kubernetes/enc"}}},
+]
+_QUOTA_PATCH = [{"op": "add", "path": "/spec/containers/0/command/-", "value": "--quota-backend-bytes=4294967296"}]
+_STATIC_POD = {
+    "apiVersion": "v1",
+    "kind": "Pod",
+    "metadata": {"name": "virtual-ip", "namespace": "kube-system"},
+    "spec": {"hostNetwork": True, "containers": [{"name": "pause", "image": PAUSE_IMAGE}]},
+}
+# kube-proxy is a systemd unit on the test machines. Like the usual DaemonSet, it must start without any command.
+_KUBE_PROXY_TRIGGER = "[Path]\nPathExists=/etc/kubernetes/admin.conf\nUnit=kube-proxy.service\n"
+
+
+def _control_plane_files() -> dict[str, str]:
+    key = {"name": "key1", "secret": base64.b64encode(secrets.token_bytes(32)).decode()}
+    resources = [{"resources": ["secrets"], "providers": [{"aescbc": {"keys": [key]}}, {"identity": {}}]}]
+    documents = {
+        ENCRYPTION_CONFIG: {
+            "apiVersion": "apiserver.config.k8s.io/v1",
+            "kind": "EncryptionConfiguration",
+            "resources": resources,
+        },
+        AUDIT_POLICY: {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "None"}]},
+        "/etc/kubernetes/manifests/virtual-ip.yaml": _STATIC_POD,
+        f"{PATCHES}/kube-apiserver+json.json": _ENCRYPTION_PATCH,
+        f"{PATCHES}/etcd+json.json": _QUOTA_PATCH,
+    }
+    return {path: json.dumps(document) for path, document in documents.items()}
+
+
+class ProductionSite(KubeadmSite):
+    """`machines` are the control-plane machines that currently exist. `user` is on a workstation outside the cluster."""
+
+    endpoint: str | None = None
+    """The cluster's controlPlaneEndpoint, if it is not the name of the load balancer."""
+
+    def create(self, size: int, etcd: EtcdBinaries):
+        self.cluster = KubeadmCluster(self.network, kit=self._kit, etcd=etcd)
+        self.cluster.load_balancer = self.cleanup.enter_context(load_balancer(self.network, self._backends))
+        self.cluster.settings = _AUDIT_SETTINGS | (
+            {} if self.endpoint is None else {"controlPlaneEndpoint": self.endpoint}
+        )
+        self.cluster.files = _control_plane_files()
+        self.cluster.init("cp1")
+        for number in range(2, size + 1):
+            self.cluster.join(f"cp{number}")
+        self.cluster.join_worker(WORKER, number=_WORKER_NUMBER)
+        self._create_objects()
+
+    @property
+    def machines(self) -> list[Machine]:
+        return [machine for machine in tuple(self.cluster.machines.values()) if machine.name != WORKER]
+
+    def _backends(self) -> list[str]:
+        return [machine.address for machine in self.machines]
+
+    def _create_objects(self) -> None:
+        """Create the objects and credentials that must survive, and keep the credentials outside the cluster."""
+        self.kubectl("create", "secret", "generic", "password", f"--from-literal=word={_SECRET_VALUE}")
+        self.kubectl("create", "serviceaccount", "robot")
+        self.kubectl("create", "clusterrolebinding", "robot", "--clusterrole=view", "--serviceaccount=default:robot")
+        self._token = self.kubectl("create", "token", "robot", "--duration=6h").strip()
+        for machine in self.machines:
+            self.kubectl("label", "node", machine.name, f"example.com/rack=rack-{machine.name}")
+            self.kubectl("taint", "node", machine.name, f"example.com/owner={machine.name}:PreferNoSchedule")
+        self.kubectl("scale", "-n", "kube-system", "deployment/coredns", "--replicas=1")
+        self.kubectl("set", "env", "-n", "kube-system", "deployment/coredns", "CUSTOMIZED=yes")
+        self._admin_conf = self.network.directory / "old-admin.conf"
+        self._admin_conf.write_bytes((self.machines[0].disk / "etc/kubernetes/admin.conf").read_bytes())
+        self._authority = self.network.directory / "old-ca.crt"
+        self._authority.write_bytes((self.machines[0].disk / "etc/kubernetes/pki/ca.crt").read_bytes())
+
+    def kubectl(self, *args: str, stdin: str | None = None) -> str:
+        return self.cluster.kubectl(*args, node=self.machines[0].name, stdin=stdin)
+
+    def get_json(self, *args: str) -> dict[str, Any]:
+        return self.cluster.get_json(*args, node=self.machines[0].name)
+
+    def move_to_workstation(self) -> User:
+        """Return a user on a workstation who has only the decryption key. The user knows the host key of any machine."""
+        user = self.workstation_user()
+        self.take_key(user)
+        host_key = (self.machines[0].disk / "etc/ssh/ssh_host_ed25519_key.pub").read_text()
+        (user.home / ".ssh/known_hosts").write_text(f"10.0.0.* {host_key}")
+        return user
+
+    def destroy(self, *names: str) -> None:
+        self.cluster.destroy(*names)
+
+    def blank_machine(self, name: str, *, number: int) -> Machine:
+        """Boot a machine that has only what a registry would supply: the images."""
+        machine = self.cluster.machine(name, number=number)
+        self.cluster.point_api_name(machine, at=machine)
+        operator_image = self.network.directory / f"{RELEASE.name}-image-amd64.tar"
+        if operator_image.exists():
+            self.cluster.import_image(name, operator_image)
+        (machine.disk / "etc/systemd/system/kube-proxy.path").write_text(_KUBE_PROXY_TRIGGER)
+        machine.run("systemctl", "start", "kube-proxy.path")
+        return machine
+
+    def with_old_credentials(self, *args: str, uses_token: bool = False) -> subprocess.CompletedProcess[str]:
+        """Run kubectl against the first machine with the old admin.conf, or with the old CA and an old token."""
+        credentials = [f"--kubeconfig={self._admin_conf}"]
+        if uses_token:
+            credentials = [
+                "--kubeconfig=/dev/null",
+                f"--certificate-authority={self._authority}",
+                f"--token={self._token}",
+            ]
+        server = f"--server=https://{self.machines[0].address}:6443"
+        command = [*self.network.enter, self._kit.programs / "kubectl", *credentials, server, *args]
+        return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+
+    def assert_has_old_data(self) -> None:
+        """Assert that the API server of each machine decrypts the Secret, and that the add-on is still customized."""
+        for machine in self.machines:
+            secret = self.cluster.get_json("secret", "password", node=machine.name)
+            assert base64.b64decode(secret["data"]["word"]).decode() == _SECRET_VALUE
+        [container] = self.get_json("-n", "kube-system", "deployment/coredns")["spec"]["template"]["spec"]["containers"]
+        assert container["env"] == [{"name": "CUSTOMIZED", "value": "yes"}]
+
+    def assert_same_cluster(self, predecessors: dict[str, str]) -> None:
+        """Assert that the cluster is complete. `predecessors` maps each machine to the original machine in its role."""
+        self.assert_has_old_data()
+        for uses_token in (False, True):
+            result = self.with_old_credentials("get", "configmaps", uses_token=uses_token)
+            assert result.returncode == 0, result.stderr
+
+        nodes = {node["metadata"]["name"]: node for node in self.get_json("nodes")["items"]}
+        assert nodes.keys() == {*predecessors, WORKER}
+        for name, predecessor in predecessors.items():
+            assert nodes[name]["metadata"]["labels"]["example.com/rack"] == f"rack-{predecessor}"
+            assert nodes[name]["metadata"]["labels"]["kubernetes.io/hostname"] == name
+            taints = {taint["key"]: taint.get("value") for taint in nodes[name]["spec"]["taints"]}
+            assert taints["example.com/owner"] == predecessor
+            assert "node-role.kubernetes.io/control-plane" in taints
+        for machine in self.machines:
+            assert (
+                "--quota-backend-bytes=4294967296" in (machine.disk / "etc/kubernetes/manifests/etcd.yaml").read_text()
+            )
+            assert (machine.disk / "etc/kubernetes/manifests/virtual-ip.yaml").exists()
+        pods = self.get_json("pods", "--all-namespaces")["items"]
+        assert {pod["spec"].get("nodeName") for pod in pods} <= {*nodes, None}
+        self.wait_until_the_worker_runs_a_pod()
+
+    def wait_until_the_worker_runs_a_pod(self) -> None:
+        name = f"new-{secrets.token_hex(4)}"
+        self.kubectl("run", name, f"--image={PAUSE_IMAGE}", f"--overrides={json.dumps({'spec': {'nodeName': WORKER}})}")
+
+        def is_running() -> bool:
+            return self.get_json("pod", name).get("status", {}).get("phase") == "Running"
+
+        wait_for("a new pod on the worker", is_running, seconds=300, every=1)
+
+    def wait_until_backups_resume(self, user: User) -> None:
+        """Wait for a snapshot of the operator that lists the current machines, and from which they can be rebuilt."""
+        addresses = {f"https://{machine.address}:2380" for machine in self.machines}
+
+        def has_resumed() -> bool:
+            listing = json.loads(user.succeed(f"{CREDENTIALS}\netcd-dr snapshot list {STORE_FLAG} -o json").stdout)
+            return any(is_current(snapshot) for snapshot in listing["snapshots"])
+
+        wait_for("a new snapshot of the operator", has_resumed, seconds=300, every=3)
