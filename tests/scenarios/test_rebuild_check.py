@@ -23,14 +23,16 @@ from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
+from etcd_dr.errors import UsageError
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.files import GatheredFiles
-from etcd_dr.workflows.companions import CompanionRequest
+from etcd_dr.workflows.companions import CompanionRequest, choose_replacement_files
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.rebuild_check import check_rebuild_files
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from fakes.context import fake_context
+from fakes.control_plane import FakeControlPlane
 from fakes.encrypted_values import KEY, encrypt_value, encryption_config
 from fakes.etcd_database import EtcdDatabase
 from fakes.objects import snapshot_bytes_of
@@ -205,3 +207,14 @@ def test_a_verification_records_that_the_stored_files_were_damaged_and_later_rep
 
     assert when_damaged == ["rebuild.files_unreadable"]
     assert recorded_codes(env) == []
+
+
+def test_put_back_does_not_replace_a_ca_without_the_certificates_that_it_issued() -> None:
+    """The operator stores only the identity. A reinstalled node's own certificates would not match the old CA."""
+    plane = FakeControlPlane.of("cp1")
+    for path, body in OTHER.items():
+        plane.node("cp1").put_file(path, body, mode=0o600, deadline=1.0)
+
+    with pytest.raises(UsageError, match="cannot restore the CA on cp1"):
+        choose_replacement_files(plane, as_companions(without(NODE, f"{PKI}/apiserver")), ["all"], deadline=1.0)
+    assert f"{PKI}/ca.crt" in choose_replacement_files(plane, as_companions(NODE, "cp1"), ["all"], deadline=1.0)["cp1"]

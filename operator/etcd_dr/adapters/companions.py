@@ -6,20 +6,42 @@ An unreadable file is reported as missing, along with the reason, and does not s
 from __future__ import annotations
 
 import os
+import posixpath
+import re
 import stat
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, CompanionLimits, companion_name, permission_bits
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
+from etcd_dr.domain.snapshots.rebuild_files import MANIFESTS_DIRECTORY, find_needed_paths
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import ConfigError, NodeError, NodeUnreachable
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 from etcd_dr.ports.control_plane import ControlPlane, Node
 from etcd_dr.ports.files import GatheredFiles
 
+if TYPE_CHECKING:
+    from etcd_dr.adapters.platforms.shell import Shell
+
+_ReadFile = Callable[[str, int], tuple[int, bytes] | None]
+"""Returns a file's mode and content, or None if it does not exist. The second argument is the size limit in bytes."""
+_ListFiles = Callable[[Sequence[str]], Sequence[str]]
+"""Replaces each directory in a list of paths with the files below it."""
+
+_LIST_FILES = """\
+for path; do
+  if [ -e "$path" ]; then find -H "$path" \\( -type f -o -type l \\) -exec sh -c '
+    for file; do if [ -f "$file" ]; then stat -L -c "%a %n" -- "$file"; fi; done' sh {} +; fi
+done
+"""
+_LISTED_FILE = re.compile(r"([0-7]{1,4}) (/.*)")
+_TOO_MANY_FILES = "companions.max_files exceeded"
 _GLOB_CHARACTERS = frozenset("*?[")
 _FILE_TIMEOUT_SECONDS = 30.0
 _PARALLEL_NODES = 8
@@ -99,19 +121,120 @@ def _describe_error(error: OSError | ValueError) -> str:
     return str(error)
 
 
+class LocalKubeadmSource:
+    """A `CompanionSource` that reads the files for a rebuild from this machine, which is a kubeadm node.
+
+    It omits the node's own certificates and kubeconfigs, because a recovery cannot tell which node they belong to.
+    `root` is the directory that contains the node's file system.
+    """
+
+    def __init__(self, root: Path = Path("/")) -> None:
+        self._root = str(root).rstrip("/")
+
+    def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
+        collection = _Collection(LOCAL, limits, cancellation)
+        _add_rebuild_files(collection, list_files=partial(self._list_files, collection), read=self._read)
+        if not collection.files and not collection.missing:
+            collection.missing[MANIFESTS_DIRECTORY] = "this machine has no static pod manifests"
+        return collection.result()
+
+    def _list_files(self, collection: _Collection, paths: Sequence[str]) -> list[str]:
+        errors: dict[str, str] = {}
+        found: list[str] = []
+        for path in paths:
+            local_path = f"{self._root}{path}"
+            found += _walk_files(local_path, errors) if os.path.isdir(local_path) else [local_path]  # noqa: PTH112 - never raises
+        collection.missing |= {path.removeprefix(self._root): reason for path, reason in errors.items()}
+        return [path.removeprefix(self._root) for path in found]
+
+    def _read(self, path: str, limit_bytes: int) -> tuple[int, bytes] | None:
+        try:
+            return _read_mode_and_content(f"{self._root}{path}", limit_bytes=limit_bytes)
+        except FileNotFoundError:
+            return None
+
+
+@dataclass(slots=True)
+class _Collection:
+    """The files that were collected from one machine, by absolute path."""
+
+    origin: str
+    limits: CompanionLimits
+    cancellation: Cancellation
+    files: dict[str, CompanionFile] = field(default_factory=dict)
+    missing: dict[str, str] = field(default_factory=dict)
+
+    def add(self, path: str, read: _ReadFile, *, is_required: bool = False) -> None:
+        """Read a file once. Raises NodeUnreachable, and records any other failure."""
+        raise_if_cancelled(self.cancellation)
+        if path in self.files or path in self.missing:
+            return
+        remaining_bytes = self.limits.total_bytes - sum(len(file.body) for file in self.files.values())
+        if len(self.files) >= self.limits.files:
+            if _TOO_MANY_FILES not in self.missing.values():
+                self.missing[path] = _TOO_MANY_FILES
+            return
+        try:
+            name = companion_name(self.origin, path)
+            content = read(path, remaining_bytes)
+        except NodeUnreachable:
+            raise
+        except (NodeError, ConfigError) as error:
+            self.missing[path] = error.message
+        except (OSError, ValueError) as error:
+            self.missing[path] = _describe_error(error)
+        else:
+            if content is not None:
+                self.files[path] = CompanionFile(name, *content)
+            elif is_required:
+                self.missing[path] = "the file does not exist"
+
+    def result(self) -> GatheredFiles:
+        missing = (MissingCompanion(name=f"{self.origin}{path}", reason=text) for path, text in self.missing.items())
+        return GatheredFiles(tuple(self.files.values()), tuple(missing))
+
+
+def _add_rebuild_files(collection: _Collection, *, list_files: _ListFiles, read: _ReadFile) -> None:
+    """Add the static pod manifests, the cluster's identity, and every file that the manifests lead to.
+
+    A file that does not exist is not recorded as missing here. The check of the files against the snapshot reports it.
+    """
+    for path in list_files([MANIFESTS_DIRECTORY]):
+        if posixpath.dirname(path) == MANIFESTS_DIRECTORY and not posixpath.basename(path).startswith("."):
+            collection.add(path, read)
+    visited: set[str] = set()
+    while True:
+        needed = find_needed_paths({path: file.body for path, file in collection.files.items()})
+        pending = [path for path in (*needed.identity, *needed.referenced) if path not in visited]
+        if not pending:
+            return
+        visited.update(pending)
+        # The identity comes first, so that a large directory cannot use up the limits.
+        for path in sorted(list_files(pending), key=lambda path: (path not in needed.identity, path)):
+            if path in needed.identity or needed.is_referenced(path):
+                collection.add(path, read)
+
+
 class NodeCompanionSource:
     """A `CompanionSource` that reads files from the control-plane nodes in parallel.
 
     The limits on the total size and number of files are divided equally among the nodes. If a file listed in `optional`
-    does not exist, it is not reported as missing.
+    does not exist, it is not reported as missing. If `open_shell` is set, the files that a node's static pods need are
+    collected too. It returns a shell on the node with the given name.
     """
 
     def __init__(
-        self, open_plane: Callable[[], ControlPlane], *, paths: Sequence[str], optional: Sequence[str] = ()
+        self,
+        open_plane: Callable[[], ControlPlane],
+        *,
+        paths: Sequence[str],
+        optional: Sequence[str] = (),
+        open_shell: Callable[[str], Shell] | None = None,
     ) -> None:
         self._open_plane = open_plane
         self._paths = tuple(dict.fromkeys([*paths, *optional]))
         self._required_paths = tuple(dict.fromkeys(paths))
+        self._open_shell = open_shell
 
     def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
         with closing(self._open_plane()) as plane:
@@ -125,26 +248,35 @@ class NodeCompanionSource:
         )
 
     def _gather_from_node(self, node: Node, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
-        files: list[CompanionFile] = []
-        missing: list[tuple[str, str]] = []
-        remaining_bytes = limits.total_bytes
-        for path in self._paths[: limits.files]:
-            raise_if_cancelled(cancellation)
-            try:
-                body = node.read_file(path, limit_bytes=remaining_bytes, deadline=_FILE_TIMEOUT_SECONDS)
-            except NodeUnreachable as error:
-                missing += [(required_path, error.message) for required_path in self._required_paths or (path,)]
-                break
-            except (NodeError, ConfigError) as error:
-                missing.append((path, error.message))
-                continue
-            if body is not None:
-                # Nodes do not report file modes, so use the modes that kubeadm sets.
-                mode = 0o644 if path.endswith((".crt", ".pub")) else 0o600
-                files.append(CompanionFile(companion_name(node.name, path), mode, body))
-                remaining_bytes -= len(body)
-            elif path in self._required_paths:
-                missing.append((path, "the file does not exist"))
-        return GatheredFiles(
-            tuple(files), tuple(MissingCompanion(name=f"{node.name}{path}", reason=reason) for path, reason in missing)
-        )
+        collection = _Collection(node.name, limits, cancellation)
+        modes: dict[str, int] = {}
+
+        def read(path: str, limit_bytes: int) -> tuple[int, bytes] | None:
+            body = node.read_file(path, limit_bytes=limit_bytes, deadline=_FILE_TIMEOUT_SECONDS)
+            kubeadm_mode = 0o644 if path.endswith((".crt", ".pub")) else 0o600
+            return None if body is None else (modes.get(path, kubeadm_mode), body)
+
+        def list_files(shell: Shell, paths: Sequence[str]) -> list[str]:
+            listed = _list_node_files(shell, paths)
+            modes.update(listed)
+            return list(listed)
+
+        path = MANIFESTS_DIRECTORY
+        try:
+            for path in self._paths:
+                collection.add(path, read, is_required=path in self._required_paths)
+            if self._open_shell is not None:
+                path = MANIFESTS_DIRECTORY
+                with closing(self._open_shell(node.name)) as shell:
+                    _add_rebuild_files(collection, list_files=partial(list_files, shell), read=read)
+        except (NodeError, ConfigError) as error:
+            unread = [required for required in self._required_paths if required not in collection.files]
+            collection.missing |= dict.fromkeys(unread or [path], error.message)
+        return collection.result()
+
+
+def _list_node_files(shell: Shell, paths: Sequence[str]) -> dict[str, int]:
+    """Return the permission bits of each regular file at or below the paths."""
+    output = shell.run(_LIST_FILES, *paths, deadline=_FILE_TIMEOUT_SECONDS).output.decode(errors="replace")
+    matches = (_LISTED_FILE.fullmatch(line) for line in output.splitlines())
+    return {match[2]: permission_bits(int(match[1], 8)) for match in matches if match}

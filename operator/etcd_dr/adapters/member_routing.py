@@ -9,6 +9,7 @@ from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
 from etcd_dr.config.connections import EtcdInPods, EtcdSection
 
 if TYPE_CHECKING:
+    from etcd_dr.adapters.kubeadm_members import KubeadmMembers
     from etcd_dr.adapters.kubernetes.members import StatefulSetMembers
 
 
@@ -24,12 +25,21 @@ def statefulset_members(section: EtcdSection) -> StatefulSetMembers | None:
     return get_shared_members(section)
 
 
+def kubeadm_members(section: EtcdSection) -> KubeadmMembers | None:
+    """Return the members that this kubeadm node leads to, or None if no setting has to be read from the node."""
+    if not section.kubeadm or (section.endpoints and section.cacert):
+        return None
+    from etcd_dr.adapters.kubeadm_members import get_kubeadm_members  # noqa: PLC0415 - yaml is slow to import
+
+    return get_kubeadm_members(section)
+
+
 def resolve_etcd_settings(section: EtcdSection) -> EtcdSection:
-    """Return the connection settings, with unset values filled in from the StatefulSet if there is one.
+    """Return the connection settings, with unset values filled in from the StatefulSet or the kubeadm node.
 
     Raises ConfigError or MemberNotAsked if discovery failed.
     """
-    members = statefulset_members(section)
+    members = statefulset_members(section) or kubeadm_members(section)
     return section if members is None else members.section()
 
 

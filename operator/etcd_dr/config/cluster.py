@@ -157,7 +157,9 @@ class CompanionsSection(Section):
     node_files: tuple[str, ...] = ()
     """Absolute paths of files to collect from each node in `control_plane`, such as the EncryptionConfiguration."""
     kubeadm: bool = False
-    """Collect kubeadm's files (PKI, static pod manifests and kubeconfigs) from each node in `control_plane`."""
+    """Collect the files that rebuild a kubeadm control plane: the PKI, the static pod manifests and the files that they
+    refer to. They come from each node in `control_plane`, or from this machine if that section is not set. By default,
+    `snapshot save` collects them if it detects the nodes itself and encryption is enabled."""
     required: bool = False
     """Fail the snapshot if a file cannot be read. If false, the file is recorded as missing."""
     max_total_bytes: int = Field(default=16 << 20, ge=1, le=256 << 20)
@@ -540,7 +542,7 @@ class ClusterSection(Section):
     def _check_sections(self) -> Self:
         if self.pods is not None and self.talos is not None:
             raise ValueError("talos cannot be combined with the pods platform; remove control_plane or talos")
-        if self.etcd is not None and not self.etcd.endpoints and self.pods is None:
+        if self.etcd is not None and not (self.etcd.endpoints or self.etcd.kubeadm) and self.pods is None:
             raise ValueError("etcd.endpoints is required; specify the client URLs of the members")
         if self.watch is None:
             if self.etcd is None and self.talos is None and self.pods is None:
@@ -558,10 +560,8 @@ class ClusterSection(Section):
             )
         if self.changes.enabled:
             self._check_change_log()
-        if (self.companions.node_files or self.companions.kubeadm) and self.control_plane is None:
-            raise ValueError(
-                "companions.node_files and companions.kubeadm require node access; configure control_plane"
-            )
+        if self.companions.node_files and self.control_plane is None:
+            raise ValueError("companions.node_files requires node access; configure control_plane")
         return self
 
     @model_validator(mode="after")

@@ -28,8 +28,11 @@ class EtcdSection(Section):
 
     endpoints: tuple[str, ...] = Field(default=(), min_length=1)
     """Client URLs of all members, such as https://10.0.0.1:2379, as a list or a comma-separated string. A shared
-    address (a load balancer or a Service) works, but reaches only one member at a time. Required except on the `pods`
-    platform."""
+    address (a load balancer or a Service) works, but reaches only one member at a time. Required except with `kubeadm`
+    and on the `pods` platform."""
+    kubeadm: bool = False
+    """Read omitted endpoints and certificates from the static pod manifests on this machine, which must be a kubeadm
+    control-plane node. The endpoints then follow the member list."""
     cacert: FilePath | None = None
     """CA bundle for the members' server certificates. Defaults to the system's CA bundle."""
     cert: FilePath | None = None

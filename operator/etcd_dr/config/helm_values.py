@@ -129,7 +129,22 @@ def read_chart_values(
         etcd_source = f"the Secret {secret}"
     elif host_path := certificates.get("hostPath"):
         etcd_source = f"{host_path} on the control-plane nodes"
+    if values.get("kubeadm") is True:
+        _enable_kubeadm(config.get("clusters"))
+        etcd_source = etcd_source or "/etc/kubernetes/pki/etcd on the control-plane nodes"
     return config, ChartSecrets(file, etcd_source, store_secrets)
+
+
+def _enable_kubeadm(clusters: object) -> None:
+    """Apply the chart's `kubeadm` value to the first cluster. The rules match `etcd-dr.config` in the chart."""
+    cluster = next(iter(clusters), None) if isinstance(clusters, list) else clusters
+    if not isinstance(cluster, dict):
+        return
+    for name in ("etcd", "companions"):
+        if cluster.get(name) is None:
+            cluster[name] = {}
+        if isinstance(cluster[name], dict):
+            cluster[name].setdefault("kubeadm", True)
 
 
 def _bucket_stores(config: Mapping[str, Any]) -> Iterator[tuple[str, str, dict[str, Any]]]:

@@ -386,7 +386,8 @@ def _with_flag_overrides(
         source = "the command line" if by_command_line else "the configuration"
         route = "through Talos"
         if etcd is not None:
-            route = f"at {', '.join(etcd.endpoints)}" if etcd.endpoints else "through the StatefulSet"
+            discovery = "through this node's manifests" if etcd.kubeadm else "through the StatefulSet"
+            route = f"at {', '.join(etcd.endpoints)}" if etcd.endpoints else discovery
         notes.append(
             f"connecting to the cluster {route}; ignoring {_format_variable_names(ignored)} because {source} takes "
             "precedence"
@@ -438,7 +439,7 @@ def _with_etcd(target: Target, layer: Layer, error_template: ConfigError | Usage
     settings = target.etcd.model_dump(exclude_unset=True) if target.etcd is not None else {}
     settings |= {name: layer[name] for name in _SECTION_KEYS if name in layer}
     if "endpoints" in layer:
-        uses_tls = any(settings.get(name) for name in ("cacert", "cert", "insecure_skip_tls_verify"))
+        uses_tls = any(settings.get(name) for name in ("cacert", "cert", "insecure_skip_tls_verify", "kubeadm"))
         scheme = "https" if uses_tls else "http"
         parts = filter(None, (part.strip(STRAY_CHARACTERS) for part in layer["endpoints"].split(",")))
         urls = [text if "://" in text else f"{scheme}://{text}" for text in parts]

@@ -176,7 +176,7 @@ class Target:
         """Whether etcd's TLS files are missing because the Helm chart mounts them only in the operator pod."""
         if self.chart_secrets is None or not self.chart_secrets.etcd_source or self.etcd is None:
             return False
-        uses_tls = any(endpoint.startswith("https:") for endpoint in self.etcd.endpoints)
+        uses_tls = self.etcd.kubeadm or any(endpoint.startswith("https:") for endpoint in self.etcd.endpoints)
         return uses_tls and self.etcd.cacert is None and self.etcd.cert is None
 
     @property

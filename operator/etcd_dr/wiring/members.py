@@ -234,6 +234,20 @@ def with_machine_configs(target: Target, context: Context) -> Target:
     return replace(target, talos=section.model_copy(update={"machine_configs": is_admin}))
 
 
+def with_kubeadm_files(target: Target) -> Target:
+    """Return the target with a default applied to `companions.kubeadm` if it is unset.
+
+    If a command detected etcd in a static pod, it has access to a node, and an encrypted snapshot includes the node's
+    files. Otherwise, a manual snapshot would become the newest one without being sufficient for a rebuild.
+    """
+    was_detected = target.local_setup is not None or bool(target.ssh_nodes)
+    is_static_pod = target.control_plane is not None and target.control_plane.platform == "static-pod"
+    is_unset = "kubeadm" not in target.companions.model_fields_set
+    if was_detected and is_static_pod and is_unset and target.encryption.enabled:
+        return replace(target, companions=target.companions.model_copy(update={"kubeadm": True}))
+    return target
+
+
 def open_control_plane(target: Target, context: Context) -> ControlPlane:
     """Return a `ControlPlane` that provides access to the cluster's nodes. The caller must close it."""
     from etcd_dr.adapters.platforms import open_nodes

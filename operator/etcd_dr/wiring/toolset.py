@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from etcd_dr.adapters.context import CancellablePause, configure_allocator
-from etcd_dr.config.connections import EtcdSection
+from etcd_dr.config.connections import ControlPlaneSection, EtcdSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.snapshots.companions import KUBEADM_FILES
@@ -41,6 +41,7 @@ from etcd_dr.workflows.archive import Archive
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
+    from etcd_dr.adapters.platforms.shell import Shell
     from etcd_dr.ports.control_plane import TalosFleet
     from etcd_dr.ports.keys import KeyClient
     from etcd_dr.workflows.companions import CompanionRequest
@@ -229,7 +230,7 @@ def make_decoder(encryption: EncryptionSection, *, tools: ToolsSection) -> Envel
 
 
 def _companion_request(target: Target, context: Context) -> CompanionRequest | None:
-    from etcd_dr.adapters.companions import LocalCompanionSource, NodeCompanionSource
+    from etcd_dr.adapters.companions import LocalCompanionSource, LocalKubeadmSource, NodeCompanionSource
     from etcd_dr.workflows.companions import CompanionRequest
 
     section = target.companions
@@ -237,22 +238,37 @@ def _companion_request(target: Target, context: Context) -> CompanionRequest | N
     if not section.is_enabled and not keeps_machine_configs:
         return None
     sources: list[CompanionSource] = [LocalCompanionSource(section.files)] if section.files else []
-    if section.node_files or section.kubeadm:
+    is_on_node = target.control_plane is None or target.local_setup is not None
+    if section.kubeadm and is_on_node:
+        sources.insert(0, LocalKubeadmSource())  # first, so that other files cannot use up the limits
+    from_nodes = section.kubeadm and not is_on_node
+    if section.node_files or from_nodes:
         if target.control_plane is None:
             raise ConfigError(
                 "cannot collect companion files from the nodes because no nodes are configured",
                 subject="companions",
-                next_step="Describe the nodes in the control_plane section, or remove companions.node_files and "
-                "companions.kubeadm.",
+                next_step="Describe the nodes in the control_plane section, or remove companions.node_files.",
             )
-        optional = KUBEADM_FILES if section.kubeadm else ()
-        open_plane = partial(open_control_plane, target, context)
-        sources.append(NodeCompanionSource(open_plane, paths=section.node_files, optional=optional))
+        has_shell = from_nodes and target.control_plane.platform in ("static-pod", "systemd")
+        sources.append(
+            NodeCompanionSource(
+                partial(open_control_plane, target, context),
+                paths=section.node_files,
+                optional=KUBEADM_FILES if from_nodes else (),
+                open_shell=partial(_open_node_shell, target.control_plane, context) if has_shell else None,
+            )
+        )
     if keeps_machine_configs:
         from etcd_dr.adapters.talos.machine_configs import MachineConfigs
 
         sources.append(MachineConfigs(talos_nodes(target.require_talos(), context)))
     return CompanionRequest(sources, section)
+
+
+def _open_node_shell(section: ControlPlaneSection, context: Context, name: str) -> Shell:
+    from etcd_dr.adapters.platforms.this_host import open_shell
+
+    return open_shell(next(node for node in section.nodes if node.name == name), section.ssh, context.cancellation)
 
 
 def _key_files(target: Target) -> KeyFiles:

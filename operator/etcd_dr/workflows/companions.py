@@ -32,6 +32,7 @@ from etcd_dr.domain.snapshots.companions import (
     unpack,
 )
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, MissingCompanion
+from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import ConfigError, FileUnreadable, NodeError, NodeFault, SnapshotDamaged, StoreError, UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -78,7 +79,8 @@ def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: C
             settings.max_total_bytes - sum(len(file.body) for file in files), settings.max_files - len(files)
         )
         gathered = source.gather(limits=remaining, cancellation=context.cancellation)
-        files += gathered.files
+        names = {file.name for file in files}  # Two sources can have the same file.
+        files += [file for file in gathered.files if file.name not in names]
         missing += gathered.missing
     if missing and settings.required:
         first = missing[0]
@@ -263,10 +265,26 @@ def _choose_for_node(
         trusted = {file.path: {*file.keys} for file in saved_keys.authorities}
         if any(not trusted.get(file.path, {*file.keys}) & {*file.keys} for file in current_keys.authorities):
             # A certificate authority has changed, so the certificates and kubeconfigs must be replaced with it.
+            _raise_if_only_identity_is_stored(node, files, deadline=deadline)
             return {path: file.name for path, file in saved_files.items()}
         if not saved_keys.signing_keys & current_keys.verification_keys:
             chosen |= {file.path for file in saved_keys.token_keys}
     return {path: saved_files[path].name for path in sorted(chosen)}
+
+
+def _raise_if_only_identity_is_stored(node: Node, files: Sequence[CompanionFile], *, deadline: float) -> None:
+    """Raise UsageError if replacing a kubeadm node's CA would leave it with certificates that the CA did not issue."""
+    certificate = f"{select_rebuild_files(files).certificates_directory}/apiserver.crt"
+    is_stored = find_companion(files, node=node.name, path=certificate) is not None
+    if not is_stored and _exists(node, certificate, limit_bytes=1 << 20, deadline=deadline):
+        raise UsageError(
+            f"cannot restore the CA on {node.name}, because the snapshot has none of the node's certificates from that CA",
+            subject=f"--put-back {ALL}",
+            next_step=hint(
+                "Reset the node and treat it as a new machine, so that kubeadm issues its certificates. See:",
+                ShellCommand("etcd-dr docs restore-to-new-machines"),
+            ),
+        )
 
 
 def _select_companion(files: Sequence[CompanionFile], *, node: str, path: str) -> CompanionFile | None:

@@ -122,7 +122,9 @@ def assert_rejected(text: str, message: str) -> None:
         pytest.param(
             with_cluster_setting("companions: {node_files: [/etc/*]}"), "single file", id="glob in node_files"
         ),
-        pytest.param(with_cluster_setting("companions: {kubeadm: true}"), "control_plane", id="kubeadm without nodes"),
+        pytest.param(
+            with_cluster_setting("companions: {node_files: [/a]}"), "control_plane", id="node_files without nodes"
+        ),
         pytest.param(
             with_cluster_setting("companions: {files: [/etc/x]}").replace("recipients: [age1abc]", "enabled: false"),
             "private keys",

@@ -31,11 +31,12 @@ from etcd_dr.adapters.etcd.keys_connection import ClusterConnection
 from etcd_dr.adapters.etcd.keys_errors import MAX_KEY_RESPONSE_BYTES
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.etcd.snapshot_stream import GrpcSnapshotStream
-from etcd_dr.adapters.member_routing import statefulset_members
+from etcd_dr.adapters.member_routing import kubeadm_members, statefulset_members
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.cluster import Alarm, KeyCount, Member, MemberList, MemberStatus
 from etcd_dr.domain.database import HashKv
 from etcd_dr.errors import (
+    ConfigError,
     EtcdError,
     RevisionUnavailable,
 )
@@ -241,10 +242,24 @@ class GrpcEtcdConnector:
         self._section = section
         self._clock = clock
         self._pods = statefulset_members(section)
+        self._kubeadm = kubeadm_members(section)
+        if self._kubeadm is not None:  # Find the members now, so that it does not count against a later timeout.
+            self._kubeadm.endpoints(self._try_list_members)
 
     @property
     def endpoints(self) -> Sequence[str]:
-        return self._section.endpoints if self._pods is None else self._pods.endpoints
+        if self._pods is not None:
+            return self._pods.endpoints
+        return self._section.endpoints if self._kubeadm is None else self._kubeadm.endpoints(self._try_list_members)
+
+    def _try_list_members(self, endpoint: str) -> Sequence[Member]:
+        """Return the endpoint's member list. Errors are ignored here, because the next request reports them."""
+        try:
+            with closing(GrpcEtcdMember(MemberConnection(self._section, endpoint, clock=self._clock))) as member:
+                deadline = self._section.dial_timeout.total_seconds()
+                return member.member_list(linearizable=False, deadline=deadline).members
+        except (EtcdError, ConfigError):
+            return ()
 
     def connect(self, endpoint: str) -> GrpcEtcdMember:
         return GrpcEtcdMember(self._open(endpoint))

@@ -65,7 +65,7 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring import layout_of, open_store
-from etcd_dr.wiring.members import with_machine_configs
+from etcd_dr.wiring.members import with_kubeadm_files, with_machine_configs
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.copies.sync import StoreSync
@@ -81,6 +81,7 @@ _EVENTS_SHOWN_IN_RESULT = (
     "prefix.claimed",
     "snapshot.committed",
     "key_files.do_not_open",
+    "rebuild.incomplete",
 )
 
 
@@ -172,7 +173,7 @@ def _save_snapshot(
 ) -> _SaveResult:
     access = destination.access
     context = access.context
-    target = access.target
+    target = with_kubeadm_files(access.target)
     if target.talos is not None:
         target = with_machine_configs(target, context)
     request = TakeSnapshotRequest(
@@ -314,7 +315,7 @@ def _open_destination(
             store=section,
             encryption=EncryptionSection(enabled=False),
             compression=CompressionSection(algorithm="none"),
-            companions=CompanionsSection(),  # A plain file cannot contain companion files.
+            companions=CompanionsSection(kubeadm=False),  # A plain file cannot contain companion files.
         )
         cluster = target.effective_name
         with closing(open_store(section, context, None)) as store:

@@ -102,8 +102,11 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
         for snapshot in reversed(recent)
         if snapshot.is_verified and lost <= _companions_by_path(snapshot.manifest).keys()
     )
+    # If the remaining files are sufficient for a rebuild, the other keys are those that kubeadm issues for each node.
+    is_sufficient = newest.expects is not None and newest.expects.rebuild == ()
+    has_lost_keys = any(name.endswith(".key") for name in names) and not is_sufficient
     yield BackupEvaluation(
-        Severity.WARNING if any(name.endswith(".key") for name in names) and not last.is_pinned else Severity.INFO,
+        Severity.WARNING if has_lost_keys and not last.is_pinned else Severity.INFO,
         f"some companion files are no longer backed up: {', '.join(names[:_MAX_NAMES])}{more}. The last snapshot "
         f"that contains them is {last.id}",
         hint(

@@ -444,6 +444,7 @@ class _SnapshotRun:
             self.dependencies.archive.emit(
                 "key_files.do_not_open", level="warning", file=key_problem.files[0], reason=key_problem.summary
             )
+        self._warn_of_rebuild_problems(snapshot)
         manifest = snapshot.manifest
         if not snapshot.signature.is_acceptable:
             self.warnings.append(sign_elsewhere_hint(manifest.cluster, manifest.id))
@@ -460,6 +461,23 @@ class _SnapshotRun:
             )
         self._log_commit(snapshot, received.source.observed.label)
         return snapshot
+
+    def _warn_of_rebuild_problems(self, snapshot: Snapshot) -> None:
+        """Warn if the companion files are insufficient. Without any such files, `etcd-dr readiness` reports it."""
+        if self.companion_files is None or self.expects is None:
+            return
+        for problem in self.expects.rebuild or ():
+            if not problem.is_unknown:
+                self.warnings.append(
+                    hint(f"{problem.summary}. To see the fix, run:", ShellCommand("etcd-dr readiness"))
+                )
+                self.dependencies.archive.emit(
+                    "rebuild.incomplete",
+                    level="warning",
+                    snapshot_id=str(snapshot.id),
+                    error_code=problem.code,
+                    reason=problem.summary,
+                )
 
     def _manifest(
         self, received: ReceivedSnapshot, member_list: MemberList | None, companions: CompanionsFacts | None

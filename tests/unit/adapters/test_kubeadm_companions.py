@@ -1,0 +1,57 @@
+"""Collecting the files that a kubeadm node's static pods need."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, kubeadm_node, static_pod
+from etcd_dr.adapters.companions import LocalKubeadmSource
+from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.domain.snapshots.companions import CompanionLimits
+from etcd_dr.domain.snapshots.rebuild_files import IDENTITY_FILES, KUBEADM_MANIFESTS
+from etcd_dr.ports.files import GatheredFiles
+
+BASICS = {*KUBEADM_MANIFESTS, *(f"{PKI}/{name}" for name in IDENTITY_FILES)}
+BALANCER = {f"{MANIFESTS}/balancer.yaml": static_pod("balancer", mounts={"/etc/balancer": "Directory"})}
+
+
+def gather(root: Path, files: Mapping[str, bytes], *, max_files: int = 1000) -> GatheredFiles:
+    for path, body in files.items():
+        file = root / path.lstrip("/")
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(body)
+    return LocalKubeadmSource(root).gather(limits=CompanionLimits(files=max_files), cancellation=CancellationSwitch())
+
+
+def paths(gathered: GatheredFiles) -> set[str]:
+    return {file.name.removeprefix("local") for file in gathered.files}
+
+
+def test_collects_what_the_manifests_lead_to_and_nothing_that_kubeadm_issues(tmp_path: Path) -> None:
+    needed = {
+        **BALANCER,
+        "/etc/balancer/conf.d/main.cfg": b"global",
+        "/srv/adm/all.yaml": b"plugins: [{configuration: {kubeConfigFile: webhook.conf}}]",
+        "/srv/adm/webhook.conf": b"users: [{user: {client-key: client.key}}]",
+        "/srv/adm/client.key": b"key",
+    }
+    manifest = api_server("--admission-control-config-file=/srv/adm/all.yaml", mounts={"/srv/adm": "Directory"})
+
+    gathered = gather(tmp_path, kubeadm_node() | needed | {API_SERVER: manifest, "/srv/adm/unused": b""})
+
+    assert paths(gathered) == BASICS | needed.keys()
+    assert gathered.missing == ()
+
+
+def test_a_large_directory_does_not_displace_the_identity(tmp_path: Path) -> None:
+    many = {f"/etc/balancer/{number}.cfg": b"" for number in range(30)}
+
+    gathered = gather(tmp_path, kubeadm_node() | BALANCER | many, max_files=20)
+
+    assert paths(gathered) > BASICS
+    assert [file.reason for file in gathered.missing] == ["companions.max_files exceeded"]
+
+
+def test_a_machine_without_manifests_is_reported(tmp_path: Path) -> None:
+    assert [file.name for file in gather(tmp_path, {}).missing] == [f"local{MANIFESTS}"]
