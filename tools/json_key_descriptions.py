@@ -26,6 +26,7 @@ from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.domain.operator.requests import RequestPhase
 from etcd_dr.domain.readiness.kit import KitResult
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus, RtoBasis
+from etcd_dr.domain.readiness.rebuild import RebuildAnswer
 from etcd_dr.domain.readiness.report import ReportVerdict
 from etcd_dr.domain.readiness.verdict import ReadinessSeverity, ReadinessVerdict
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
@@ -73,6 +74,12 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "code": "see the [list of findings](findings.md)",
         "severity": Severity,
         "member": "null if the finding applies to the cluster",
+    },
+    "<rebuild>": {
+        "answer": (
+            RebuildAnswer,
+            "whether the backup [survives the loss of all machines](concepts/recovery-readiness.md#loss-of-all-machines)",
+        ),
     },
     "<way>": {
         "way": RecoveryMethod,

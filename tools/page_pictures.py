@@ -16,7 +16,7 @@ from real.peers.chromium import Chromium, find_chromium
 IMAGES_DIR = Path(__file__).resolve().parents[1] / "docs" / "images"
 MAX_BYTES = 200_000
 
-_VERDICT_VIEWPORT = {"width": 1100, "height": 330, "scale": 1.5}
+_VERDICT_VIEWPORT = {"width": 1100, "height": 340, "scale": 1.5}
 SCREENSHOTS: dict[str, tuple[str, dict[str, Any]]] = {
     "status-page-answer-light.png": ("clusters/prod", _VERDICT_VIEWPORT),
     "status-page-answer-dark.png": ("clusters/prod", {**_VERDICT_VIEWPORT, "dark": True}),

@@ -14,6 +14,7 @@ from etcd_dr.cli.cluster_access import open_cluster
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import STATUS_STYLES, Cell, HintBlock, Page, hint_block, key_value_table
 from etcd_dr.cli.snapshots.drill import drill_table
+from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
 from etcd_dr.commands import ObjectivesCommand
 from etcd_dr.documents.readiness import ObjectivesDocument, ReadinessDocument
 from etcd_dr.domain.clock_skew import format_time_ago
@@ -135,6 +136,7 @@ def readiness(invocation: Invocation) -> int:
 
     def page() -> Page:
         yield (f"recoverable now: {readiness.verdict.label}", STATUS_STYLES[readiness.verdict])
+        yield from rebuild_headline(readiness.rebuild)
         if readiness.source is not None:
             yield ["", key_value_table(_readiness_rows(readiness))]
         for reason in readiness.reasons:
@@ -145,6 +147,8 @@ def readiness(invocation: Invocation) -> int:
                 f"  code: {reason.code}",
                 _next_step_block(invocation, reason.next_step),
             ]
+        if readiness.source is not None:
+            yield from rebuild_reasons(invocation, readiness.rebuild)
 
     invocation.print_result(ReadinessDocument.of(readiness), page)
     return readiness.verdict.exit_status

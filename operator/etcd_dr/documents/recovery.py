@@ -13,6 +13,7 @@ from typing import Self
 from pydantic import Field
 
 from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
+from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.owners import OwnerState, OwningController
 from etcd_dr.domain.recovery.assessment import (
@@ -353,3 +354,4 @@ class RestoreDryRunDocument(JsonDocument):
     cluster: str
     result: str
     checks: list[RestorePrerequisiteDocument]
+    rebuild: RebuildStatusDocument

@@ -9,6 +9,7 @@ from etcd_dr.documents.common import FailureDocument
 from etcd_dr.documents.copy_commands import (
     CopyProblemDocument,
 )
+from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.documents.records import EnvironmentDifferenceDocument, KeyFileCheckDocument, VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument, UnreadableEntryDocument
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -78,6 +79,7 @@ class DrillRunDocument(JsonDocument):
     duration_seconds: Seconds
     key_files: tuple[KeyFileCheckDocument, ...]
     differences: tuple[EnvironmentDifferenceDocument, ...]
+    rebuild: RebuildStatusDocument
 
 
 class ListedDrillDocument(JsonDocument):

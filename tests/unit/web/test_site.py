@@ -17,16 +17,18 @@ from etcd_dr.domain.changes.recording import RecordingGap, RecordingState
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.report import MemberHealth, MemberRole
 from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem
 from etcd_dr.domain.objects.inventory import NamespaceLoss, SnapshotObjects
 from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.domain.snapshots.catalog import Catalog, RecoveredSnapshot
+from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.domain.usage import StoredUsage
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.operator import LeadershipMode, LeadershipStatus
-from fakes.catalog import catalog_of, snapshot
+from fakes.catalog import catalog_of, snapshot, with_manifest
 from fakes.leadership import FakeLeadership
 from fakes.observations import healthy, with_unreachable
 from fakes.page_client import PageClient, serve_status_page
@@ -171,6 +173,18 @@ def test_cluster_page_starts_with_the_verdict_and_its_figures(client: PageClient
     assert "<dd>12m 40s</dd>" in page
     assert '<dd class="note">grows to 1h ' in page
     assert "etcd-dr drill run --cluster staging" in page
+
+
+def test_pages_show_that_a_backup_does_not_survive_the_loss_of_all_machines(client: PageClient) -> None:
+    problem = RebuildProblem(code=RebuildCode.FILE_MISSING, summary="missing", paths=("/etc/haproxy/haproxy.cfg",))
+    incomplete = with_manifest(snapshot(NOW - HOUR), expects=Expectations(rebuild=(problem,)))
+
+    page = visible_text(prod_page_with(client, catalog=catalog_of(incomplete)))
+
+    assert "Survives the loss of all machines: no" in page
+    assert "hostPath: {path: /etc/haproxy}" in page
+    assert "does not survive the loss of all machines" in client.request("/").body
+    assert get_json(client, "prod")["readiness"]["rebuild"]["answer"] == "no"
 
 
 def test_overview_sorts_clusters_by_severity(client: PageClient) -> None:
@@ -426,7 +440,7 @@ def test_every_readiness_reason_is_documented() -> None:
     codes = set(re.findall(r'"(\w+\.\w+)"', (ROOT / "operator/etcd_dr/domain/readiness/verdict.py").read_text()))
 
     assert len(codes) > 15
-    assert {code for code in codes if f"`{code}`" not in text} == set()
+    assert {code for code in {*codes, *RebuildCode} if f"`{code}`" not in text} == set()
 
 
 def test_shows_the_upgrade_verdict_with_its_findings_and_the_check_command(

@@ -8,9 +8,12 @@ from dataclasses import replace
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import STATUS_STYLES, Page, hint_block, table
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
+from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
 from etcd_dr.commands import RestoreCommand
+from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.documents.recovery import RestoreDryRunDocument, RestorePrerequisiteDocument
 from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed_check, passed_check, worst_result
+from etcd_dr.domain.readiness.rebuild import RebuildStatus, evaluate_rebuild, without_usable_snapshot
 from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import PassedDryRun
@@ -18,6 +21,7 @@ from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import hint
 from etcd_dr.wiring.members import node_access
 from etcd_dr.wiring.recovery import restore_check_ports
+from etcd_dr.workflows.readiness.settings import remote_stores
 from etcd_dr.workflows.recovery.prerequisites import (
     RestoreCheckPorts,
     check_healthy_talos,
@@ -46,7 +50,9 @@ def check_restore(invocation: Invocation, options: RestoreCommand, choice: Recov
         for candidate in overview.candidates:
             for warning in candidate.selection_warnings:
                 invocation.warn_about_selection(invocation.hints.complete(warning))
-        checks = [_format_check(check, invocation) for check in _run_checks(session, choice, overview)]
+        results, verified = _run_checks(session, choice, overview)
+        checks = [_format_check(check, invocation) for check in results]
+        rebuild = _evaluate_rebuild(session, verified)
     result = worst_result(checks)
     status, verdict = _VERDICTS[result]
 
@@ -56,6 +62,10 @@ def check_restore(invocation: Invocation, options: RestoreCommand, choice: Recov
         for check in checks:
             if check.next_step:
                 yield ["", hint_block(check.next_step, label=f"next ({check.name}): ")]
+        if verified is not None:
+            yield ""
+            yield from rebuild_headline(rebuild)
+            yield from rebuild_reasons(invocation, rebuild)
         yield ["", (f"{verdict} The cluster was not changed.", STATUS_STYLES[result])]
 
     documents = [
@@ -64,8 +74,17 @@ def check_restore(invocation: Invocation, options: RestoreCommand, choice: Recov
         )
         for check in checks
     ]
-    invocation.print_result(RestoreDryRunDocument(cluster=cluster, result=result.value, checks=documents), page)
+    document = RestoreDryRunDocument(
+        cluster=cluster, result=result.value, checks=documents, rebuild=RebuildStatusDocument.of(rebuild)
+    )
+    invocation.print_result(document, page)
     return status
+
+
+def _evaluate_rebuild(session: RecoverySession, verified: Snapshot | None) -> RebuildStatus:
+    if verified is None:
+        return without_usable_snapshot(is_certain=False)
+    return evaluate_rebuild(verified, remote_stores=remote_stores(session.target))
 
 
 def _format_check(check: KitCheck, invocation: Invocation) -> KitCheck:
@@ -73,7 +92,10 @@ def _format_check(check: KitCheck, invocation: Invocation) -> KitCheck:
     return replace(check, detail=problem_summary(check.detail), next_step=invocation.hints.complete(next_step))
 
 
-def _run_checks(session: RecoverySession, choice: RecoveryChoice, overview: RecoveryOverview) -> list[KitCheck]:
+def _run_checks(
+    session: RecoverySession, choice: RecoveryChoice, overview: RecoveryOverview
+) -> tuple[list[KitCheck], Snapshot | None]:
+    """Return the checks, and the snapshot if it is a backup of this cluster that was downloaded and verified."""
     ports = restore_check_ports(session.target, session.archive, state_dir=session.state_dir)
     checks = list(
         check_prerequisites(
@@ -90,17 +112,18 @@ def _run_checks(session: RecoverySession, choice: RecoveryChoice, overview: Reco
         checks.append(_check_talos_role(session))
     snapshot = overview.restored_snapshot
     if snapshot is None:
-        return checks
+        return checks, None
     mismatch = check_ownership(overview.assessment, snapshot, ports, allows_foreign=choice.options.foreign_snapshot)
     if mismatch is not None:
         checks.append(mismatch)
     if worst_result(checks) is not KitResult.FAILED:
         checks += _check_plan(session, choice, overview, snapshot, ports)
-    if worst_result(checks) is not KitResult.FAILED:
-        # The nodes that were checked for another cluster's snapshot are not the nodes of the store's cluster.
-        dry_run = None if mismatch else PassedDryRun(at=session.context.clock.now(), by=session.author)
-        checks.append(check_snapshot_data(snapshot, dry_run, ports))
-    return checks
+    if worst_result(checks) is KitResult.FAILED:
+        return checks, None
+    # The nodes that were checked for another cluster's snapshot are not the nodes of the store's cluster.
+    dry_run = None if mismatch else PassedDryRun(at=session.context.clock.now(), by=session.author)
+    data_check, verified = check_snapshot_data(snapshot, dry_run, ports)
+    return [*checks, data_check], None if mismatch else verified
 
 
 def _check_plan(

@@ -11,13 +11,16 @@ from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Cell, Page, StyledText, Table, hint_block, table
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.formatting import key_file_warning_page, result_cell
+from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
 from etcd_dr.commands import DrillRunCommand
+from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.documents.records import EnvironmentDifferenceDocument, KeyFileCheckDocument, VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.documents.verification import DrillCheckDocument, DrillListDocument, DrillRunDocument, ListedDrillDocument
 from etcd_dr.domain.changes.selection import DrillRestorePoint
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
+from etcd_dr.domain.readiness.rebuild import RebuildStatus, evaluate_rebuild, without_usable_snapshot
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
     RECOVERY_PHASES,
@@ -33,6 +36,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import find_differences
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.readiness.settings import remote_stores
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 if TYPE_CHECKING:
@@ -89,6 +93,10 @@ def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
         status = ProofFailed.exit_status
     if outcome.failed_restore_point is not None:
         status = ProofFailed.exit_status
+    if outcome.is_restorable:
+        rebuild = evaluate_rebuild(outcome.snapshot, remote_stores=remote_stores(target))
+    else:
+        rebuild = without_usable_snapshot(is_certain=outcome.verification.result is VerificationResult.FAILED)
 
     def page() -> Page:
         snapshot = outcome.snapshot
@@ -106,17 +114,22 @@ def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
         for difference in difference_lines(differences):
             yield hint_block(invocation.hints.complete(difference), label="- ")
         yield from key_file_warning_page(invocation, outcome.key_files)
+        if outcome.is_restorable:
+            yield from rebuild_headline(rebuild)
+            yield from rebuild_reasons(invocation, rebuild)
         if outcome.store_error_message:
             yield (
                 f"failed to record the result in the store: {outcome.store_error_message}. Use --no-record to skip "
                 "this step"
             )
 
-    invocation.print_result(lambda: _drill_run_document(outcome, differences), page)
+    invocation.print_result(lambda: _drill_run_document(outcome, differences, rebuild), page)
     return status
 
 
-def _drill_run_document(outcome: DrillOutcome, differences: Iterable[EnvironmentDifference]) -> DrillRunDocument:
+def _drill_run_document(
+    outcome: DrillOutcome, differences: Iterable[EnvironmentDifference], rebuild: RebuildStatus
+) -> DrillRunDocument:
     return DrillRunDocument(
         snapshot=SnapshotDocument.of(outcome.snapshot),
         is_restorable=outcome.is_restorable,
@@ -127,6 +140,7 @@ def _drill_run_document(outcome: DrillOutcome, differences: Iterable[Environment
         duration_seconds=outcome.duration_seconds,
         key_files=tuple(map(KeyFileCheckDocument.of, outcome.key_files)),
         differences=tuple(map(EnvironmentDifferenceDocument.of, differences)),
+        rebuild=RebuildStatusDocument.of(rebuild),
     )
 
 

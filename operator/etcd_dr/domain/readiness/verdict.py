@@ -35,6 +35,7 @@ from etcd_dr.domain.readiness.objectives import (
     evaluate_rto,
 )
 from etcd_dr.domain.readiness.ownership import MISMATCH_HINT, RunningCluster, describe_mismatch
+from etcd_dr.domain.readiness.rebuild import RebuildStatus, evaluate_rebuild, without_usable_snapshot
 from etcd_dr.domain.readiness.redundancy import Redundancy, SnapshotPresence, evaluate_redundancy
 from etcd_dr.domain.retention.policy import RetentionPolicy, forecast_retention
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -96,6 +97,8 @@ class ReadinessSettings:
     is_external: bool = False
     changes: RecordingSettings = field(default_factory=RecordingSettings)
     server: DistributionServer | None = None
+    remote_stores: frozenset[str] = frozenset()
+    """The names of the stores that do not appear to be on the cluster's machines."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -671,7 +674,8 @@ def _check_companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[
             "needs another copy of them",
             ""
             if facts.settings.is_external
-            else "To store them with each snapshot, configure `companions` in etcd-dr.yaml.",
+            else "To store them with each snapshot, configure `companions` in etcd-dr.yaml. On kubeadm with Helm, set "
+            "`kubeadm: true`.",
         )
 
 
@@ -847,6 +851,8 @@ class Readiness:
     rto: RtoStatus | None
     estimate: RecoveryTimeEstimate | None
     reasons: tuple[ReadinessReason, ...]
+    rebuild: RebuildStatus
+    """Whether `source` also survives the loss of all machines. This does not affect `verdict`."""
     redundancy: Redundancy | None = None
     """The stores that hold `source`, or None if the cluster has no copies."""
 
@@ -878,8 +884,17 @@ def evaluate_readiness(facts: ReadinessFacts) -> Readiness:
         rto=rto,
         estimate=estimate,
         reasons=reasons,
+        rebuild=_evaluate_rebuild(facts, reasons),
         redundancy=evaluate_redundancy(facts.catalog_or_empty, source),
     )
+
+
+def _evaluate_rebuild(facts: ReadinessFacts, reasons: tuple[ReadinessReason, ...]) -> RebuildStatus:
+    # Access to the current nodes is irrelevant after they are lost.
+    severities = {reason.severity for reason in reasons if reason.code != "nodes.no_access"}
+    if facts.source is None or severities & {ReadinessSeverity.BLOCKER, ReadinessSeverity.UNKNOWN}:
+        return without_usable_snapshot(is_certain=ReadinessSeverity.BLOCKER in severities)
+    return evaluate_rebuild(facts.source, remote_stores=facts.settings.remote_stores)
 
 
 def _estimate_recovery_time(source: Snapshot, rto: RtoStatus, *, platform: str) -> RecoveryTimeEstimate | None:

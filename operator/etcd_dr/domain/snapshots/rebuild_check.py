@@ -42,12 +42,15 @@ class RebuildCode(StrEnum):
     CA_MISMATCH = "rebuild.ca_mismatch"
     KEY_MISMATCH = "rebuild.key_mismatch"
     SECRETS_UNREADABLE = "rebuild.secrets_unreadable"
+    NO_SNAPSHOT = "rebuild.no_snapshot"
     # The remaining codes always leave the answer unknown.
     CA_NOT_COMPARED = "rebuild.ca_not_compared"
     EXTERNAL_CA = "rebuild.external_ca"
     KMS = "rebuild.kms"
     MANIFESTS_MISSING = "rebuild.manifests_missing"
     NOT_KUBEADM = "rebuild.not_kubeadm"
+    KEPT_ELSEWHERE = "rebuild.kept_elsewhere"
+    STORE_LOCATION = "rebuild.store_location"
     NOT_CHECKED = "rebuild.not_checked"
 
 

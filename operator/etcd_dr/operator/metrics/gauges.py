@@ -512,6 +512,13 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
             "code weight",
         ),
         GaugeRow(
+            "rebuildable",
+            lambda readiness: readiness.rebuild.answer,
+            "Whether the backup survives the loss of all machines: `yes`, `unknown` or `no`. The value is 1 for the "
+            "current result.",
+            "answer",
+        ),
+        GaugeRow(
             "recovery_estimate_seconds",
             lambda readiness: (
                 {readiness.estimate.basis.value: readiness.estimate.seconds} if readiness.estimate else {}

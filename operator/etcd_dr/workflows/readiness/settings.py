@@ -7,11 +7,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from urllib.parse import urlsplit
 
+from etcd_dr.config.stores import StoreSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import ChangeLogStatus, RecordingSettings, change_log_status
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger, estimate_backup_interval
+from etcd_dr.domain.members.urls import is_loopback
 from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, ScheduleForecast, evaluate_objectives
 from etcd_dr.domain.readiness.report import MonthFacts, ReportSettings
 from etcd_dr.domain.readiness.verdict import ReadinessSettings
@@ -163,7 +166,22 @@ def readiness_settings(
         is_external=target.watch is not None,
         server=target.server,
         changes=recording_settings(target),
+        remote_stores=remote_stores(target),
     )
+
+
+def remote_stores(target: Target) -> frozenset[str]:
+    """Return the names of the stores, except directories and stores at a loopback or Kubernetes Service address."""
+    sections = (target.watched_store or target.store, *(copy.section for copy in target.copies))
+    return frozenset(section.name for section in sections if section is not None and _is_remote(section))
+
+
+def _is_remote(section: StoreSection) -> bool:
+    bucket = section.s3 or section.azure or section.gcs
+    if bucket is None or not bucket.endpoint:
+        return bucket is not None
+    host = urlsplit(bucket.endpoint).hostname or ""
+    return not (is_loopback(bucket.endpoint) or ".svc." in f"{host}.")
 
 
 def recording_settings(target: Target) -> RecordingSettings:

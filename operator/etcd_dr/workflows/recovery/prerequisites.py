@@ -104,8 +104,13 @@ def check_ownership(
     return build_check("cluster", mismatch, hint(MISMATCH_HINT, "To use this snapshot anyway, add --foreign-snapshot."))
 
 
-def check_snapshot_data(snapshot: Snapshot, dry_run: PassedDryRun | None, ports: RestoreCheckPorts) -> KitCheck:
+def check_snapshot_data(
+    snapshot: Snapshot, dry_run: PassedDryRun | None, ports: RestoreCheckPorts
+) -> tuple[KitCheck, Snapshot | None]:
     """Download and verify the snapshot, and record the result together with `dry_run` for `etcd-dr readiness`.
+
+    The returned snapshot includes the new results, such as the check of its companion files against its data. It is
+    None if the snapshot could not be verified.
 
     Like a restore, this check continues with the next store if the data in one store is unusable.
     """
@@ -117,12 +122,12 @@ def check_snapshot_data(snapshot: Snapshot, dry_run: PassedDryRun | None, ports:
                 snapshot, up_to=VerificationLevel.INTACT, dependencies=dependencies, dry_run=dry_run
             )
         except LocalStorageFull as error:  # A restore uses the state directory, not the scratch directory.
-            return warning_check("snapshot", f"the snapshot was not verified: {error}", error.next_step)
+            return warning_check("snapshot", f"the snapshot was not verified: {error}", error.next_step), None
         check = _check_from_verification(outcome)
         if check.result is not KitResult.FAILED:
-            return replace(failed[0], result=KitResult.WARNING) if failed else check
+            return replace(failed[0], result=KitResult.WARNING) if failed else check, outcome.snapshot
         failed.append(_with_store_name(check, store, ports.archive))
-    return failed[0]
+    return failed[0], None
 
 
 def _stores_with_data(snapshot: Snapshot, archive: Archive) -> Sequence[Archive]:

@@ -1,0 +1,23 @@
+"""The answer to whether a backup survives the loss of all machines, as several commands print it."""
+
+from __future__ import annotations
+
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Page, hint_block, key_value_table
+from etcd_dr.domain.readiness.rebuild import RebuildAnswer, RebuildStatus
+
+_STYLES = {RebuildAnswer.YES: "good", RebuildAnswer.UNKNOWN: "doubtful", RebuildAnswer.NO: "bad"}
+
+
+def rebuild_headline(status: RebuildStatus) -> Page:
+    yield (f"survives the loss of all machines: {status.answer}", _STYLES[status.answer])
+
+
+def rebuild_reasons(invocation: Invocation, status: RebuildStatus) -> Page:
+    for reason in status.reasons:
+        yield [
+            "",
+            key_value_table([(("REBUILD", _STYLES[reason.answer]), reason.summary)]),
+            f"  code: {reason.code}",
+            hint_block(invocation.hints.complete(reason.next_step), label="  next: "),
+        ]

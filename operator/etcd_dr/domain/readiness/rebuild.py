@@ -1,0 +1,230 @@
+"""Determines whether a backup can bring the same cluster back after all of its machines are lost.
+
+The answer is separate from the readiness verdict, which assumes that the nodes still exist. It is `yes` only if every
+check ran and passed. It is `no` only for a problem that the user can fix in etcd-dr's settings or in the files, because
+an alert fires for it. Anything that the user may keep elsewhere, such as a Talos secrets bundle, makes it `unknown`.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+
+from etcd_dr.domain.nodes.expectations import RebuildProblem
+from etcd_dr.domain.snapshots.manifest import CompanionsFacts
+from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.domain.snapshots.rebuild_files import KUBERNETES_DIRECTORY
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.static_pod_files import is_below
+from etcd_dr.domain.text import escape_unprintable
+from etcd_dr.hints import ShellCommand, hint
+
+_MACHINE_CONFIG = "/system/state/config.yaml"
+_NEW_SNAPSHOT = hint("Then take a new snapshot:", ShellCommand("etcd-dr snapshot save"))
+_ENABLE_FILES = "With Helm, set `kubeadm: true`. Otherwise, set `companions.kubeadm: true` in etcd-dr.yaml."
+_NEXT_STEPS: dict[str, str] = {
+    RebuildCode.FILES_UNREADABLE: hint(
+        "Take a new snapshot to store the files again:", ShellCommand("etcd-dr snapshot save")
+    ),
+    RebuildCode.CA_MISMATCH: hint(
+        "Check that the files come from a node of this cluster. If you rotated the CA, also update the ConfigMap.",
+        _NEW_SNAPSHOT,
+    ),
+    RebuildCode.KEY_MISMATCH: hint("Copy the matching pair of files from another control-plane node.", _NEW_SNAPSHOT),
+    RebuildCode.SECRETS_UNREADABLE: hint(
+        "Store the EncryptionConfiguration with the snapshots. If it lacks a key, do not restart kube-apiserver, which "
+        "may hold the only copy. See:",
+        ShellCommand("etcd-dr docs back-up-companion-files"),
+    ),
+    RebuildCode.EXTERNAL_CA: "Make sure that the CA can issue certificates while the cluster is down.",
+    RebuildCode.KMS: "Make sure that the KMS, its key and its plugin are available without this cluster's machines.",
+    RebuildCode.MANIFESTS_MISSING: hint(_ENABLE_FILES, _NEW_SNAPSHOT),
+    RebuildCode.NOT_KUBEADM: "Keep the files that your distribution needs, such as its CA keys or its server token, "
+    "outside the cluster, or list them under `companions`.",
+}
+
+
+class RebuildAnswer(StrEnum):
+    YES = "yes"
+    UNKNOWN = "unknown"
+    NO = "no"
+
+
+@dataclass(frozen=True, slots=True)
+class RebuildReason:
+    """A reason for the answer `no` or `unknown`. `summary` is a lowercase phrase without a period."""
+
+    code: str
+    answer: RebuildAnswer
+    summary: str
+    next_step: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RebuildStatus:
+    """Whether a backup survives the loss of all machines. `reasons` lists the most severe first."""
+
+    reasons: tuple[RebuildReason, ...]
+
+    @property
+    def answer(self) -> RebuildAnswer:
+        return self.reasons[0].answer if self.reasons else RebuildAnswer.YES
+
+
+def without_usable_snapshot(*, is_certain: bool) -> RebuildStatus:
+    if is_certain:
+        return RebuildStatus((RebuildReason(RebuildCode.NO_SNAPSHOT, RebuildAnswer.NO, "no snapshot can be restored"),))
+    summary = "it is unknown whether a snapshot of this cluster can be restored"
+    return RebuildStatus((_unknown(RebuildCode.NO_SNAPSHOT, summary),))
+
+
+def evaluate_rebuild(snapshot: Snapshot, *, remote_stores: frozenset[str]) -> RebuildStatus:
+    """Evaluate a restorable snapshot. `remote_stores` names the stores that do not appear to be on the machines."""
+    reasons = list(_check_files(snapshot))
+    holders = {place.store for place in snapshot.locations if not (place.damage or place.read_failure)}
+    if not (holders & remote_stores if snapshot.locations else remote_stores):
+        reasons.append(
+            _unknown(
+                RebuildCode.STORE_LOCATION,
+                "the snapshot is only in a directory or at a cluster-local address, so it may be lost with the machines",
+                hint(
+                    "If the store depends on the cluster's machines, add a copy elsewhere. See:",
+                    ShellCommand("etcd-dr docs copy-to-a-second-store"),
+                ),
+            )
+        )
+    return RebuildStatus(tuple(sorted(reasons, key=lambda reason: reason.answer is not RebuildAnswer.NO)))
+
+
+def _unknown(code: str, summary: str, next_step: str = "") -> RebuildReason:
+    return RebuildReason(code, RebuildAnswer.UNKNOWN, summary, next_step)
+
+
+def _check_files(snapshot: Snapshot) -> Iterator[RebuildReason]:
+    expects = snapshot.expects
+    manifest = snapshot.manifest
+    if expects is not None and expects.is_kubernetes is False:
+        return  # etcd's data does not depend on any file. New members can use new certificates.
+    if snapshot.companions_failure is not None:
+        summary = f"cannot read the snapshot's companion files: {snapshot.companions_failure.message}"
+        yield _unknown(RebuildCode.FILES_UNREADABLE, summary, _NEXT_STEPS[RebuildCode.FILES_UNREADABLE])
+    if manifest.source.kind == "import":
+        yield _unknown(
+            RebuildCode.KEPT_ELSEWHERE,
+            "another tool took the snapshot, so etcd-dr has none of the control plane's keys",
+            "Keep the cluster's CA keys and its service account key outside the cluster.",
+        )
+    elif manifest.source.kind == "talos":
+        yield from _check_machine_configs(manifest.companions)
+        unreadable = (problem for problem in _problems(snapshot) if problem.code == RebuildCode.FILES_UNREADABLE)
+        yield from map(_to_reason, unreadable)
+    elif expects is None or expects.rebuild is None:
+        yield _unknown(
+            RebuildCode.NOT_CHECKED,
+            "the files that a rebuild needs have not been checked for this snapshot",
+            hint("Check them on a machine that has the key:", ShellCommand("etcd-dr drill run --identity KEYFILE")),
+        )
+    else:
+        yield from map(_to_reason, expects.rebuild)
+        yield from _check_uncollected(manifest.companions, reported=expects.rebuild)
+
+
+def _problems(snapshot: Snapshot) -> Sequence[RebuildProblem]:
+    return (snapshot.expects.rebuild if snapshot.expects is not None else None) or ()
+
+
+def _check_machine_configs(companions: CompanionsFacts | None) -> Iterator[RebuildReason]:
+    stored = [file for file in companions.files if file.name.endswith(_MACHINE_CONFIG)] if companions else []
+    missing = [file for file in companions.missing if file.name.endswith(_MACHINE_CONFIG)] if companions else []
+    if missing:
+        yield RebuildReason(
+            RebuildCode.FILE_MISSING,
+            RebuildAnswer.UNKNOWN if stored else RebuildAnswer.NO,
+            f"the machine configuration of {missing[0].name.partition('/')[0]} is not stored: {missing[0].reason}",
+            hint("Check that the node responds and that the talosconfig has the role os:admin.", _NEW_SNAPSHOT),
+        )
+    elif not stored:
+        yield _unknown(
+            RebuildCode.KEPT_ELSEWHERE,
+            "the machine configurations, which hold the cluster's secrets, are not stored with the snapshot",
+            "Keep them or their secrets bundle outside the cluster. To store them with each snapshot, set "
+            "`talos.machine_configs: true`, which requires the role os:admin.",
+        )
+
+
+def _check_uncollected(
+    companions: CompanionsFacts | None, *, reported: Sequence[RebuildProblem]
+) -> Iterator[RebuildReason]:
+    """Report a file that no node supplied. It may be part of a directory that a static pod mounts."""
+    if companions is None:
+        return
+    accounted = {_path_of(file.name) for file in companions.files}
+    accounted |= {path for problem in reported for path in problem.paths}
+    for file in companions.missing:
+        path = _path_of(file.name)
+        if not any(is_below(other, path) for other in accounted):
+            summary = f"a rebuild may need {path}, which could not be collected: {file.reason}"
+            yield _unknown(RebuildCode.FILE_MISSING, escape_unprintable(summary), _missing_files_hint([path]))
+            return
+
+
+def _path_of(companion_name: str) -> str:
+    return f"/{companion_name.partition('/')[2]}"
+
+
+def _to_reason(problem: RebuildProblem) -> RebuildReason:
+    next_step = _NEXT_STEPS.get(problem.code, "")
+    if problem.code == RebuildCode.FILE_MISSING:
+        next_step = _missing_files_hint(problem.paths)
+    elif problem.code == RebuildCode.IDENTITY_MISSING:
+        next_step = hint(_ENABLE_FILES, _mount_hint(problem.paths), _NEW_SNAPSHOT)
+    answer = RebuildAnswer.UNKNOWN if problem.is_unknown else RebuildAnswer.NO
+    return RebuildReason(problem.code, answer, escape_unprintable(problem.summary), next_step)
+
+
+def _missing_files_hint(paths: Sequence[str]) -> str:
+    mount_hint = _mount_hint(paths)
+    if mount_hint is not None:
+        return hint(mount_hint, "Without Helm, set `companions.kubeadm: true` in etcd-dr.yaml.", _NEW_SNAPSHOT)
+    return hint(
+        _ENABLE_FILES,
+        "If that is set, check that each file exists on the node and is not a link to another directory. If root does "
+        "not own the file, add this Helm value:",
+        ShellCommand("securityContext: {capabilities: {add: [DAC_READ_SEARCH]}}"),
+        _NEW_SNAPSHOT,
+    )
+
+
+def _mount_hint(paths: Iterable[str]) -> str | None:
+    """Return the Helm values that make the paths readable in the pod, or None if `kubeadm: true` mounts all of them."""
+    candidates = {
+        _directory_to_mount(escape_unprintable(path)) for path in paths if not is_below(path, KUBERNETES_DIRECTORY)
+    }
+    mounts = sorted(path for path in candidates if not any(is_below(path, other) for other in candidates - {path}))
+    if not mounts:
+        return None
+    names = {path: _volume_name(path) for path in mounts}
+    volumes = ", ".join(f"{{name: {names[path]}, hostPath: {{path: {path}}}}}" for path in mounts)
+    volume_mounts = ", ".join(f"{{name: {names[path]}, mountPath: {path}, readOnly: true}}" for path in mounts)
+    return hint(
+        f"The operator's pod can read only {KUBERNETES_DIRECTORY} on its node. Add these Helm values:",
+        ShellCommand(f"extraVolumes: [{volumes}]\nextraVolumeMounts: [{volume_mounts}]"),
+    )
+
+
+def _directory_to_mount(path: str) -> str:
+    """Return the file's directory, because a mounted file is not updated when an editor replaces it.
+
+    A directory that the image also has, such as /etc or /etc/ssl/certs, must not be hidden by a mount.
+    """
+    directory = posixpath.dirname(path)
+    is_in_image = directory.count("/") < 2 or any(is_below(directory, root) for root in ("/etc/ssl", "/usr"))
+    is_directory = not posixpath.splitext(path)[1]
+    return path if is_in_image or is_directory or directory == "/var/lib" else directory
+
+
+def _volume_name(path: str) -> str:
+    name = "".join(character if character.isascii() and character.isalnum() else "-" for character in path.lower())
+    return f"host{name[-58:]}".rstrip("-")
