@@ -493,13 +493,10 @@ _CONSTRAINTS: dict[type[Section], list[dict[str, Any]]] = {
     ],
     ClusterSection: [
         _when(
-            {f"companions.{name}": _SET},
+            {"companions.node_files": _SET},
             {"control_plane": _SET},
-            f"has companions.{name}; configure the nodes in control_plane",
-        )
-        for name in ("kubeadm", "node_files")
-    ]
-    + [
+            "has companions.node_files; configure the nodes in control_plane",
+        ),
         _when(
             {"copies": _SET},
             {"watch": _UNSET},

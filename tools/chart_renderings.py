@@ -16,7 +16,9 @@ from pathlib import Path
 
 _PROJECT = Path(__file__).resolve().parents[1]
 CHART = _PROJECT / "charts" / "etcd-dr"
-_NAMESPACES = dict.fromkeys(("azure", "copies", "gcs", "kubeadm", "kubeadm-host-certificates"), "kube-system")
+_NAMESPACES = dict.fromkeys(
+    ("azure", "copies", "gcs", "kubeadm", "kubeadm-host-certificates", "kubeadm-recommended"), "kube-system"
+)
 # The version is pinned so that the output does not depend on the Helm release.
 _KUBERNETES_VERSION = "1.31.0"
 _HEADER = """\

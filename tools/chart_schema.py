@@ -95,6 +95,7 @@ VALUES = _section(
     nameOverride=_STRING,
     fullnameOverride=_STRING,
     commonLabels=_STRING_MAP,
+    kubeadm=_BOOL,
     etcdCertificates=_section(
         secretName=_STRING, existingSecret=_STRING, hostPath={"type": "string", "pattern": "^(/.*)?$"}
     ),

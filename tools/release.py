@@ -39,9 +39,6 @@ _VERSIONS = {
     "the image": ("deploy/Dockerfile", r"^ARG VERSION=(.+)$"),
 }
 _PLACEHOLDERS = {
-    "10.0.0.1": "CHANGE-ME-1",
-    "10.0.0.2": "CHANGE-ME-2",
-    "10.0.0.3": "CHANGE-ME-3",
     "company-backups": "CHANGE-ME",
     "eu-central-1": "CHANGE-ME",
     "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2": "CHANGE-ME",
@@ -49,10 +46,10 @@ _PLACEHOLDERS = {
 """Example values that are replaced with placeholders in the released manifest."""
 _MANIFEST = """\
 # {name} for a kubeadm cluster. It saves a verified, encrypted snapshot to S3 every hour and monitors etcd.
+# The pod runs as root and can read /etc/kubernetes on its node, so that each snapshot includes the cluster's CA keys.
 #
 # Replace each CHANGE-ME below:
 # - The access key and secret key of the store.
-# - The addresses of the control-plane nodes, one line per node.
 # - The bucket and its region. For a store other than AWS, also add `endpoint: https://...`.
 # - The recipient (public key) that `etcd-dr keygen` prints. Keep the private key outside the cluster.
 #
@@ -222,7 +219,7 @@ def make_manifest(release: Release, directory: Path) -> None:
 
     The YAML documents that users must edit are placed at the top of the file.
     """
-    example = _PROJECT / "deploy" / "examples" / "kubeadm-host-certificates.yaml"
+    example = _PROJECT / "deploy" / "examples" / "kubeadm-recommended.yaml"
     rendered = render(_helm(), directory / f"{release.name}.tgz", values=example, namespace="kube-system")
     for example_value, placeholder in _PLACEHOLDERS.items():
         if example_value not in rendered:

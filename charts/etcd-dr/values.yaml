@@ -43,8 +43,14 @@ config: {}
 #  encryption:
 #    recipients: [age1…]
 
+# Back up the kubeadm cluster that the chart is installed in, including the files that a rebuild on blank machines needs.
+# Applies to the first cluster in config.clusters, which then needs no `etcd` section. The pods run on control-plane
+# nodes as UID 0 with all capabilities dropped, and can read /etc/kubernetes, including the cluster's CA keys (see
+# docs/concepts/security-model.md#access-to-the-control-plane-files).
+kubeadm: false
+
 # Client certificate for etcd, mounted at /etc/etcd-dr/pki. Clusters use it automatically unless the values already
-# refer to files in that directory.
+# refer to files in that directory. Not needed with `kubeadm`.
 etcdCertificates:
   # Name of a Secret with ca.crt, tls.crt and tls.key (alias: existingSecret). Rotated certificates are reloaded.
   secretName: ""
@@ -204,6 +210,7 @@ terminationGracePeriodSeconds: 30
 
 # Run on nodes with the role control-plane, master, controlplane or etcd (node-role.kubernetes.io/ROLE with any value), and
 # tolerate the taints of these roles and CriticalAddonsOnly. This covers kubeadm, Talos, k3s, RKE1, RKE2 and OpenShift.
+# With `kubeadm`, the pods always run on nodes with the role control-plane.
 onControlPlane: true
 # Additional node labels that a node must have to run the pods.
 nodeSelector: {}

@@ -1019,6 +1019,21 @@ spec:
           labels:
             severity: warning
         -
+          alert: EtcdDRNotRebuildable
+          annotations:
+            description: The newest snapshot of cluster {{ $labels.cluster }} lacks files that
+              a new control plane needs, such as the CA keys or the encryption configuration,
+              or the files do not match its data. To see the cause and the fix, open the status
+              page or run `etcd-dr readiness --cluster {{ $labels.cluster }}`.
+            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
+            summary: Backup of etcd cluster {{ $labels.cluster }} does not survive the loss
+              of all machines.
+          expr: min by (cluster, store) (etcd_dr_rebuildable{answer="no"}) == 1 unless on (cluster,
+            store) max by (cluster, store) (etcd_dr_recoverable{answer="no"}) == 1
+          for: 30m
+          labels:
+            severity: warning
+        -
           alert: EtcdDRNotRecoverable
           annotations:
             description: Store {{ $labels.store }} has no verified snapshot from which to recover

@@ -43,6 +43,10 @@ def recoverable(current: str, **labels: str) -> dict[str, float]:
     return state_set("recoverable", "answer", ["yes", "yes-but", "unknown", "no"], current, **STORE_LABELS, **labels)
 
 
+def rebuildable(current: str) -> dict[str, float]:
+    return state_set("rebuildable", "answer", ["yes", "unknown", "no"], current, **STORE_LABELS)
+
+
 def objective_status(objective: str, current: str, **labels: str) -> dict[str, float]:
     states = ["unset", "met", "at-risk", "broken", "unknown"]
     return state_set("objective_status", "status", states, current, **STORE_LABELS, objective=objective, **labels)
@@ -274,6 +278,15 @@ CASES = [
     Case(
         "EtcdDRCompanionsMissing", "not configured", minute=60, series={recoverability_reason("companions.not_kept"): 1}
     ),
+    Case(
+        "EtcdDRNotRebuildable",
+        "files are missing",
+        minute=31,
+        series={**rebuildable("no"), **recoverable("yes")},
+        expected=Firing(STORE_LABELS),
+    ),
+    Case("EtcdDRNotRebuildable", "unknown", minute=60, series={**rebuildable("unknown"), **recoverable("yes")}),
+    Case("EtcdDRNotRebuildable", "no snapshot", minute=60, series={**rebuildable("no"), **recoverable("no")}),
     Case(
         "EtcdDRNotRecoverable",
         "not recoverable",

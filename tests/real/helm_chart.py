@@ -18,6 +18,7 @@ CHART = PROJECT / "charts" / "etcd-dr"
 EXAMPLES = {path.stem: path for path in sorted((PROJECT / "deploy" / "examples").glob("*.yaml"))}
 ALL_VALUES = PROJECT / "tests" / "real" / "chart" / "everything.yaml"
 KUBEADM = EXAMPLES["kubeadm"]
+RECOMMENDED = EXAMPLES["kubeadm-recommended"]
 HOST_CERTIFICATES = EXAMPLES["kubeadm-host-certificates"]
 TALOS = EXAMPLES["talos"]
 PODS = EXAMPLES["pods"]

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from etcd_dr.adapters.signing_key import parse_signing_key
-from real.helm_chart import CHART, HOST_CERTIFICATES, KUBEADM, TALOS, Chart, manifests
+from real.helm_chart import CHART, HOST_CERTIFICATES, KUBEADM, RECOMMENDED, TALOS, Chart, manifests
 from real.helm_cluster import HelmCluster
 from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver
@@ -119,7 +119,7 @@ def test_plain_manifests_are_accepted(cluster: HelmCluster) -> None:
         warnings = [line for line in result.stderr.splitlines() if line.startswith("Warning")]
         # The node affinity includes this deprecated label on purpose, and the chart's README explains the warning.
         warnings = [line for line in warnings if "node-role.kubernetes.io/master" not in line]
-        assert len(warnings) == (1 if rendering.values == HOST_CERTIFICATES else 0), result.stderr
+        assert len(warnings) == (1 if rendering.values in (HOST_CERTIFICATES, RECOMMENDED) else 0), result.stderr
         assert all("restricted volume types" in line for line in warnings), result.stderr
 
 

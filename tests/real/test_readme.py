@@ -56,7 +56,6 @@ TAKEN (UTC)       AGE  REVISION  KEYS  DATABASE  VERIFIED  FILE
 """
 _KUBEADM_TUTORIAL_STEPS = (
     "create key",
-    "create certificate secret",
     "create credentials secret",
     "write values",
     "install chart",

@@ -46,7 +46,8 @@ def test_kubeadm_cluster_is_restored_with_one_command(
     user, restore = restoring_user(site, on_node=on_node)
     tested = user.run_in_terminal("set -e\n" + (TEST_RECOVERY if on_node else TEST_RECOVERY.replace("sudo -E ", "")))
     assert tested.status == 0, tested.output
-    assert "recoverable now: yes" in tested.output
+    assert "recoverable now: yes\n" in tested.output
+    assert tested.output.count("survives the loss of all machines: yes") == 3  # the drill, the dry run and readiness
     site.cluster.kubectl(
         "-n", "kube-system", "exec", "deployment/etcd-dr", "--", "etcd-dr", "readiness"
     )  # exits with 0

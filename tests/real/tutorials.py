@@ -61,7 +61,6 @@ KUBEADM = Tutorial(
     "install",
     "import image",
     "create key",
-    "create certificate secret",
     "create credentials secret",
     "write values",
     "install chart",

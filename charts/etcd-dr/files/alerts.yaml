@@ -173,6 +173,22 @@ groups:
             certificates, manifests or the encryption configuration. A recovery needs these files in addition to the
             database.
           runbook_url: {{ $runbooks }}/snapshots.md
+      # When the newest snapshot has been [insufficient for a rebuild](concepts/recovery-readiness.md#loss-of-all-machines) for
+      # 30 minutes
+      - alert: EtcdDRNotRebuildable
+        # Other alerts cover a cluster that has no snapshot to restore.
+        expr: >-
+          min by (cluster, store) (etcd_dr_rebuildable{answer="no"}) == 1
+          unless on (cluster, store) max by (cluster, store) (etcd_dr_recoverable{answer="no"}) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Backup of etcd cluster {{ $cluster }} does not survive the loss of all machines.
+          description: >-
+            The newest snapshot of cluster {{ $cluster }} lacks files that a new control plane needs, such as the CA keys
+            or the encryption configuration, or the files do not match its data. To see the cause and the fix, open the
+            status page or run `etcd-dr readiness --cluster {{ $cluster }}`.
+          runbook_url: {{ $runbooks }}/snapshots.md
       # When the [readiness verdict](concepts/recovery-readiness.md#results) has been "no" for 30 minutes, and no snapshots are
       # scheduled
       - alert: EtcdDRNotRecoverable

@@ -455,11 +455,6 @@ config:
       keep: long_duration
     ties:
     - when:
-        companions.kubeadm: .
-      then:
-        control_plane: .
-      mistake: has companions.kubeadm; configure the nodes in control_plane
-    - when:
         companions.node_files: .
       then:
         control_plane: .

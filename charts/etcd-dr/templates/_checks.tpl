@@ -37,6 +37,7 @@ Validates the values outside `config`, including value names from other charts a
 {{ end }}
 {{- end }}
 {{- include "etcd-dr.validateStoreCredentials" . }}
+{{- include "etcd-dr.validateKubeadm" . }}
 {{- if and $values.signing.create (not (include "etcd-dr.secret" $values.signing)) (not (include "etcd-dr.hasClusterAccess" .)) }}
 {{- $name := include "etcd-dr.signingSecret" . }}
 - signing.create requires Helm to have access to the cluster, or every render would generate a new key; create the Secret with these commands, and set signing.secretName: {{ $name }}
@@ -92,6 +93,25 @@ Validates the values outside `config`, including value names from other charts a
 {{- if not (regexMatch "^[a-z]([-a-z0-9]*[a-z0-9])?$" (include "etcd-dr.fullname" .)) }}
 - {{ ternary "fullnameOverride" "nameOverride" (not (empty $values.fullnameOverride)) }} results in the invalid Kubernetes name {{ include "etcd-dr.fullname" . | quote }}; use only a-z, 0-9 and '-', and start with a letter
 {{ end }}
+{{- end }}
+
+{{- /* Rejects `kubeadm` for a cluster that cannot be a kubeadm control plane, and settings that need it. */}}
+{{- define "etcd-dr.validateKubeadm" -}}
+{{- $config := include "etcd-dr.config" . | fromYaml }}
+{{- range $i, $cluster := $config.clusters }}
+{{- if and $.Values.kubeadm (eq $i 0) }}
+{{- if or (kindIs "map" .talos) .watch .control_plane }}
+- kubeadm applies to the first cluster in config.clusters, which must not have talos, watch or control_plane; list the kubeadm cluster first, without these sections
+{{ end }}
+{{- if and .companions.kubeadm (not (dig "enabled" true (default dict $config.encryption))) (not .companions.allow_unencrypted) }}
+- kubeadm stores the cluster's CA keys with each snapshot, but encryption is disabled; set config.encryption.recipients, or set config.clusters[0].companions.allow_unencrypted: true
+{{ end }}
+{{- else if and (not $.Values.kubeadm) (not (contains "/etc/kubernetes" (toJson $.Values.extraVolumeMounts))) }}
+{{- if or (include "etcd-dr.valueAt" (list . "etcd.kubeadm")) (and (include "etcd-dr.valueAt" (list . "companions.kubeadm")) (not .control_plane)) }}
+- config.clusters[{{ $i }}] reads kubeadm's files, which are not mounted in the pod; set the top-level value kubeadm: true
+{{ end }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- /* Rejects credentials that no store would use. */}}
@@ -362,7 +382,9 @@ Files that only a recovery reads are also allowed, because the recovery may run 
 {{- $values := .context.values }}
 {{- $isMounted := hasPrefix "/etc/etcd-dr/config/" $path }}
 {{- $hint := "mount it with extraVolumes and extraVolumeMounts" }}
-{{- if hasPrefix "/etc/etcd-dr/pki/" $path }}
+{{- if and $values.kubeadm (hasPrefix "/etc/kubernetes/" $path) }}
+{{- $isMounted = true }}
+{{- else if hasPrefix "/etc/etcd-dr/pki/" $path }}
 {{- $isMounted = or (include "etcd-dr.secret" $values.etcdCertificates) $values.etcdCertificates.hostPath }}
 {{- $hint = "set etcdCertificates.secretName to the Secret that contains it" }}
 {{- else if hasPrefix "/etc/etcd-dr/store/" $path }}
@@ -434,11 +456,11 @@ Files that only a recovery reads are also allowed, because the recovery may run 
 - {{ $field }}.store is required; specify the name of an entry in config.stores
 {{ end }}
 {{- $isInPods := eq (include "etcd-dr.valueAt" (list . "control_plane.platform")) "pods" }}
-{{- if and (kindIs "map" .etcd) (not $isInPods) (not (include "etcd-dr.valueAt" (list . "etcd.endpoints"))) }}
+{{- if and (kindIs "map" .etcd) (not $isInPods) (not (or (include "etcd-dr.valueAt" (list . "etcd.endpoints")) (include "etcd-dr.valueAt" (list . "etcd.kubeadm")))) }}
 - {{ $field }}.etcd.endpoints is required; specify the client URLs of the members, such as ["https://10.0.0.1:2379"]
 {{ end }}
 {{- if not (or .etcd $externalStore (kindIs "map" .talos) $isInPods) }}
-- {{ $field }} does not specify how to connect to the cluster; set etcd: {endpoints: ["https://10.0.0.1:2379"]}, or talos: {} on Talos Linux
+- {{ $field }} does not specify how to connect to the cluster; set etcd: {endpoints: ["https://10.0.0.1:2379"]}, or talos: {} on Talos Linux, or the top-level value kubeadm: true
 {{ end }}
 {{- end }}
 {{- end }}

@@ -165,6 +165,13 @@ mount directory, its defaults are not added, because the user may have different
 {{- range $config.clusters }}
 {{- if kindIs "map" .copies }}{{ $_ := set . "copies" (list .copies) }}{{ end }}
 {{- end }}
+{{- if and .Values.kubeadm $config.clusters }}
+{{- $cluster := first $config.clusters }}
+{{- range $key := list "etcd" "companions" }}
+{{- $section := default dict (get $cluster $key) }}
+{{- if not (hasKey $section "kubeadm") }}{{ $_ := set $cluster $key (set $section "kubeadm" true) }}{{ end }}
+{{- end }}
+{{- end }}
 {{- range $config.stores }}{{ include "etcd-dr.addStoreFiles" (list $ .) }}{{ end }}
 {{- $valuesJson := toJson .Values }}
 {{- $certificates := .Values.etcdCertificates }}
@@ -307,6 +314,18 @@ the recovery volume
 {{- /* The name of the talos.dev ServiceAccount, and of the Secret that Talos creates for it. */}}
 {{- define "etcd-dr.talosName" -}}
 {{- printf "%s-talos" (include "etcd-dr.fullname" . | trunc 57 | trimSuffix "-") -}}
+{{- end }}
+
+{{- /* Returns "true" if the operator reads kubeadm's keys from its node, which only root can do. */}}
+{{- define "etcd-dr.runsAsRoot" -}}
+{{- if or .Values.kubeadm .Values.etcdCertificates.hostPath -}}true{{- end -}}
+{{- end }}
+
+{{- /* Returns "true" if `kubeadm` mounts the node's /etc/kubernetes. It is not mounted again if the values do that. */}}
+{{- define "etcd-dr.mountsKubeadmFiles" -}}
+{{- $paths := list }}
+{{- range .Values.extraVolumeMounts }}{{ $paths = append $paths (clean .mountPath) }}{{ end }}
+{{- if and .Values.kubeadm (not (has "/etc/kubernetes" $paths)) -}}true{{- end -}}
 {{- end }}
 
 {{- /* The security context of all containers in this chart. */}}

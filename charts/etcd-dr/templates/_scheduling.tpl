@@ -10,12 +10,14 @@ Only the keys are compared, because the value is empty on kubeadm and OpenShift,
 {{- end }}
 
 {{- /*
-The `affinity` value, restricted to control-plane nodes if `onControlPlane` is set.
+The `affinity` value, restricted to control-plane nodes if `onControlPlane` or `kubeadm` is set.
 Kubernetes ORs node selector terms and ANDs the expressions of one term, so each term of the user is repeated for each role.
 */}}
 {{- define "etcd-dr.affinity" -}}
 {{- $affinity := deepCopy .Values.affinity }}
-{{- if .Values.onControlPlane }}
+{{- if or .Values.onControlPlane .Values.kubeadm }}
+{{- /* kubeadm needs only one role. Selecting `master` would make the API server print a deprecation warning. */}}
+{{- $roles := ternary (list "node-role.kubernetes.io/control-plane") (include "etcd-dr.controlPlaneRoles" . | fromYamlArray) (not (empty .Values.kubeadm)) }}
 {{- $nodeAffinity := default dict $affinity.nodeAffinity }}
 {{- $required := default dict $nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution }}
 {{- $terms := list }}
@@ -24,7 +26,7 @@ Kubernetes ORs node selector terms and ANDs the expressions of one term, so each
 {{- /* An empty term matches no node. Adding a role would make it match. */}}
 {{- $terms = append $terms $userTerm }}
 {{- else }}
-{{- range include "etcd-dr.controlPlaneRoles" $ | fromYamlArray }}
+{{- range $roles }}
 {{- $expressions := append (default list $userTerm.matchExpressions) (dict "key" . "operator" "Exists") }}
 {{- $terms = append $terms (set (deepCopy $userTerm) "matchExpressions" $expressions) }}
 {{- end }}
@@ -55,7 +57,7 @@ Kubernetes ORs node selector terms and ANDs the expressions of one term, so each
 {{- define "etcd-dr.schedulingFields" -}}
 {{- $values := (first .).Values }}
 {{- $tolerations := list }}
-{{- if $values.onControlPlane }}
+{{- if or $values.onControlPlane $values.kubeadm }}
 {{- /* k3s and RKE2 recommend CriticalAddonsOnly for servers. No effect is given, because both NoSchedule and NoExecute are in use. */}}
 {{- range append (include "etcd-dr.controlPlaneRoles" (first .) | fromYamlArray) "CriticalAddonsOnly" }}
 {{- $tolerations = append $tolerations (dict "key" . "operator" "Exists") }}

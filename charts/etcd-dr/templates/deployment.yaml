@@ -72,7 +72,7 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       {{- end }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      {{- if .Values.etcdCertificates.hostPath }}
+      {{- if include "etcd-dr.runsAsRoot" . }}
       # Only root can read kubeadm's keys (mode 0600), so the pod runs as root with all capabilities dropped.
       securityContext: {{- include "etcd-dr.mergeWithDefaults" (list .Values.podSecurityContext "runAsUser: 0\nseccompProfile: {type: RuntimeDefault}") | nindent 8 }}
       {{- else }}
@@ -154,6 +154,9 @@ spec:
             - {name: identity, mountPath: /etc/etcd-dr/identity, readOnly: true}
             {{- end }}
             {{- end }}
+            {{- if include "etcd-dr.mountsKubeadmFiles" . }}
+            - {name: kubeadm-files, mountPath: /etc/kubernetes, readOnly: true}
+            {{- end }}
             {{- if or $certificates .Values.etcdCertificates.hostPath }}
             - {name: etcd-certificates, mountPath: /etc/etcd-dr/pki, readOnly: true}
             {{- end }}
@@ -195,6 +198,11 @@ spec:
           secret: {secretName: {{ . }}, defaultMode: 0440}
         {{- end }}
         {{- end }}
+        {{- if include "etcd-dr.mountsKubeadmFiles" . }}
+        # The PKI, the static pod manifests, and the files that they refer to, such as the EncryptionConfiguration.
+        - name: kubeadm-files
+          hostPath: {path: /etc/kubernetes, type: Directory}
+        {{- end }}
         {{- if $certificates }}
         - name: etcd-certificates
           secret: {secretName: {{ $certificates }}, defaultMode: 0440}
@@ -214,7 +222,7 @@ spec:
         - name: signing
           secret:
             secretName: {{ $signing }}
-            defaultMode: {{ ternary "0400" "0440" (not (empty .Values.etcdCertificates.hostPath)) }}
+            defaultMode: {{ ternary "0400" "0440" (not (empty (include "etcd-dr.runsAsRoot" .))) }}
             {{- with .Values.signing.nodes }}
             items:
               {{- range . }}

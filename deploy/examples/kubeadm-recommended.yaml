@@ -1,0 +1,23 @@
+# kubeadm, with everything that a rebuild on blank machines needs. The operator reads etcd's client certificate and the
+# control-plane files from its node, and finds the members itself. To install, run:
+#
+#   kubectl -n kube-system create secret generic etcd-dr-store --from-file=access-key --from-file=secret-key
+#   helm install etcd-dr charts/etcd-dr -n kube-system -f deploy/examples/kubeadm-recommended.yaml
+kubeadm: true
+config:
+  clusters:
+    - name: prod
+      store: backups
+      schedule: {cron: "@hourly", jitter: 2m}
+      retention: {keep_hourly: 24, keep_daily: 14}
+  stores:
+    - name: backups
+      s3:
+        bucket: company-backups
+        region: eu-central-1
+  encryption:
+    recipients: [age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2]
+  # Uncomment for two replicas with leases, and the EtcdSnapshot and EtcdDrill resources.
+  # kubernetes: {}
+storeCredentials:
+  secretName: etcd-dr-store

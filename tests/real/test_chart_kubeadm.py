@@ -1,0 +1,63 @@
+"""The chart's `kubeadm` value, rendered with Helm."""
+
+from __future__ import annotations
+
+import pytest
+import yaml
+
+from etcd_dr.config.load import parse_config
+from real.helm_chart import RECOMMENDED, Chart, Overrides
+
+pytestmark = pytest.mark.quick
+
+CLUSTER = "config.clusters[0]"
+
+
+def host_paths(pod: dict) -> list[str]:
+    return [volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume]
+
+
+@pytest.mark.parametrize("overrides", [{}, {"onControlPlane": False}], ids=str)
+def test_the_pod_reads_the_files_of_a_control_plane_node_and_nothing_else(chart: Chart, overrides: Overrides) -> None:
+    pod = chart.render(RECOMMENDED, overrides).pod
+
+    [container] = pod["containers"]
+    terms = pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"]
+    assert host_paths(pod) == ["/etc/kubernetes"]
+    assert {"name": "kubeadm-files", "mountPath": "/etc/kubernetes", "readOnly": True} in container["volumeMounts"]
+    assert pod["securityContext"]["runAsUser"] == 0
+    assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}
+    assert terms == [{"matchExpressions": [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"}]}]
+    assert {"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"} in pod["tolerations"]
+
+
+def test_the_cli_reads_the_values_as_the_chart_does(chart: Chart) -> None:
+    rendered = parse_config(yaml.safe_dump(chart.render(RECOMMENDED).config), {}, subject="rendered")
+    from_values = parse_config(RECOMMENDED.read_text(), {}, subject="values")
+
+    assert rendered.clusters[0].etcd.kubeadm
+    assert rendered.clusters[0].companions.kubeadm
+    assert from_values.clusters == rendered.clusters
+
+
+def test_an_existing_mount_of_the_directory_is_not_duplicated(chart: Chart) -> None:
+    overrides = {
+        "extraVolumes": [{"name": "kubernetes", "hostPath": {"path": "/etc/kubernetes"}}],
+        "extraVolumeMounts": [{"name": "kubernetes", "mountPath": "/etc/kubernetes/"}],
+    }
+
+    assert host_paths(chart.render(RECOMMENDED, overrides).pod) == ["/etc/kubernetes"]
+
+
+@pytest.mark.parametrize(
+    ("overrides", "error"),
+    [
+        ({f"{CLUSTER}.talos": {}}, "must not have talos"),
+        ({"config.encryption": {"enabled": False}}, "encryption is disabled"),
+        ({"kubeadm": False}, "does not specify how to connect"),
+        ({"kubeadm": False, f"{CLUSTER}.etcd": {"kubeadm": True}}, "not mounted in the pod"),
+    ],
+    ids=str,
+)
+def test_rejects_values_with_which_the_pod_would_fail(chart: Chart, overrides: Overrides, error: str) -> None:
+    assert error in chart.render_error(RECOMMENDED, overrides)
