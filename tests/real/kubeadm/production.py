@@ -16,7 +16,7 @@ from typing import Any
 from real.kubeadm.cluster import PATCHES, KubeadmCluster
 from real.kubeadm.load_balancer import load_balancer
 from real.kubeadm.machines import Machine, wait_for
-from real.kubeadm.sites import CREDENTIALS, RELEASE, STORE_FLAG, KubeadmSite
+from real.kubeadm.sites import RELEASE, KubeadmSite
 from real.kubeadm.user import User
 from real.peers.local_cluster import EtcdBinaries
 from tools.node_disk import PAUSE_IMAGE
@@ -192,13 +192,3 @@ class ProductionSite(KubeadmSite):
             return self.get_json("pod", name).get("status", {}).get("phase") == "Running"
 
         wait_for("a new pod on the worker", is_running, seconds=300, every=1)
-
-    def wait_until_backups_resume(self, user: User) -> None:
-        """Wait for a snapshot of the operator that lists the current machines, and from which they can be rebuilt."""
-        addresses = {f"https://{machine.address}:2380" for machine in self.machines}
-
-        def has_resumed() -> bool:
-            listing = json.loads(user.succeed(f"{CREDENTIALS}\netcd-dr snapshot list {STORE_FLAG} -o json").stdout)
-            return any(is_current(snapshot) for snapshot in listing["snapshots"])
-
-        wait_for("a new snapshot of the operator", has_resumed, seconds=300, every=3)

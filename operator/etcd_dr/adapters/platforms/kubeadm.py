@@ -59,7 +59,7 @@ exec 9> lock
 if command -v flock >/dev/null 2>&1; then flock 9; fi
 """
 
-_WRITE_WORK_FILES = f"{_ENTER}tar -x -f -\n"
+_WRITE_WORK_FILES = f"{_ENTER}tar -x -m -f -\n"
 
 _DELETE_WORK_FILES = f"""{_ENTER}rm -rf -- "$@"\n"""
 
@@ -92,7 +92,7 @@ fi
 trap 'rm -rf -- "$work/staged"' EXIT
 rm -rf staged
 mkdir staged
-tar -x -p -f - -C staged
+tar -x -p -m -f - -C staged
 find staged -type f | while read -r file; do
   path=${{file#staged}}
   if [ -e "$path" ]; then continue; fi
@@ -210,7 +210,6 @@ def _pack(files: Mapping[str, NodeFile]) -> bytes:
             header = tarfile.TarInfo(path.removeprefix("/"))
             header.size = len(file.body)
             header.mode = file.mode
-            header.mtime = 1  # GNU tar warns about a timestamp of zero.
             archive.addfile(header, io.BytesIO(file.body))
     return buffer.getvalue()
 

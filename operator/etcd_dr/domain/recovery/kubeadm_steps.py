@@ -75,3 +75,10 @@ def join_machines(plan: StepList, machines: Sequence[MemberAssessment]) -> None:
     for machine in machines:
         if machine.launch is not None:
             plan.add(steps.JoinControlPlane, node=machine.node, peer_urls=machine.launch.peer_urls)
+
+
+def finish_joins(plan: StepList, machines: Sequence[MemberAssessment]) -> None:
+    """Wait for the rest of the control plane on all machines at once. A join waits only for its etcd member."""
+    nodes = [machine.node for machine in machines]
+    plan.await_api_servers(nodes)
+    plan.add_on_nodes(steps.MarkNode, nodes)

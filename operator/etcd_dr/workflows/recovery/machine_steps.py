@@ -34,6 +34,8 @@ from etcd_dr.workflows.recovery.member_steps import remove_promoted
 
 # The add-on phase would overwrite a customized kube-proxy or CoreDNS, and `mark_node` replaces mark-control-plane.
 _SKIPPED_INIT_PHASES = "preflight,certs,kubeconfig,etcd,mark-control-plane,addon,show-join-command"
+# The last two phases wait for the API server. Later steps replace them, so that the next machine can join sooner.
+_SKIPPED_JOIN_PHASES = ("preflight", "control-plane-join/mark-control-plane", "wait-control-plane")
 _JOIN_CONFIG_FILE = "join.yaml"
 _ADMIN_KUBECONFIG = "--kubeconfig=/etc/kubernetes/admin.conf"
 _TOKEN = re.compile(r"(?m)^([a-z0-9]{6})\.[a-z0-9]{16}$")
@@ -97,7 +99,7 @@ def delete_nodes(_: steps.DeleteNodes, execution: RecoveryExecution) -> StepFact
     return {"deleted": ", ".join(old_nodes)}
 
 
-def mark_node(step: steps.MarkNode | steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
+def mark_node(step: steps.MarkNode, execution: RecoveryExecution) -> StepFacts:
     name = planned_setup(execution).machine(step.node).name
     marks = _marks(step.node, execution)
     call_api(execution, lambda objects: objects.mark_node(name, marks, deadline=execution.limits.change_deadline))
@@ -130,12 +132,14 @@ def join_control_plane(step: steps.JoinControlPlane, execution: RecoveryExecutio
     node.write_work_files(
         {_JOIN_CONFIG_FILE: config, DISCOVERY_FILE: discovery}, recovery_id=recovery_id, deadline=deadline
     )
-    run_kubeadm(execution, step.node, "join", f"--config={_JOIN_CONFIG_FILE}", "--skip-phases=preflight")
+    usage = run_kubeadm(execution, step.node, "join", "--help")  # kubeadm rejects a phase that its version lacks.
+    skipped = ",".join(phase for phase in _SKIPPED_JOIN_PHASES if phase.rpartition("/")[2] in usage)
+    run_kubeadm(execution, step.node, "join", f"--config={_JOIN_CONFIG_FILE}", f"--skip-phases={skipped}")
 
     with suppress(NodeError):  # The token also expires by itself.
         node.delete_work_files([DISCOVERY_FILE], recovery_id=recovery_id, deadline=deadline)
         run_kubeadm(execution, setup.first_node, "token", "delete", token[1], _ADMIN_KUBECONFIG)
-    return mark_node(step, execution)
+    return {}
 
 
 def undo_join(step: steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
