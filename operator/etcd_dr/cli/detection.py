@@ -201,8 +201,9 @@ def _report_discovery(invocation: DetectionInvocation, discovery: NodeDiscoveryR
     setup = next((node.setup for node in discovery.nodes if node.setup is not None and not node.setup.is_planned), None)
     if setup is None:
         return target
-    names = ", ".join(f"{node.name} (this host)" if node.is_local else node.name for node in discovery.nodes)
-    line = f"detected etcd as {setup.description} on {format_count(len(discovery.nodes), 'node')}: {names}"
+    nodes = [node for node in discovery.nodes if not node.is_new]
+    names = ", ".join(f"{node.name} (this host)" if node.is_local else node.name for node in nodes)
+    line = f"detected etcd as {setup.description} on {format_count(len(nodes), 'node')}: {names}"
     invocation.note(escape_unprintable(f"{line}{_certificate_text(target.etcd)}"))
     local: NodeSetup | None = next((node.setup for node in discovery.nodes if node.is_local), None)
     return target.replace(local_setup=local)

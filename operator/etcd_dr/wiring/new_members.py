@@ -8,7 +8,7 @@ from typing import Any
 from etcd_dr.adapters.connections import DeferredFile
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import AwaitCluster, CheckMachines, PrepareMachine
+from etcd_dr.domain.recovery.steps import AwaitCluster, PrepareMachine
 from etcd_dr.domain.snapshots.rebuild_files import ETCD_MANIFEST, find_needed_paths
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.control_plane import ControlPlane, Node
@@ -37,11 +37,9 @@ def with_new_members(target: Target, plan: Plan, control_plane: ControlPlane | N
 
 def _without_lost_nodes(target: Target, plan: Plan) -> Target:
     """Return a target whose snapshots collect no files from the lost machines."""
-    setup = next((step for step in plan.steps if isinstance(step, CheckMachines)), None)
-    if setup is None or target.control_plane is None:
+    if target.control_plane is None:
         return target
-    names = {*plan.new_machines, *(machine.name for machine in setup.kept)}
-    nodes = tuple(node for node in target.control_plane.nodes if node.name in names)
+    nodes = tuple(node for node in target.control_plane.nodes if node.name not in plan.lost_nodes)
     return target.replace(control_plane=target.control_plane.model_copy(update={"nodes": nodes}))
 
 

@@ -12,6 +12,7 @@ from etcd_dr.cli.output import Screen, draw, table
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.wiring.recovery import recovery_journal
@@ -25,6 +26,17 @@ def with_planned_nodes(session: RecoverySession, plan: Plan) -> Target:
     if target.control_plane is not None or target.talos is not None:
         return target
     return target.replace(ssh_nodes=tuple(node for node in nodes if node.name not in plan.new_machines))
+
+
+def use_remaining_nodes_in_hints(invocation: Invocation, plan: Plan) -> None:
+    """Make the suggested commands refer to the nodes that the cluster has after the plan has run."""
+    if not plan.new_machines:
+        return
+    invocation.add_new_nodes_to_hints(())
+    if invocation.configured_target().control_plane is None and not get_platform(plan.platform).has_machine_api:
+        invocation.add_to_hints(
+            [f"{name}={address}" for name, address in plan.addresses.items() if name not in plan.lost_nodes]
+        )
 
 
 def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session: RecoverySession) -> Plan | None:

@@ -25,7 +25,7 @@ from etcd_dr.cli.recovery.pages import (
     plan_page,
     plan_summary_lines,
 )
-from etcd_dr.cli.recovery.planned_nodes import find_unfinished_plan
+from etcd_dr.cli.recovery.planned_nodes import find_unfinished_plan, use_remaining_nodes_in_hints
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.result_pages import (
     RecoveryProgressPrinter,
@@ -65,7 +65,7 @@ from etcd_dr.domain.recovery.journal import (
 )
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.source_choice import format_restore_point_flags
-from etcd_dr.domain.recovery.steps import ManualStep
+from etcd_dr.domain.recovery.steps import CheckMachines, ManualStep
 from etcd_dr.errors import FileUnreadable, NoUsableMember, RecoveryError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import recoveries_dir
@@ -242,6 +242,7 @@ def execute_plan(
         read_facts=lambda: session.current_facts(plan),
         on_entry=_progress_callback(invocation, RecoveryProgressPrinter(Screen(invocation.stderr), plan)),
     )
+    use_remaining_nodes_in_hints(invocation, plan)
     _print_outcome(invocation, session, outcome)
 
 
@@ -318,6 +319,7 @@ def resume(invocation: Invocation, options: RecoverResumeCommand) -> int:
         )
         if prior_progress.state.is_terminal:
             return _print_past_recovery(invocation, session, outcome)
+        use_remaining_nodes_in_hints(invocation, recovery_plan)
         _print_outcome(invocation, session, outcome)
         return 0
 
@@ -362,6 +364,8 @@ def abort(invocation: Invocation, options: RecoverAbortCommand) -> int:
                 f"aborting recovery {recovery_id} stops it at the current step. Changes to Talos nodes, including "
                 "wipes, cannot be undone"
             )
+        elif any(isinstance(step, CheckMachines) for step in recovery_plan.steps):
+            message += ". The new machines are reset, and Nodes that were deleted from a running cluster stay deleted"
         confirm(invocation, message, cluster=recovery_plan.cluster, yes=options.yes, preview_hint=check_hint)
         on_entry = _progress_callback(invocation, RecoveryProgressPrinter(Screen(invocation.stderr), recovery_plan))
         outcome = abort_recovery(recovery_id, ports, by=whoami(), take_over=options.take_over, on_entry=on_entry)

@@ -181,18 +181,11 @@ class KubeadmSettings:
         return yaml.safe_dump_all([init, dict(self.cluster), dict(self.kubelet)]).encode()
 
     def join_config(self, *, name: str, address: str, port: int, taints: Sequence[Mapping[str, str]]) -> bytes:
-        """Return the file for `kubeadm join --config`. The credentials are in `DISCOVERY_FILE`.
-
-        The kubelet registers its Node with the taints, so that no workload is scheduled before they are set.
-        """
-        flag = ",".join(f"{taint['key']}={taint.get('value', '')}:{taint['effect']}" for taint in taints)
-        flags = {"register-with-taints": flag} if taints else {}
-        is_map = str(self.cluster.get("apiVersion")).endswith("/v1beta3")
-        kubelet_flags = flags if is_map else [{"name": key, "value": value} for key, value in flags.items()]
+        """Return the file for `kubeadm join --config`. The credentials are in `DISCOVERY_FILE`."""
         join = {
             **self._machine_document("JoinConfiguration"),
             "controlPlane": {"localAPIEndpoint": {"advertiseAddress": address, "bindPort": port}},
-            "nodeRegistration": {"name": name, "taints": [], "kubeletExtraArgs": kubelet_flags},
+            "nodeRegistration": {"name": name, "taints": [dict(taint) for taint in taints]},
             "discovery": {"file": {"kubeConfigPath": DISCOVERY_FILE}},
         }
         return yaml.safe_dump(join).encode()

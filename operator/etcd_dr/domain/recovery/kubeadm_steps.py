@@ -1,7 +1,7 @@
 """Plans the steps that turn blank machines into kubeadm control-plane nodes.
 
 If no node has survived, the first machine gets the restored data, and `kubeadm init` builds the control plane around
-it. All other machines join with `kubeadm join`, one at a time. The opposite order does not work: restoring over a new
+it. All other machines join with `kubeadm join`, one member at a time. The opposite order does not work: restoring over a new
 cluster would discard everything that kubeadm has written to it.
 """
 
@@ -71,14 +71,10 @@ def delete_lost_nodes(plan: StepList) -> None:
     plan.add(steps.DeleteNodes)
 
 
-def join_machines(plan: StepList, machines: Sequence[MemberAssessment]) -> None:
+def join_machines(plan: StepList, machines: Sequence[MemberAssessment], *, overlaps: bool = False) -> None:
+    """Add the joins. If they overlap, a join starts as soon as the previous member is a voter."""
+    plan.start_phase()
     for machine in machines:
         if machine.launch is not None:
-            plan.add(steps.JoinControlPlane, node=machine.node, peer_urls=machine.launch.peer_urls)
-
-
-def finish_joins(plan: StepList, machines: Sequence[MemberAssessment]) -> None:
-    """Wait for the rest of the control plane on all machines at once. A join waits only for its etcd member."""
-    nodes = [machine.node for machine in machines]
-    plan.await_api_servers(nodes)
-    plan.add_on_nodes(steps.MarkNode, nodes)
+            peer_urls = machine.launch.peer_urls
+            plan.add(steps.JoinControlPlane, in_parallel=overlaps, node=machine.node, peer_urls=peer_urls)

@@ -40,7 +40,7 @@ from etcd_dr.domain.recovery.candidate import (
 )
 from etcd_dr.domain.recovery.estimates import format_size_estimate
 from etcd_dr.domain.recovery.histories import diverged_members
-from etcd_dr.domain.recovery.new_machines import machine_name
+from etcd_dr.domain.recovery.new_machines import machine_name, pair_machines
 from etcd_dr.domain.recovery.plan import (
     KUBELET_KUBECONFIG,
     RENEW_KUBELET_HINT,
@@ -68,7 +68,8 @@ _STARTUP_KEYS_PER_SECOND = 30_000  # One fifth of the measured rate, to allow fo
 class NewMembers:
     """The members selected for a new cluster.
 
-    `excluded` maps the name of each excluded member to the reason for its exclusion.
+    `excluded` maps the name of each excluded member to the reason for its exclusion. `replaced` are the excluded
+    members that have a replacement.
 
     A blank kubeadm machine is one of the initial `members` only if there is no other node. It is then the `founder`.
     The other blank machines are `joiners`, which join after the cluster has started.
@@ -79,10 +80,15 @@ class NewMembers:
     preconditions: Preconditions = NO_PRECONDITIONS
     founder: MemberAssessment | None = None
     joiners: tuple[MemberAssessment, ...] = ()
+    replaced: frozenset[str] = frozenset()
 
     @property
     def exclusion_notes(self) -> tuple[str, ...]:
-        return tuple(f"{name} is excluded from the new cluster: {reason}" for name, reason in self.excluded.items())
+        return tuple(
+            f"{name} is excluded from the new cluster: {reason}"
+            for name, reason in self.excluded.items()
+            if name not in self.replaced
+        )
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -125,7 +131,8 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
         obstacle = _find_obstacle(assessment, members)
     else:
         obstacle = combine_problems(f"{name}: {reason}" for name, reason in excluded.items())
-    return NewMembers(tuple(members), excluded, Preconditions(obstacle), founder, tuple(blank))
+    replaced = frozenset(pair_machines(assessment).values())
+    return NewMembers(tuple(members), excluded, Preconditions(obstacle), founder, tuple(blank), replaced)
 
 
 def _configure_nodes_hint(assessment: Assessment) -> str:
@@ -338,15 +345,12 @@ def _start_on_blank_machine(plan: StepList, spec: NewClusterSpec) -> None:
 def _join_and_finish(plan: StepList, spec: NewClusterSpec, api_nodes: Sequence[str]) -> None:
     joiners = spec.membership.joiners
     if joiners:
-        kubeadm_steps.join_machines(plan, joiners)
+        kubeadm_steps.join_machines(plan, joiners, overlaps=True)
         endpoints = [member.endpoint for member in spec.membership.members]
         endpoints += [machine.launch.client_urls[0] for machine in joiners if machine.launch is not None]
         _await_cluster(plan, spec, endpoints)
         plan.add(steps.VerifyJoinedMembers, endpoints=endpoints, lowest_revision=spec.lowest_revision)
-    plan.run_test_pod(api_nodes)
-    if joiners:
-        kubeadm_steps.finish_joins(plan, joiners)
-    plan.await_nodes([*api_nodes, *(machine.node for machine in joiners)])
+    plan.verify_kubernetes([*api_nodes, *(machine.node for machine in joiners)])
     plan.take_snapshot(in_parallel=True, why=FIRST_SNAPSHOT_REASON)
 
 

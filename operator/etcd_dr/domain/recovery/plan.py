@@ -193,6 +193,11 @@ class Plan(RecoveryRecord):
         exclude_if=lambda value: not value,
         description="if the plan has new machines, the address of each old and new node",
     )
+    lost_nodes: tuple[str, ...] = Field(
+        default=(),
+        exclude_if=lambda value: not value,
+        description="the nodes in `addresses` whose machines are permanently lost",
+    )
 
     @property
     def method(self) -> RecoveryMethod:

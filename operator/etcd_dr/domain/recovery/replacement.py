@@ -444,7 +444,6 @@ def _join_with_kubeadm(
     kubeadm_steps.join_machines(plan, machines)
     await_members(plan, others, added=machines, deadline_seconds=_MIN_DEADLINE_SECONDS)
     verify_replaced(plan, machines, others=others)
-    kubeadm_steps.finish_joins(plan, machines)
     plan.await_nodes([machine.node for machine in machines])
     plan.take_snapshot(in_parallel=True, why=SNAPSHOT_AFTER_REPLACEMENT_REASON)
 

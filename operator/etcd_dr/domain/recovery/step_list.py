@@ -142,13 +142,10 @@ class StepList(list[steps.Step]):
             self.add_on_nodes(steps.RestartKubelet, nodes, why=why)
 
     def verify_kubernetes(self, nodes: Sequence[str]) -> None:
-        self.run_test_pod(nodes)
-        self.await_nodes(nodes)
-
-    def run_test_pod(self, nodes: Sequence[str]) -> None:
         if nodes:
             self.start_phase()
             self.add(steps.VerifyKubernetes, nodes=nodes, deadline_seconds=_KUBERNETES_TIMEOUT_SECONDS)
+        self.await_nodes(nodes)
 
     def await_nodes(self, nodes: Sequence[str]) -> None:
         if nodes:

@@ -897,7 +897,7 @@ class JoinControlPlane(MemberStep):
     kind: Literal["kubeadm-join"] = "kubeadm-join"
     title: str = "run kubeadm join on {node}"
     why: str = "kubeadm adds the member as a learner, promotes it, and starts the control plane on the machine"
-    check: str = "kubeadm has promoted the member and written the manifests"
+    check: str = "kubeadm succeeds, and the Node has the recorded labels and taints"
     undo: str = "remove the member and the Node, move the member's data aside, and make the machine blank again"
     peer_urls: tuple[str, ...]
 

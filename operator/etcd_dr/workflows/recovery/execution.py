@@ -237,6 +237,8 @@ class RecoveryExecution:
     workspace: Workspace
     recorder: JournalRecorder
     shared_restore: SharedRestore = field(default_factory=SharedRestore)
+    has_failed: threading.Event = field(default_factory=threading.Event)
+    """Set when a step of this run fails, so that no step of the same phase keeps waiting for it."""
 
     @property
     def recovery_id(self) -> str:

@@ -246,6 +246,7 @@ def _run_step(step: Step, execution: RecoveryExecution, *, undo: bool) -> EtcdDr
     except (Cancelled, HandsNeeded) as error:
         return error
     except EtcdDrError as error:
+        execution.has_failed.set()
         failure = source_data.with_password_hint(error, execution)
         seconds = clock.monotonic() - started_at
         faults: StepFacts = {fault.value: failure.context[fault] for fault in DataFault if fault in failure.context}

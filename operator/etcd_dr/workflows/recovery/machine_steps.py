@@ -20,6 +20,7 @@ from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.kubeadm_access import (
     CONFIG_FILE,
+    KUBEADM_SECONDS,
     Files,
     call_api,
     kubeadm_node,
@@ -30,12 +31,10 @@ from etcd_dr.workflows.recovery.kubeadm_access import (
     run_kubeadm,
     shared_files,
 )
-from etcd_dr.workflows.recovery.member_steps import remove_promoted
+from etcd_dr.workflows.recovery.member_steps import await_earlier_joins, remove_promoted
 
 # The add-on phase would overwrite a customized kube-proxy or CoreDNS, and `mark_node` replaces mark-control-plane.
 _SKIPPED_INIT_PHASES = "preflight,certs,kubeconfig,etcd,mark-control-plane,addon,show-join-command"
-# The last two phases wait for the API server. Later steps replace them, so that the next machine can join sooner.
-_SKIPPED_JOIN_PHASES = ("preflight", "control-plane-join/mark-control-plane", "wait-control-plane")
 _JOIN_CONFIG_FILE = "join.yaml"
 _ADMIN_KUBECONFIG = "--kubeconfig=/etc/kubernetes/admin.conf"
 _TOKEN = re.compile(r"(?m)^([a-z0-9]{6})\.[a-z0-9]{16}$")
@@ -99,7 +98,7 @@ def delete_nodes(_: steps.DeleteNodes, execution: RecoveryExecution) -> StepFact
     return {"deleted": ", ".join(old_nodes)}
 
 
-def mark_node(step: steps.MarkNode, execution: RecoveryExecution) -> StepFacts:
+def mark_node(step: steps.MarkNode | steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
     name = planned_setup(execution).machine(step.node).name
     marks = _marks(step.node, execution)
     call_api(execution, lambda objects: objects.mark_node(name, marks, deadline=execution.limits.change_deadline))
@@ -115,6 +114,8 @@ def join_control_plane(step: steps.JoinControlPlane, execution: RecoveryExecutio
     selection, files = shared_files(read_node_files(execution, setup.first_node))
     _install_files(step.node, files, execution)
     _delete_own_node(step, execution)  # kubeadm rejects the Node that an interrupted join has registered.
+
+    await_earlier_joins(step, execution, seconds=KUBEADM_SECONDS)
 
     checked = _checked(execution)
     config = read_live_settings(execution).join_config(
@@ -132,14 +133,12 @@ def join_control_plane(step: steps.JoinControlPlane, execution: RecoveryExecutio
     node.write_work_files(
         {_JOIN_CONFIG_FILE: config, DISCOVERY_FILE: discovery}, recovery_id=recovery_id, deadline=deadline
     )
-    usage = run_kubeadm(execution, step.node, "join", "--help")  # kubeadm rejects a phase that its version lacks.
-    skipped = ",".join(phase for phase in _SKIPPED_JOIN_PHASES if phase.rpartition("/")[2] in usage)
-    run_kubeadm(execution, step.node, "join", f"--config={_JOIN_CONFIG_FILE}", f"--skip-phases={skipped}")
+    run_kubeadm(execution, step.node, "join", f"--config={_JOIN_CONFIG_FILE}", "--skip-phases=preflight")
 
     with suppress(NodeError):  # The token also expires by itself.
         node.delete_work_files([DISCOVERY_FILE], recovery_id=recovery_id, deadline=deadline)
         run_kubeadm(execution, setup.first_node, "token", "delete", token[1], _ADMIN_KUBECONFIG)
-    return {}
+    return mark_node(step, execution)
 
 
 def undo_join(step: steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:

@@ -14,6 +14,7 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import ClassVar
 
 from etcd_dr.domain.cluster import (
@@ -29,7 +30,7 @@ from etcd_dr.domain.nodes.talos import ETCD_SPEC, etcd_quota_bytes
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.text import singular_or_plural
-from etcd_dr.errors import AccessDenied, EtcdError, NodeFault, RecoveryError, VerificationFailed
+from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, NodeFault, RecoveryError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause
 from etcd_dr.ports.control_plane import TalosAdmin
@@ -313,6 +314,23 @@ def _find_leader_endpoint(client: RecoveryMemberClient, execution: RecoveryExecu
             if member.status(deadline=deadline).member_id == leader_id:
                 return endpoint
     return client.place
+
+
+def await_earlier_joins(step: steps.JoinControlPlane, execution: RecoveryExecution, *, seconds: float) -> None:
+    """Wait until the members that join earlier in the same phase are voters. etcd accepts one learner at a time."""
+    earlier_steps = itertools.takewhile(lambda planned: planned.id != step.id, execution.plan.steps)
+    joins = [join for join in earlier_steps if isinstance(join, steps.JoinControlPlane) and join.phase == step.phase]
+
+    def check(join: steps.JoinControlPlane) -> None:
+        if execution.has_failed.is_set():
+            raise Cancelled(f"{step.node} did not join because an earlier join failed")
+        with open_member_with_quorum(step, execution) as client:
+            member = _find_by_peer_urls(client, join.peer_urls)
+        if member is None or member.is_learner:
+            raise ConditionNotMet(f"the member on {join.node} has not joined yet")
+
+    for join in joins:
+        execution.retry(partial(check, join), retryable_reasons=RETRYABLE_MEMBERSHIP_REASONS, seconds=seconds)
 
 
 def remove_promoted(step: steps.PromoteLearner | steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:

@@ -17,10 +17,11 @@ from etcd_dr.domain.readiness.ownership import MISMATCH_HINT, RunningCluster, de
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster import choose_new_members
+from etcd_dr.domain.recovery.new_machines import pair_machines
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.source_choice import is_foreign
-from etcd_dr.domain.recovery.steps import Preflight, TalosPreflight
+from etcd_dr.domain.recovery.steps import CheckMachines, Preflight, TalosPreflight
 from etcd_dr.domain.recovery.talos import choose_bootstrap_member, local_bytes_needed
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
@@ -179,6 +180,10 @@ def check_plan(
         )
     else:
         yield passed_check("plan", f"{format_count(len(plan.steps), 'step')} on {', '.join(plan.required_nodes)}")
+    if any(isinstance(step, CheckMachines) for step in plan.steps):
+        yield skipped_check(
+            "kubeadm", "the restore checks the versions, images and API endpoint before its first change"
+        )
     for difference in plan.surroundings:
         if difference.hinders:
             yield warning_check(difference.code, difference.summary, difference.before or difference.after)
@@ -284,10 +289,13 @@ def _check_for_damage(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[
 def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[KitCheck]:
     needed_bytes = restored_size_bytes(snapshot.summary.database_bytes) if snapshot is not None else 0
     failures: dict[str, list[tuple[str, str]]] = {}
+    replaced = set(pair_machines(assessment).values())
     for member in assessment.members:
         name = member.node or member.name
         report = member.node_state.value
         failure = member.node_state.failure
+        if member.name in replaced and not member.is_new_machine:
+            continue
         if not member.node:
             problem = "no node was found for this member"
             next_step = "Specify every node with --ssh-node ADDRESS."
@@ -327,6 +335,8 @@ def _check_etcd_api(assessment: Assessment) -> KitCheck:
     """Check access to the etcd API, which is needed to verify the members after the restore."""
     if assessment.access_problem:
         return failed_check("etcd API", assessment.access_problem)
+    if assessment.new_machines and not any(member.is_live for member in assessment.members):
+        return skipped_check("etcd API", "no member is running yet")
     unreachable = [member.name for member in assessment.members if not member.is_live]
     if unreachable or not assessment.members:
         detail = f"no response from {', '.join(unreachable) or 'any member'}, so the connection could not be tested"

@@ -26,6 +26,7 @@ from etcd_dr.domain.recovery.candidate import (
     RecoveryMethod,
 )
 from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.recovery.new_machines import lost_members
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import DeleteNodes, ManualStep, ReplaceFiles
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -378,7 +379,8 @@ class RecoverySession:
             )
         self.check_encryption(plan)
         if plan.new_machines:
-            plan = plan.model_copy(update={"addresses": self._node_addresses()})
+            lost = tuple(m.node for m in lost_members(overview.assessment) if m.node and not m.is_new_machine)
+            plan = plan.model_copy(update={"addresses": self._node_addresses(), "lost_nodes": lost})
         return self._with_environment_differences(plan, overview.result, old_nodes)
 
     def _old_nodes(self, assessment: Assessment) -> ControlPlane | None:
