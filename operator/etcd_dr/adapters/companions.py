@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, CompanionLimits, companion_name, permission_bits
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
-from etcd_dr.domain.snapshots.rebuild_files import MANIFESTS_DIRECTORY, find_needed_paths
+from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_MANIFESTS, MANIFESTS_DIRECTORY, find_needed_paths
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import ConfigError, NodeError, NodeUnreachable
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
@@ -202,6 +202,8 @@ def _add_rebuild_files(collection: _Collection, *, list_files: _ListFiles, read:
     for path in list_files([MANIFESTS_DIRECTORY]):
         if posixpath.dirname(path) == MANIFESTS_DIRECTORY and not posixpath.basename(path).startswith("."):
             collection.add(path, read)
+    if collection.files.keys().isdisjoint(KUBEADM_MANIFESTS):  # Another tool manages this node's static pods.
+        return
     visited: set[str] = set()
     while True:
         needed = find_needed_paths({path: file.body for path, file in collection.files.items()})

@@ -27,7 +27,7 @@ def statefulset_members(section: EtcdSection) -> StatefulSetMembers | None:
 
 def kubeadm_members(section: EtcdSection) -> KubeadmMembers | None:
     """Return the members that this kubeadm node leads to, or None if no setting has to be read from the node."""
-    if not section.kubeadm or (section.endpoints and section.cacert):
+    if not section.kubeadm or (section.endpoints and section.cacert and section.cert):
         return None
     from etcd_dr.adapters.kubeadm_members import get_kubeadm_members  # noqa: PLC0415 - yaml is slow to import
 

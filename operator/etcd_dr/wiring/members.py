@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.context import CancellablePause
-from etcd_dr.config.connections import EtcdSection, NodeSection, TalosSection
+from etcd_dr.config.connections import EtcdSection, NodeSection, StaticPodSection, TalosSection
 from etcd_dr.config.fields import Section
 from etcd_dr.config.target import Target
 from etcd_dr.domain.members.observation import Observation
@@ -241,7 +241,13 @@ def with_kubeadm_files(target: Target) -> Target:
     files. Otherwise, a manual snapshot would become the newest one without being sufficient for a rebuild.
     """
     was_detected = target.local_setup is not None or bool(target.ssh_nodes)
-    is_static_pod = target.control_plane is not None and target.control_plane.platform == "static-pod"
+    plane = target.control_plane
+    # The default directory is kubeadm's.
+    is_static_pod = (
+        plane is not None
+        and plane.platform == "static-pod"
+        and plane.static_pod.manifests_dir == StaticPodSection().manifests_dir
+    )
     is_unset = "kubeadm" not in target.companions.model_fields_set
     if was_detected and is_static_pod and is_unset and target.encryption.enabled:
         return replace(target, companions=target.companions.model_copy(update={"kubeadm": True}))

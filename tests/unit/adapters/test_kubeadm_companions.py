@@ -55,3 +55,7 @@ def test_a_large_directory_does_not_displace_the_identity(tmp_path: Path) -> Non
 
 def test_a_machine_without_manifests_is_reported(tmp_path: Path) -> None:
     assert [file.name for file in gather(tmp_path, {}).missing] == [f"local{MANIFESTS}"]
+
+
+def test_the_static_pods_of_another_distribution_are_not_followed(tmp_path: Path) -> None:
+    assert paths(gather(tmp_path, BALANCER | {"/etc/balancer/main.cfg": b""})) == BALANCER.keys()

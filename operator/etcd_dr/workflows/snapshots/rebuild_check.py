@@ -63,7 +63,7 @@ def check_rebuild_files(
     `database` is the snapshot's intact, unencrypted file, and `files` are all of its companion files. An empty result
     means that every check ran and passed. A check that cannot be completed yields a problem with `is_unknown` set.
     """
-    return tuple(_check(_read_cluster_data(database, context), files, read_keys, trials=()))
+    return tuple(_check(_read_cluster_data(database, context, with_secrets=True), files, read_keys, trials=()))
 
 
 def with_rebuild_check(
@@ -81,7 +81,8 @@ def with_rebuild_check(
     if not expects.is_kubernetes or dependencies.key_files is None:
         return expects
     try:
-        data = _read_cluster_data(database, dependencies.context)
+        # Secrets can be most of a database, and without any files they cannot change the answer.
+        data = _read_cluster_data(database, dependencies.context, with_secrets=bool(files))
         # A hosted control plane can have kubeadm's ConfigMap, but its API server is not a pod of the same cluster.
         if data.has_kubeadm_config and (data.has_api_server_pod or select_rebuild_files(files).kubeadm_manifests):
             return expects.replace(rebuild=tuple(_check(data, files, dependencies.key_files.read, trials=trials)))
@@ -123,10 +124,12 @@ def with_stored_rebuild_check(
     return with_rebuild_check(expects, database, files, trials=trials, dependencies=dependencies)
 
 
-def _read_cluster_data(database: Path, context: Context) -> _ClusterData:
+def _read_cluster_data(database: Path, context: Context, *, with_secrets: bool) -> _ClusterData:
     data = _ClusterData()
     # Only the start of each key is searched, which is too short for the full names of the ConfigMaps.
-    words = (_SECRETS, b"/configmaps/kube-", _API_SERVER_POD)
+    words = [b"/configmaps/kube-", _API_SERVER_POD]
+    if with_secrets:
+        words.append(_SECRETS)
 
     def secrets() -> Iterator[tuple[bytes, memoryview]]:
         for key, record in boltdb.records_with(
