@@ -189,6 +189,13 @@ class NodeReport:
     runtime_units: tuple[UnitState, ...] = ()
     containers: ProbeResult[tuple[ContainerStatus, ...]] = NOT_PROBED
     is_apiserver_running: bool | None = None
+    is_blank: bool = False
+    """Whether the machine has kubeadm, but no etcd data and no trace of a Kubernetes node.
+
+    If so, `etcd` holds the settings that kubeadm would give the member.
+    """
+    not_blank_reason: str = ""
+    """The reason why a machine without an etcd manifest is not blank."""
 
     # Platform-specific details
     talos: TalosReport | None = None

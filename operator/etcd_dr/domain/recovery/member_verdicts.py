@@ -341,6 +341,10 @@ class _MemberEvaluator:
             self._record_contradiction(UserDeclaration.INTACT, f"its files were deleted from {data.directory}")
         elif not self._cluster.is_wiped(self._row, data):
             self._evaluate_data(state, data, findings)
+        elif state.is_blank:
+            self._verdict = MemberVerdict.WIPED
+            self._evidence.append(f"{state.name}: the machine is blank")
+            self._record_contradiction(UserDeclaration.INTACT, "its machine is blank")
         elif self._row.is_voter and member and not member.name:
             self._verdict = MemberVerdict.NEVER_STARTED
             self._evidence.append(
@@ -521,7 +525,9 @@ class _MemberEvaluator:
     def _apply_declaration(self) -> None:
         if self._declaration is UserDeclaration.LOST:
             self._verdict = MemberVerdict.SAID_LOST
-            self._evidence.append("the member was declared permanently lost (--lost)")
+            is_replaced = any(i.is_new and i.node == self._row.name for i in self._cluster.inputs.inspections)
+            flag = "--new-node" if is_replaced else "--lost"
+            self._evidence.append(f"the member was declared permanently lost ({flag})")
         elif self._declaration is UserDeclaration.INTACT:
             self._verdict = MemberVerdict.SAID_INTACT
             self._evidence.append("the member's data was declared intact (--intact)")
