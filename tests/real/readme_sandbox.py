@@ -55,7 +55,7 @@ exec sleep infinity
 """
 
 # A new block in the README needs a name here, and a test.
-TRY_IT, INSTALL, PROTECT_WITH_HELM, CHECK_INSTALLATION, TEST_RECOVERY, RESTORE = code_blocks(_README)
+TRY_IT, INSTALL, PROTECT_WITH_HELM, CHECK_INSTALLATION, TEST_RECOVERY, RESTORE, REPLACE_MACHINES = code_blocks(_README)
 
 
 def sandbox_skip_reason() -> str:

@@ -28,7 +28,7 @@ from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import EtcdPrograms
-from etcd_dr.wiring.members import connect_etcd, with_kubeadm_files
+from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.wiring.new_members import with_new_members
 from etcd_dr.wiring.recovery import assess_ports, find_differences, journal_sources, recovery_journal, recovery_ports
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_encoder, make_scan_request
@@ -77,7 +77,7 @@ class ConfiguredSessionDependencies:
 
     def for_execution(self, session: RecoverySession, *, trust_unsigned: Sequence[str]) -> RecoveryPorts:
         return recovery_ports(
-            with_kubeadm_files(session.target),
+            session.target,
             session.stores,
             session.cluster,
             session.context,

@@ -11,12 +11,13 @@ import base64
 import json
 import secrets
 import subprocess
+from pathlib import Path
 from typing import Any
 
 from real.kubeadm.cluster import PATCHES, KubeadmCluster
 from real.kubeadm.load_balancer import load_balancer
 from real.kubeadm.machines import Machine, wait_for
-from real.kubeadm.sites import RELEASE, KubeadmSite
+from real.kubeadm.sites import CREDENTIALS, RELEASE, STORE_FLAG, KubeadmSite
 from real.kubeadm.user import User
 from real.peers.local_cluster import EtcdBinaries
 from tools.node_disk import PAUSE_IMAGE
@@ -24,6 +25,7 @@ from tools.node_disk import PAUSE_IMAGE
 WORKER = "worker"
 ENCRYPTION_CONFIG = "/etc/kubernetes/enc/enc.yaml"
 AUDIT_POLICY = "/etc/kubernetes/audit/policy.yaml"
+_ADMIN_CONF = "/etc/kubernetes/admin.conf"
 _WORKER_NUMBER = 4
 _SECRET_VALUE = "open sesame"
 _AUDIT_SETTINGS = {
@@ -117,6 +119,18 @@ class ProductionSite(KubeadmSite):
     def get_json(self, *args: str) -> dict[str, Any]:
         return self.cluster.get_json(*args, node=self.machines[0].name)
 
+    def install_with_frequent_backups(self, helm: Path) -> User:
+        """Follow the README, then shorten only the schedule. Return a user on a workstation who has only the key."""
+        self.install_by_the_readme(helm)
+        root = self.user(self.machines[0], "root")
+        root.succeed(
+            "sed -i 's/@hourly/* * * * */' values.yaml\n"
+            f"helm upgrade etcd-dr {RELEASE.name}.tgz -n kube-system -f values.yaml --wait --kubeconfig {_ADMIN_CONF}"
+        )
+        user = self.move_to_workstation()
+        self.wait_for_scheduled_snapshot(user)
+        return user
+
     def move_to_workstation(self) -> User:
         """Return a user on a workstation who has only the decryption key. The user knows the host key of any machine."""
         user = self.workstation_user()
@@ -192,3 +206,18 @@ class ProductionSite(KubeadmSite):
             return self.get_json("pod", name).get("status", {}).get("phase") == "Running"
 
         wait_for("a new pod on the worker", is_running, seconds=300, every=1)
+
+    def wait_for_scheduled_snapshot(self, user: User) -> None:
+        """Wait for a new verified snapshot of the operator, and assert that it is sufficient for a rebuild."""
+
+        def run_json(command: str) -> dict[str, Any]:
+            return json.loads(user.run(f"{CREDENTIALS}\netcd-dr {command} {STORE_FLAG} -o json").stdout)
+
+        def verified() -> set[str]:
+            snapshots = run_json("snapshot list")["snapshots"]
+            return {s["id"] for s in snapshots if s["reason"] == "scheduled" and s["level"] == "consistent"}
+
+        known = verified()
+        wait_for("a new snapshot of the operator", lambda: verified() - known, seconds=420, every=5)
+        rebuild = run_json("readiness")["rebuild"]
+        assert rebuild["answer"] == "yes", rebuild

@@ -16,6 +16,7 @@ _PROMPTS = {
     "addresses": r"Connect to these nodes over SSH\? \(",
     "lost": r"Is the data of .+ permanently lost",
     "method": r"Choose a method \(",
+    "planned addresses": r"Connect to these nodes\? \(",
     "condition": r"Continue with .+\? \(",
     "plan": r"the plan digest \((.+?)\): ",
 }
@@ -32,7 +33,7 @@ class Transcript:
 
 def answer_prompts(command: list[str], *, method: str = "") -> Transcript:
     """Run a command in a terminal, and agree to every prompt. `method` is typed if a method must be chosen."""
-    answers = {"addresses": "yes", "lost": "l", "method": method, "condition": "yes"}
+    answers = {"addresses": "yes", "planned addresses": "yes", "lost": "l", "method": method, "condition": "yes"}
     prompts = []
     output = ""
     with pexpect.spawn(command[0], command[1:], encoding="utf-8", timeout=600, dimensions=(50, 200)) as child:

@@ -26,7 +26,7 @@ from etcd_dr.domain.recovery.candidate import (
     RecoveryMethod,
 )
 from etcd_dr.domain.recovery.journal import RecoveryLock
-from etcd_dr.domain.recovery.new_machines import lost_members
+from etcd_dr.domain.recovery.new_machines import lost_members, missing_identity_files
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import DeleteNodes, ManualStep, ReplaceFiles
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -464,6 +464,9 @@ class RecoverySession:
     def for_plan(self, plan: Plan) -> Self:
         """Return the session with which to run or resume a plan."""
         session = self._with_recipients_for(plan)
+        if session.target.encryption.enabled and self._inherits_kubeadm_files(plan):
+            companions = self.target.companions.model_copy(update={"kubeadm": True})
+            session = replace(session, target=session.target.replace(companions=companions))
         return (
             replace(session, target=self.dependencies.with_new_members(session, plan)) if plan.new_machines else session
         )
@@ -479,6 +482,21 @@ class RecoverySession:
             encryption, self.dependencies.known_keys(encryption), catalog, next(restored, catalog.newest_verified)
         )
         return replace(self, target=self.target.replace(encryption=derived))
+
+    def _inherits_kubeadm_files(self, plan: Plan) -> bool:
+        """Return whether the recovery's snapshots should have the kubeadm files because the regular snapshots do.
+
+        Otherwise, the newest snapshot after the recovery would not be sufficient for a rebuild.
+        """
+        is_unset = "kubeadm" not in self.target.companions.model_fields_set
+        if not is_unset or plan.platform != "static-pod" or self.stores is None or not self._takes_snapshot(plan):
+            return False
+        try:
+            snapshots = read_catalog(self.archive).snapshots
+        except StoreError:
+            return False  # The step that takes the snapshot reports the error.
+        regular = [snapshot for snapshot in snapshots if snapshot.summary.reason != "recovery"]
+        return bool(regular) and not missing_identity_files(regular[-1])
 
     def _takes_snapshot(self, plan: Plan) -> bool:
         return not self.without_store and any(step.kind == "take-snapshot" for step in plan.steps)
