@@ -28,6 +28,7 @@ from etcd_dr.domain.members.observation import ClockReading, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import FileEntry, MountUsage, ResourceKind, ServiceReport, TalosResource, TalosVersion
+from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.ports.etcd import SnapshotStream
 from etcd_dr.ports.kubernetes import ApiAccess
@@ -397,6 +398,26 @@ class TalosAdmin(TalosNode, Protocol):
         """Disarm all alarms in the cluster, because Talos cannot disarm a single alarm. Requires only os:operator."""
 
 
+class MaintenanceApi(Protocol):
+    """The API of a Talos machine in maintenance mode, which has no configuration yet.
+
+    The API does not authenticate clients, and its certificate is self-signed. Errors are the same as for `TalosNode`.
+    If the certificate differs from the pinned one, TlsRefused is raised with the reason `fingerprint`, and no request
+    is sent.
+    """
+
+    def inspect(self, *, deadline: float) -> MaintenanceMachine:
+        """Describe the machine. Raises EtcdError if it is not in maintenance mode."""
+
+    def apply_config(self, config: bytes, *, dry_run: bool, deadline: float) -> None:
+        """Send a machine configuration, which Talos validates. Errors never quote the configuration's secrets.
+
+        Unless `dry_run` is set, the machine then leaves maintenance mode, installs Talos if necessary, and boots.
+        """
+
+    def close(self) -> None: ...
+
+
 class TalosFleet(Protocol):
     """The control-plane nodes of a Talos cluster."""
 
@@ -408,6 +429,12 @@ class TalosFleet(Protocol):
 
         The talosconfig file is reloaded on each call, because a talosconfig that is mounted in a pod is renewed every
         few hours. Raises ConfigError if the file cannot be used.
+        """
+
+    def open_maintenance(self, address: str, *, fingerprint: str | None = None) -> MaintenanceApi:
+        """Return a client for a machine in maintenance mode. The caller must close the client.
+
+        The client accepts only the certificate with this fingerprint. Without a fingerprint, it can only inspect.
         """
 
 

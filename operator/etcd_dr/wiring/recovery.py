@@ -141,6 +141,7 @@ def is_driven_by_talos(target: Target) -> bool:
 def assess_ports(
     target: Target, archive: Archive | None, context: Context, *, control_plane: ControlPlane | None
 ) -> AssessPorts:
+    from etcd_dr.wiring.talos_machines import given_names, stored_configs
     from etcd_dr.workflows.recovery.plan import AssessPorts
     from etcd_dr.workflows.recovery.talos_steps import ReadOnlyTalosControlPlane
 
@@ -151,6 +152,7 @@ def assess_ports(
         nodes = ReadOnlyTalosControlPlane(
             talos_nodes(section, context), call_deadline=section.request_timeout.total_seconds()
         )
+    talos_names = given_names(target) if is_driven_by_talos(target) else {}
     has_endpoints = target.etcd is not None or target.talos is not None
     return AssessPorts(
         context=context,
@@ -161,7 +163,9 @@ def assess_ports(
         pause=CancellablePause(context.cancellation),
         limits=snapshot_limits(target),
         server=target.server,
-        new_nodes=[node.name for node in target.new_nodes],
+        new_nodes=list(talos_names) or [node.name for node in target.new_nodes],
+        given_names=talos_names,
+        read_talos_configs=partial(stored_configs, target, archive),
     )
 
 

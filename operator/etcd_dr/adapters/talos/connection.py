@@ -226,14 +226,22 @@ class NodeConnection:
     """A connection to one Talos node. It owns the gRPC channel and the event loop thread."""
 
     def __init__(
-        self, address: NodeAddress, context: TalosContext, *, clock: Clock, alternatives: Sequence[NodeAddress] = ()
+        self,
+        address: NodeAddress,
+        context: TalosContext | ssl.SSLContext,
+        *,
+        clock: Clock,
+        alternatives: Sequence[NodeAddress] = (),
     ) -> None:
-        """Set up the connection without contacting the node. `alternatives` are other routes to the same node."""
+        """Set up the connection without contacting the node. `alternatives` are other routes to the same node.
+
+        To connect without a client certificate, pass a TLS context instead of a talosconfig context.
+        """
         self.address = address
         self._alternatives = tuple(alternatives)
         self.clock = clock
-        self.identity = parse_client_identity(context)
-        self._tls = create_tls_context(context)
+        self.identity = parse_client_identity(context) if isinstance(context, TalosContext) else None
+        self._tls = create_tls_context(context) if isinstance(context, TalosContext) else context
         self.loop = LoopThread(f"talos {address}")
         self._channel: Channel | None = None
         self._channel_lock = asyncio.Lock()
@@ -285,8 +293,8 @@ class NodeConnection:
                 )
                 if diagnosis is not None and diagnosis.error is not None:
                     error = diagnosis.error
-            expires_at = self.identity.certificate.not_after
-            if self.clock.now() > expires_at and isinstance(error, ssl.SSLError | StreamTerminatedError):
+            expires_at = self.identity.certificate.not_after if self.identity else None
+            if expires_at and self.clock.now() > expires_at and isinstance(error, ssl.SSLError | StreamTerminatedError):
                 return TlsRefused(
                     f"{call} request failed: the client certificate expired at {expires_at:%Y-%m-%d %H:%M} UTC",
                     subject=str(self),
@@ -298,8 +306,9 @@ class NodeConnection:
                     ),
                     context={"call": call, "reason": "client-expired", "certificate_expired": True},
                 )
+        roles = self.identity.roles if self.identity else ()
         return translate_error(
-            error, call=call, address=str(self), seconds=seconds, roles=self.identity.roles, is_sensitive=is_sensitive
+            error, call=call, address=str(self), seconds=seconds, roles=roles, is_sensitive=is_sensitive
         )
 
     def close(self) -> None:

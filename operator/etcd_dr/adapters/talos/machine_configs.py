@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import closing
 from dataclasses import dataclass
 
 import yaml
 
 from etcd_dr.domain.nodes.talos import MACHINE_CONFIG
+from etcd_dr.domain.nodes.talos_config import CONFIG_PATH, companion_host
 from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits, companion_name
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
 from etcd_dr.errors import ConfigError, EtcdError
@@ -17,7 +17,6 @@ from etcd_dr.ports.control_plane import TalosFleet
 from etcd_dr.ports.files import GatheredFiles
 
 _CONFIG_CALL_SECONDS = 5.0
-_CONFIG_PATH = "/system/state/config.yaml"  # the path on the STATE partition
 _CONFIG_IDS = ("v1alpha1", "persistent")  # the active configuration, then the one stored on disk
 
 
@@ -37,7 +36,7 @@ class MachineConfigs:
         try:
             addresses = self.fleet.nodes()
         except (EtcdError, ConfigError) as error:
-            return GatheredFiles(missing=(MissingCompanion(name=f"talos{_CONFIG_PATH}", reason=error.message),))
+            return GatheredFiles(missing=(MissingCompanion(name=f"talos{CONFIG_PATH}", reason=error.message),))
         for address in addresses:
             raise_if_cancelled(cancellation)
             body = b""
@@ -49,18 +48,13 @@ class MachineConfigs:
             if body and (len(body) > remaining_bytes or len(files) >= limits.files):
                 body = b""
                 reason = "the size or count limit for companion files was exceeded"
-            host = _companion_host(address)
+            host = companion_host(address)
             if body:
-                files.append(CompanionFile(companion_name(host, _CONFIG_PATH), 0o600, body))
+                files.append(CompanionFile(companion_name(host, CONFIG_PATH), 0o600, body))
                 remaining_bytes -= len(body)
             else:
-                missing.append(MissingCompanion(name=f"{host}{_CONFIG_PATH}", reason=reason))
+                missing.append(MissingCompanion(name=f"{host}{CONFIG_PATH}", reason=reason))
         return GatheredFiles(tuple(files), tuple(missing))
-
-
-def _companion_host(address: str) -> str:
-    host = address.rpartition(":")[0] if address.count(":") == 1 or address.startswith("[") else address
-    return re.sub(r"[^A-Za-z0-9._-]", "-", host.strip("[]"))
 
 
 def _read_machine_config(fleet: TalosFleet, address: str) -> bytes:

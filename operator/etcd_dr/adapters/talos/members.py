@@ -20,9 +20,12 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from urllib.parse import urlsplit
 
+from pydantic import Field
+
 from etcd_dr import boltdb
 from etcd_dr.adapters.member_probe import resolve_addresses
 from etcd_dr.adapters.talos.connection import NodeConnection
+from etcd_dr.adapters.talos.maintenance import GrpclibMaintenanceApi
 from etcd_dr.adapters.talos.node import GrpclibTalosNode
 from etcd_dr.adapters.talos.talosconfig import (
     NodeAddress,
@@ -61,6 +64,12 @@ _DISCOVERY_SECONDS = 2.0
 _COPY_STALL_SECONDS = 30.0
 
 
+class TalosWithCredentials(TalosSection):
+    """Connection settings with credentials that exist only in memory, instead of in a talosconfig file."""
+
+    credentials: TalosContext = Field(exclude=True, repr=False)
+
+
 @dataclass(slots=True)
 class _SharedConnection:
     connection: NodeConnection
@@ -97,16 +106,17 @@ class TalosNodes:
                 next_step="Use --talosconfig FILE to specify a talosconfig with that role.",
             )
 
-    def nodes(self) -> Sequence[str]:
+    def nodes(self, *, last_known: Sequence[str] = ()) -> Sequence[str]:
         """Return the addresses of the control-plane nodes.
 
         The addresses come from the first of these sources that is not empty: the etcd-dr configuration, the
-        talosconfig's nodes, etcd's member list, and the talosconfig's endpoints. The endpoints are the last resort,
-        because an endpoint may be a Service in front of several nodes, or a virtual IP that disappears when etcd loses
-        quorum.
+        talosconfig's nodes, etcd's member list, `last_known`, and the talosconfig's endpoints. The endpoints are the
+        last resort, because an endpoint may be a Service in front of several nodes, or a virtual IP that disappears
+        when etcd loses quorum.
         """
         context = self.context()
-        addresses = self._section.nodes or context.nodes or self._discover_nodes(context) or context.endpoints
+        configured = self._section.nodes or context.nodes
+        addresses = configured or self._discover_nodes(context) or last_known or context.endpoints
         if not addresses:
             raise ConfigError(
                 f"talosconfig context {context.name!r} has no nodes or endpoints",
@@ -128,6 +138,9 @@ class TalosNodes:
             shared.users.add(user)
         return GrpclibTalosNode(shared.connection, release=partial(self._release, shared, user))
 
+    def open_maintenance(self, address: str, *, fingerprint: str | None = None) -> GrpclibMaintenanceApi:
+        return GrpclibMaintenanceApi(parse_address(address), fingerprint=fingerprint, clock=self._clock)
+
     def _connect(self, node: NodeAddress) -> NodeConnection:
         context = self.context()
         if not self._section.forward or not context.endpoints:
@@ -148,6 +161,8 @@ class TalosNodes:
         return address.host if self._section.forward else str(address)
 
     def context(self) -> TalosContext:
+        if isinstance(self._section, TalosWithCredentials):
+            return self._section.credentials
         path = find_talosconfig(self._environment, explicit_path=self._section.config_file)
         return read_talosconfig(path, context=self._section.context)
 

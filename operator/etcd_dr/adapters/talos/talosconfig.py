@@ -17,19 +17,29 @@ import re
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import yaml
 from cryptography import x509
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from cryptography.x509.oid import NameOID
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+    load_pem_private_key,
+)
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from etcd_dr.adapters.connections import describe_certificate
 from etcd_dr.adapters.local_files import memory_file, read_user_file
 from etcd_dr.domain.members.observation import Certificate, CertificateRole
-from etcd_dr.domain.nodes.talos import API_PORT
+from etcd_dr.domain.nodes.talos import API_PORT, TalosRole
 from etcd_dr.domain.text import as_utf8, join_host_port
 from etcd_dr.domain.yaml_loader import exceeded_limit, load_yaml
 from etcd_dr.errors import ConfigError
@@ -38,6 +48,8 @@ from etcd_dr.hints import ShellCommand, hint
 IN_CLUSTER_FILE = Path("/var/run/secrets/talos.dev/config")
 _MAX_BYTES = 4 << 20
 _KEY_HEADER = re.compile(r"-----(BEGIN|END) ED25519 PRIVATE KEY-----")
+_ISSUED_LIFETIME = timedelta(days=7)
+_CLOCK_TOLERANCE = timedelta(days=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,3 +277,42 @@ def authority_id(context: TalosContext) -> int:
         raise _credentials_error(context, "the ca field is not a valid certificate") from error
     key = authority.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return int.from_bytes(hashlib.sha256(key).digest()[:8], "big")
+
+
+def issue_admin_context(authority_pem: str, authority_key_pem: str, *, origin: str, now: datetime) -> TalosContext:
+    """Return a context with a new os:admin certificate from the Talos CA. Raises ConfigError if the CA is unusable.
+
+    Talos requires a client certificate whose only extended key usage is client authentication.
+    """
+    next_step = "Specify a talosconfig that has the os:admin role with --talosconfig FILE."
+    try:
+        authority = x509.load_pem_x509_certificate(authority_pem.encode())
+        authority_key = load_pem_private_key(
+            _KEY_HEADER.sub(r"-----\1 PRIVATE KEY-----", authority_key_pem).encode(), password=None
+        )
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+        raise _config_error(origin, "machine.ca does not contain a valid certificate and key", next_step) from error
+    if not isinstance(authority_key, ed25519.Ed25519PrivateKey | ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+        raise _config_error(origin, "the key type in machine.ca is not supported", next_step)
+
+    key = ed25519.Ed25519PrivateKey.generate()
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, TalosRole.ADMIN.value)]))
+        .issuer_name(authority.subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - _CLOCK_TOLERANCE)
+        .not_valid_after(now + _ISSUED_LIFETIME)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False)
+        .sign(authority_key, None if isinstance(authority_key, ed25519.Ed25519PrivateKey) else hashes.SHA256())
+    )
+    return TalosContext(
+        name="etcd-dr",
+        endpoints=(),
+        nodes=(),
+        ca_pem=authority_pem,
+        cert_pem=certificate.public_bytes(Encoding.PEM).decode(),
+        key_pem=key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode(),
+        origin=origin,
+    )

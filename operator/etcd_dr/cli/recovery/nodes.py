@@ -11,6 +11,7 @@ from etcd_dr.cli.detection import combine_errors, detect_for_recovery, managed_c
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
 from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.recovery.talos_nodes import find_talos_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
@@ -40,6 +41,8 @@ def find_nodes(
         except StoreError:
             if is_required:
                 raise
+    if manifest is not None and "talos" in (manifest.source.platform.lower(), manifest.source.kind):
+        return find_talos_nodes(invocation, target, archive, context)
     if manifest is not None:
         _raise_if_not_over_ssh(manifest)
     confirm = partial(_confirm_addresses, invocation, context, manifest)
@@ -80,13 +83,6 @@ def _newest_manifest(archive: Archive) -> Manifest | None:
 
 def _raise_if_not_over_ssh(manifest: Manifest) -> None:
     platform = manifest.source.platform.lower()
-    if "talos" in (platform, manifest.source.kind):
-        raise NothingPossible(
-            "this is a Talos cluster, which must be restored through the Talos API instead of SSH",
-            next_step=hint(
-                "Specify a talosconfig that has the os:admin role:", ShellCommand("etcd-dr restore --talosconfig FILE")
-            ),
-        )
     for distribution in DISTRIBUTIONS:
         if platform == distribution.program:
             raise managed_cluster_error(DistributionServer(distribution))

@@ -12,14 +12,19 @@ from etcd_dr.cli.output import Screen, draw, table
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.wiring.recovery import recovery_journal
+from etcd_dr.wiring.talos_machines import connect_for_recovery
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 
 def with_planned_nodes(session: RecoverySession, plan: Plan) -> Target:
     """Return the session's target with the nodes of the plan."""
+    if get_platform(plan.platform).has_machine_api:
+        target = session.target.replace(new_nodes=parse_nodes(plan.new_machines, flag="the plan's node"))
+        return connect_for_recovery(target, session.stores, session.context, nodes=list(plan.addresses.values()))
     nodes = parse_nodes((f"{name}={address}" for name, address in plan.addresses.items()), flag="the plan's node")
     target = with_new_nodes(session.target, [node for node in nodes if node.name in plan.new_machines])
     if target.control_plane is not None or target.talos is not None:
@@ -47,6 +52,8 @@ def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session:
     specified = {node.address for node in session.target.ssh_nodes} | {
         node.address for node in (session.target.control_plane.nodes if session.target.control_plane else ())
     }
+    if session.target.talos is not None:
+        specified = {node.removesuffix(":50000") for node in session.target.talos.nodes}
     if local_plan != plan and not {plan.addresses.get(name) for name in plan.new_machines} <= specified:
         _confirm_addresses(invocation, session, plan)
     return plan
@@ -55,6 +62,8 @@ def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session:
 def _confirm_addresses(invocation: Invocation, session: RecoverySession, plan: Plan) -> None:
     if not invocation.stdin.isatty():
         flags = " ".join(f"--ssh-node {shlex.quote(plan.addresses.get(name, name))}" for name in plan.new_machines)
+        if get_platform(plan.platform).has_machine_api:
+            flags = f"--nodes {shlex.quote(','.join(plan.new_machines))}"
         raise UsageError(
             "node addresses from the store must be confirmed, but standard input is not a terminal",
             next_step=f"If these are your new machines, add `{flags}` to the command.",

@@ -23,6 +23,7 @@ from etcd_dr.cli.recovery.pages import (
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.run import execute_plan
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
+from etcd_dr.cli.recovery.talos_nodes import raise_if_unconfirmed
 from etcd_dr.cli.recovery.wizard import (
     confirm_required_flags,
     prompt_for_confirmation,
@@ -81,6 +82,7 @@ def restore(invocation: Invocation, options: RestoreCommand) -> int:
         )
         if options.yes:
             plan = _plan_without_prompts(session, prompter.screen, choice, command=command, verbose=options.verbose)
+            raise_if_unconfirmed(plan, session.target)
         else:
             dialog = partial(_plan_restore_interactively, command=command, verbose=options.verbose)
             _, plan = run_wizard(session, prompter, choice, dialog=dialog)

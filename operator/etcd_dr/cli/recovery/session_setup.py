@@ -34,7 +34,9 @@ from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring import layout_of
 from etcd_dr.wiring.copies import open_archives, with_copies
 from etcd_dr.wiring.members import open_control_plane
+from etcd_dr.wiring.recovery import is_driven_by_talos
 from etcd_dr.wiring.session import ConfiguredSessionDependencies
+from etcd_dr.wiring.talos_machines import connect_for_recovery
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification
 
@@ -119,6 +121,8 @@ def open_session(
             target = with_planned_nodes(session, plan)
 
         node_error = None
+        if nodes is not NodeSearch.NONE and is_driven_by_talos(target):
+            target = connect_for_recovery(target, archive, context)
         if _should_discover_nodes(invocation, target, nodes):
             target, node_error = _discover_nodes(invocation, target, archive, context, nodes)
             if changes_cluster:
@@ -170,6 +174,8 @@ def _discover_nodes(
         if target.chart_secrets is not None and target.lacks_client_certificate:
             target = target.replace(etcd=None, etcd_error=target.chart_secrets.missing_client_certificate())
         return target, error
+    if detected.talos is not None:
+        return detected, None
     return target.replace(etcd=detected.etcd, control_plane=detected.control_plane, new_nodes=detected.new_nodes), None
 
 

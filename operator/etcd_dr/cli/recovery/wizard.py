@@ -24,6 +24,7 @@ from etcd_dr.cli.recovery.pages import (
     plan_page,
 )
 from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.recovery.talos_nodes import show_fingerprints
 from etcd_dr.cli.snapshots.selection import parse_choice
 from etcd_dr.commands import RestorePointOptions
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, UserDeclaration
@@ -307,6 +308,7 @@ def prompt_for_confirmation(plan: Plan, prompter: Prompter) -> None:
             "No data directory is deleted. Old data that is replaced is moved aside.",
             "Every step is recorded in a journal. You can interrupt the recovery with Ctrl-C, then resume or abort it.",
         )
+    show_fingerprints(screen, plan)
     screen.line("If you quit now, nothing is changed.")
     expected = f"{plan.cluster} {plan.short_digest}"
     prompter.confirm_by_typing(

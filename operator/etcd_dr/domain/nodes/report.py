@@ -18,7 +18,8 @@ from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeRe
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState, LaunchConfig, MissingDisk
 from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
-from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport, mapping_or_empty
+from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport, mapping_or_empty, talos_launch
+from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
 from etcd_dr.domain.stored_membership import StoredMembers, raft_members_in_log
 from etcd_dr.errors import Failure
 from etcd_dr.hints import hint
@@ -197,6 +198,8 @@ class NodeReport:
 
     # Platform-specific details
     talos: TalosReport | None = None
+    maintenance: MaintenanceMachine | None = None
+    """Set instead of `talos` if the machine is in Talos maintenance mode."""
     pods: StatefulSetReport | None = None
     owners: tuple[OwningController, ...] = ()
 
@@ -228,6 +231,17 @@ class NodeReport:
             unknown_reason="; ".join(talos.problems),
             clock=talos.clock.value,
             talos=talos,
+        )
+
+    @classmethod
+    def from_maintenance(cls, name: str, machine: MaintenanceMachine) -> NodeReport:
+        """Describe a machine in Talos maintenance mode as an empty node, with the member that it would run."""
+        return cls(
+            name,
+            is_running=False,
+            etcd=talos_launch(name, [machine.host]),
+            data=DataState(DATA_DIRECTORY, exists=False),
+            maintenance=machine,
         )
 
     @property

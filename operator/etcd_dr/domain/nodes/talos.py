@@ -302,13 +302,7 @@ class TalosReport:
         hosts = self.advertised_addresses
         if not name or not hosts:
             return None
-        return LaunchConfig(
-            member_name=str(name),
-            data_dir=DATA_DIRECTORY,
-            peer_urls=tuple(f"https://{join_host_port(host, 2380)}" for host in hosts),
-            client_urls=tuple(f"https://{join_host_port(host, 2379)}" for host in hosts),
-            forces_new_cluster="cluster.etcd.extraArgs" if forces_new_cluster(self.etcd_spec.value) else "",
-        )
+        return talos_launch(str(name), hosts, is_forced=forces_new_cluster(self.etcd_spec.value))
 
     @property
     def problems(self) -> tuple[str, ...]:
@@ -322,6 +316,17 @@ class TalosReport:
     @property
     def advertised_addresses(self) -> tuple[str, ...]:
         return tuple(map(str, items_or_empty(mapping_or_empty(self.etcd_spec.value).get("advertisedAddresses"))))
+
+
+def talos_launch(member_name: str, hosts: Sequence[str], *, is_forced: bool = False) -> LaunchConfig:
+    """Return the etcd settings of a member that advertises `hosts`. `is_forced` stands for --force-new-cluster."""
+    return LaunchConfig(
+        member_name=member_name,
+        data_dir=DATA_DIRECTORY,
+        peer_urls=tuple(f"https://{join_host_port(host, 2380)}" for host in hosts),
+        client_urls=tuple(f"https://{join_host_port(host, 2379)}" for host in hosts),
+        forces_new_cluster="cluster.etcd.extraArgs" if is_forced else "",
+    )
 
 
 def is_time_synced(status: object) -> bool | None:

@@ -31,6 +31,7 @@ from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
+from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
 from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
 from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -186,8 +187,13 @@ class MemberAssessment:
 
     @property
     def is_new_machine(self) -> bool:
-        """Whether the user specified the node with `--new-node`, or the node is a blank kubeadm machine."""
-        return self.needs_kubeadm or (self.inspection is not None and self.inspection.is_new)
+        """Whether the user specified the node with `--new-node`, or the node is a blank kubeadm or Talos machine."""
+        is_blank = self.needs_kubeadm or self.maintenance is not None
+        return is_blank or (self.inspection is not None and self.inspection.is_new)
+
+    @property
+    def maintenance(self) -> MaintenanceMachine | None:
+        return self.node_state.value.maintenance if self.node_state.value else None
 
     @property
     def needs_kubeadm(self) -> bool:
@@ -505,6 +511,12 @@ class NodeInspection:
     records: RecordSample = field(default_factory=dict, repr=False)  # Records can contain secrets.
     wal: WalPosition | None = None
     is_new: bool = False
+    given_name: str = ""
+    """The name in `--new-node` on Talos, where `node` is always the address."""
+
+    @property
+    def maintenance(self) -> MaintenanceMachine | None:
+        return self.node_state.value.maintenance if self.node_state.value else None
 
     @property
     def launch(self) -> LaunchConfig | None:

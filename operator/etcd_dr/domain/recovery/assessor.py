@@ -37,6 +37,7 @@ from etcd_dr.domain.recovery.regressions import (
     highest_recorded_revision,
 )
 from etcd_dr.domain.recovery.shared_history import classify_histories, find_unrelated_cluster_ids
+from etcd_dr.domain.recovery.talos_machines import skip_if_declared_lost
 from etcd_dr.domain.recovery.versions import most_common_version
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.hidden_findings import hidden_warnings
@@ -66,6 +67,7 @@ def assess(inputs: AssessmentInput) -> Assessment:
     table = build_member_table(inputs, view, cluster_id=cluster_id)
     _validate_declarations(inputs, table)
     inputs = replace(inputs, declarations={**_replaced_by_name(table), **inputs.declarations})
+    table = replace(table, rows=tuple(skip_if_declared_lost(row, inputs.declarations) for row in table.rows))
     cluster, quorum_reason = _gather_evidence(inputs, view, cluster_id)
     members = tuple(evaluate_member(row, cluster) for row in table.rows)
     members = classify_histories(members, inputs, cluster_id=cluster_id, has_quorum=cluster.has_quorum)
@@ -236,7 +238,8 @@ def _validate_declarations(inputs: AssessmentInput, table: MemberTable) -> None:
 def _replaced_by_name(table: MemberTable) -> dict[str, UserDeclaration]:
     """Declare each member lost whose name the user has given to a new machine at another address."""
     new_nodes = {row.node for row in table.rows if row.inspection is not None and row.inspection.is_new}
-    replaced = (row for row in table.rows if row.member and row.name in new_nodes and row.node not in new_nodes)
+    names = new_nodes | {row.inspection.given_name for row in table.rows if row.inspection is not None}
+    replaced = (row for row in table.rows if row.member and row.name in names and row.node not in new_nodes)
     return {row.name: UserDeclaration.LOST for row in replaced}
 
 

@@ -361,6 +361,10 @@ class _MemberEvaluator:
 
     def _mark_wiped(self, state: NodeReport, data: DataState) -> None:
         self._verdict = MemberVerdict.WIPED
+        if state.maintenance is not None:
+            self._evidence.append(f"{state.name}: the machine is in maintenance mode")
+            self._record_contradiction(UserDeclaration.INTACT, "its machine is in maintenance mode")
+            return
         revision = self._cluster.recorded_revision
         description = f"{data.directory} {'is empty' if data.exists else 'does not exist'}"
         if not data.is_empty:

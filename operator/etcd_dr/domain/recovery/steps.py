@@ -630,6 +630,31 @@ class TalosCopyData(NodeStep):
     check: str = "every file has the expected size, and the database checksum is recorded in the journal"
 
 
+class TalosConfigStep(NodeStep):
+    """A step that sends a stored machine configuration to a machine in maintenance mode."""
+
+    fingerprint: str = Field(min_length=1, description="the certificate that the machine must present")
+    snapshot_id: str
+    file: str = Field(description="the name of the configuration in the snapshot's companion files")
+    digest: str = Field(description="the digest of that file")
+
+
+class TalosCheckConfig(TalosConfigStep):
+    """Let Talos validate the configuration in a dry run. This step is read-only."""
+
+    kind: Literal["talos-check-config"] = "talos-check-config"
+    title: str = "check that {node} accepts the stored machine configuration"
+    why: str = "Talos validates the configuration against its version and the machine before any node is changed"
+    check: str = "the machine's certificate has the fingerprint {fingerprint}, and a dry run succeeds"
+
+
+class TalosApplyConfig(TalosConfigStep):
+    kind: Literal["talos-apply-config"] = "talos-apply-config"
+    title: str = "apply the stored machine configuration to {node} and wait for it to boot"
+    why: str = "{file} in snapshot {snapshot_id} makes the machine a control-plane node of this cluster"
+    check: str = "the node authenticates with the cluster's CA, and its etcd service has started or waits for a cluster"
+
+
 class TalosWipe(NodeStep):
     """Wipe the partitions in `labels` and wait for the node to reboot.
 
@@ -829,6 +854,7 @@ _FileOrStoreStep = RestoreCompanions | ReplaceFiles | AcceptClusterId | TakeSnap
 _TalosStep = (
     TalosPreflight | TalosCopyData | TalosWipe | TalosAwaitReady | TalosBootstrap | TalosAwaitMembers | TalosReboot
 )
+_TalosMachineStep = TalosCheckConfig | TalosApplyConfig
 _KubernetesStep = (
     RemoveAddresses | RestartKubelet | StartFirstApiServer | AwaitApiServer | VerifyKubernetes | AwaitNodes
 )
@@ -841,6 +867,7 @@ Step = Annotated[
     | _MemberChangeStep
     | _FileOrStoreStep
     | _TalosStep
+    | _TalosMachineStep
     | _KubernetesStep
     | ManualStep,
     Field(discriminator="kind"),

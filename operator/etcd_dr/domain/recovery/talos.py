@@ -23,7 +23,7 @@ from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES, find_disk_shortages, required_free_bytes
 from etcd_dr.domain.nodes.talos import EPHEMERAL
-from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery import steps, talos_machines
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, UserDeclaration
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
@@ -175,12 +175,17 @@ def _replacement_candidates(assessment: Assessment, options: PlanOptions) -> Ite
         wiped = [m for m in members if m.name == candidate.target and m.has_data]
         effect = "".join(f"{_describe_wipe(m)}. " for m in wiped) + "Talos then adds the node as a learner"
         terms = Preconditions(candidate.obstacle) + Preconditions(cluster_obstacle) + _check_can_wipe(wiped)
+        effects = tuple(NodeEffect(node=e.node, effect=effect) for e in candidate.effects[:1])
+        if new := [m.node for m in assessment.new_machines if m.name in candidate.target.split(",")]:
+            terms = Preconditions(talos_machines.find_obstacle(assessment) if assessment.has_quorum else "") + terms
+            setups = {node: talos_machines.describe_setup(assessment, node) for node in new}
+            effects = tuple(NodeEffect(node=node, effect=f"{setups[node]}. {effect}".lstrip(". ")) for node in new)
         yield candidate.model_copy(
             update={
                 "obstacle": terms.obstacle,
                 "manual_steps": (*candidate.manual_steps, *terms.manual_steps),
                 "expected_seconds": None,
-                "effects": tuple(NodeEffect(node=e.node, effect=effect) for e in candidate.effects[:1]),
+                "effects": effects,
             }
         )
 
@@ -209,6 +214,8 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
 
 
 def check_new_cluster_preconditions(assessment: Assessment, planned: NewMembers, source_bytes: int) -> Preconditions:
+    if obstacle := talos_machines.find_obstacle(assessment):
+        return Preconditions(obstacle)
     containers = _check_can_wipe([m for m in assessment.members if m.node in planned.nodes and m.has_data])
     obstacles = [
         assessment.split_brain_problem,
@@ -275,12 +282,10 @@ def new_cluster_effects(assessment: Assessment, planned: NewMembers) -> tuple[No
             if member.has_data
             else "no wipe is needed, because the node has no etcd data"
         )
-        effects.append(
-            NodeEffect(
-                node=new_member.node,
-                effect=f"{preparation}. Member {new_member.name} then starts with the recovered data",
-            )
-        )
+        effect = f"{preparation}. Member {new_member.name} then starts with the recovered data"
+        if setup := talos_machines.describe_setup(assessment, member.node):
+            effect = f"{setup}. Its member then starts with the recovered data"
+        effects.append(NodeEffect(node=new_member.node, effect=effect))
     return tuple(effects)
 
 
@@ -298,16 +303,19 @@ def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
     source_bytes = new_cluster.source.plain_size_bytes or 0
     plan.add(
         steps.TalosPreflight,
-        nodes=nodes,
+        nodes=[node for node in nodes if member_on_node(assessment, node).maintenance is None],
         target=target.node,
         target_bytes_needed=required_free_bytes(source_bytes),
         local_bytes_needed=local_bytes_needed(source_bytes, with_data),
         etcdutl_minor=new_cluster.etcdutl_minor,
     )
+    talos_machines.add_steps(plan, steps.TalosCheckConfig, nodes)
     add_fetch_step(plan, new_cluster)
     plan.start_phase()
     add_build_steps(plan, new_cluster)
     plan.add_on_nodes(steps.TalosCopyData, [member.node for member in with_data])
+    # An installation can fail, so it comes before the wipes. Without quorum, the old cluster cannot add the machines.
+    talos_machines.add_steps(plan, steps.TalosApplyConfig, nodes)
 
     plan.start_phase()
     for member in with_data:
@@ -361,17 +369,26 @@ def _plan_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> No
     others = _require_configured_members(
         assessment, [m for m in assessment.voters if m.verdict.is_reachable and m not in members]
     )
-    plan.add(steps.TalosPreflight, nodes=[m.node for m in (*members, *others)])
+    unconfigured = [member for member in members if member.maintenance is not None]
+    new_nodes = [member.node for member in unconfigured]
+    plan.add(steps.TalosPreflight, nodes=[m.node for m in (*members, *others) if m not in unconfigured])
+    talos_machines.add_steps(plan, steps.TalosCheckConfig, new_nodes)
     snapshot_before_replacement(plan, members)
     plan.add_on_nodes(steps.TalosCopyData, [member.node for member in members if member.has_data])
-    for lost_voter in lost_voters_to_remove(assessment, members):
-        plan.remove_member(lost_voter, through=others)
+    for lost_member in (*lost_voters_to_remove(assessment, members), *unconfigured):
+        plan.remove_member(lost_member, through=others)
     for member in members:
+        if member in unconfigured:
+            continue
         plan.remove_member(member, through=others)
         if member.has_data:
             plan.add_on_nodes(steps.TalosWipe, [member.node], labels=_wipe_labels(member))
         may_be_absent = assessment.absent_ids((*others, member))
         _await_members(plan, [member.node], via=others[0].node, may_be_absent=may_be_absent)
+    if new_nodes:  # The machines install Talos in parallel, and Talos makes them join one at a time.
+        talos_machines.add_steps(plan, steps.TalosApplyConfig, new_nodes)
+        may_be_absent = assessment.absent_ids((*others, *members))
+        _await_members(plan, new_nodes, via=others[0].node, may_be_absent=may_be_absent)
     verify_replaced(plan, members, others=others)
     plan.take_snapshot(why=SNAPSHOT_AFTER_REPLACEMENT_REASON)
 

@@ -284,8 +284,8 @@ class RecoveryExecution:
             "--config FILE, then resume the recovery.",
         )
 
-    @contextmanager
-    def talos(self, name: str) -> Iterator[TalosAdmin]:
+    @property
+    def talos_fleet(self) -> TalosFleet:
         if self.ports.talos is None:
             raise UsageError(
                 "the plan is for Talos, but the configuration does not specify how to connect to Talos",
@@ -293,7 +293,11 @@ class RecoveryExecution:
                 next_step="Resume with the configuration that was used to create the plan, or specify --talosconfig "
                 "FILE --nodes IP,IP,IP.",
             )
-        with closing(self.ports.talos.open(name)) as node:
+        return self.ports.talos
+
+    @contextmanager
+    def talos(self, name: str) -> Iterator[TalosAdmin]:
+        with closing(self.talos_fleet.open(name)) as node:
             yield node
 
     @contextmanager

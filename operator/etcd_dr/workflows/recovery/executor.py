@@ -46,6 +46,7 @@ from etcd_dr.workflows.recovery import (
     member_steps,
     node_steps,
     source_data,
+    talos_machines,
     talos_steps,
     volume_steps,
 )
@@ -121,6 +122,8 @@ STEP_HANDLERS = {
     "take-snapshot": StepHandler(cluster_steps.take_fresh_snapshot),
     "talos-preflight": StepHandler(talos_steps.preflight),
     "talos-copy-data": StepHandler(talos_steps.copy_data),
+    "talos-check-config": StepHandler(talos_machines.check_config),
+    "talos-apply-config": StepHandler(talos_machines.apply_config),
     "talos-wipe": StepHandler(talos_steps.wipe),
     "talos-await-ready": StepHandler(talos_steps.await_ready),
     "talos-bootstrap": StepHandler(talos_steps.bootstrap),

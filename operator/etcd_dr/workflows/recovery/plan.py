@@ -26,6 +26,7 @@ from etcd_dr.domain.members.quorum import may_be_electing
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.owners import pause_hints, resume_hints
 from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.talos_config import StoredConfig
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -72,6 +73,7 @@ from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.member_data import read_member_data
 from etcd_dr.workflows.recovery.past_recoveries import JournalSource, read_past_recoveries
+from etcd_dr.workflows.recovery.talos_machines import with_stored_configs, without_maintenance_endpoints
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 ValueT = TypeVar("ValueT")
@@ -108,6 +110,8 @@ class AssessPorts:
     server: DistributionServer | None = None
     journals: Sequence[JournalSource] = ()
     new_nodes: Collection[str] = ()
+    given_names: Mapping[str, str] = field(default_factory=dict)
+    read_talos_configs: Callable[[Catalog | None], Sequence[StoredConfig]] = lambda _: ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,6 +200,10 @@ def assess_cluster(
     if catalog.value is not None and archive is not None:
         trusted = apply_trust(catalog.value)
         catalog = replace(catalog, value=with_recorded_damage(trusted, past_recoveries, store_urls=archive.root_urls))
+    inspected_nodes = with_stored_configs(
+        [replace(node, given_name=ports.given_names.get(node.node, "")) for node in inspected_nodes],
+        partial(ports.read_talos_configs, catalog.value),
+    )
 
     known_ids = marker.value or ()
     stored = catalog.value.snapshots if catalog.value else ()
@@ -205,6 +213,7 @@ def assess_cluster(
     )
     if must_observe_again:
         observation = _observe(ports)
+    observation = without_maintenance_endpoints(observation, inspected_nodes)
 
     gathered = AssessmentInput(
         cluster=cluster,

@@ -64,6 +64,7 @@ _IRREVERSIBLE_STEP_WARNINGS = {
     ("put-companions",): "Companion files that the recovery restored remain on the nodes.",
     ("reserve-volume",): "The reattached PersistentVolumes remain reserved for their original PVCs.",
     ("bind-volume",): "Volumes whose reclaim policy was set to Retain keep that policy.",
+    ("talos-apply-config",): "New machines that received a machine configuration keep it, with the cluster's secrets.",
     ("talos-wipe",): "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
     (
         "talos-bootstrap",

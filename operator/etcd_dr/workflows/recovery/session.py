@@ -378,6 +378,8 @@ class RecoverySession:
 
     def _node_addresses(self) -> dict[str, str]:
         section = self.target.control_plane
+        if section is None and self.target.talos is not None:
+            return {node: node for node in (address.removesuffix(":50000") for address in self.target.talos.nodes)}
         nodes = section.nodes if section is not None else self.target.new_nodes
         return {node.name: node.address or node.name for node in nodes}
 

@@ -15,7 +15,7 @@ import hashlib
 import re
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cached_property, partial
@@ -41,7 +41,9 @@ from etcd_dr.domain.nodes.talos import (
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.new_cluster import compute_member_id
 from etcd_dr.domain.recovery.talos import (
+    CLUSTER_TOKEN,
     IN_CONTAINER,
     REPLACE_CONTAINER,
     SAVE_AND_REPLACE_CONTAINERS,
@@ -55,6 +57,7 @@ from etcd_dr.errors import (
     NodeFault,
     RecoveryError,
     StreamBroken,
+    TlsRefused,
     VerificationFailed,
 )
 from etcd_dr.hints import ShellCommand, hint
@@ -100,10 +103,15 @@ class ReadOnlyTalosNode:
         return f"talos {self.name}"
 
     def inspect(self, *, deadline: float) -> NodeReport:
-        with closing(self.fleet.open(self.name)) as node:
-            return NodeReport.from_talos(
-                read_talos_report(node, name=self.name, deadline=min(deadline / 3, self.call_deadline))
-            )
+        call_deadline = min(deadline / 3, self.call_deadline)
+        try:
+            with closing(self.fleet.open(self.name)) as node:
+                return NodeReport.from_talos(read_talos_report(node, name=self.name, deadline=call_deadline))
+        except TlsRefused:
+            # In maintenance mode, the certificate is self-signed. A node of another cluster rejects this request too.
+            with suppress(EtcdError), closing(self.fleet.open_maintenance(self.name)) as api:
+                return NodeReport.from_maintenance(self.name, api.inspect(deadline=call_deadline))
+            raise
 
 
 class ReadOnlyTalosControlPlane:
@@ -582,6 +590,9 @@ def _verify_member(step: steps.TalosBootstrap, execution: RecoveryExecution) -> 
     expected = (
         {member.id for member in execution.plan.expected.members} if execution.plan.expected is not None else set()
     )
+    if peer_urls := (execution.facts_of("talos-apply-config", node=step.node) or {}).get("peer_urls"):
+        # The plan had to guess which of its addresses a new machine would advertise.
+        expected = {format_etcd_id(compute_member_id(str(peer_urls).split(), CLUSTER_TOKEN))}
     if expected and member_id not in expected:
         raise VerificationFailed(
             f"the node is running member {member_id}, but the plan expects {', '.join(sorted(expected))}",

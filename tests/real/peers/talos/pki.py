@@ -65,6 +65,10 @@ class Authority:
         is_ed25519 = organization == "talos"
         return cls(organization, is_ed25519=is_ed25519, valid_from=start, valid_until=start + timedelta(days=3650))
 
+    @property
+    def talos_key_pem(self) -> bytes:
+        return CertificateAndKey(self.certificate, _key_pem(self._key)).talos_key_pem
+
     def issue(
         self,
         common_name: str,

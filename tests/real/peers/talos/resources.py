@@ -44,8 +44,12 @@ def _resources(machine: Machine, call: Call, namespace: str, kind: str) -> dict[
     if kind == _CONFIGS and ADMIN not in call.roles:
         raise CallError(Status.PERMISSION_DENIED, NOT_AUTHORIZED)
     type_namespace, specs = _TYPES[kind]
+    return encode(namespace, kind, specs(machine) if namespace == type_namespace else {})
+
+
+def encode(namespace: str, kind: str, specs: Specs) -> dict[str, state_pb2.Resource]:
     resources = {}
-    for name, spec in specs(machine).items() if namespace == type_namespace else ():
+    for name, spec in specs.items():
         text = yaml.safe_dump(spec, sort_keys=False).removesuffix("...\n")
         binary = BytesValue(value=spec.encode()).SerializeToString() if kind == _CONFIGS else b""
         metadata = state_pb2.Metadata(namespace=namespace, type=kind, id=name, version="1", phase="running")

@@ -14,7 +14,7 @@ import functools
 import ssl
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import Any
+from typing import Any, Protocol
 
 from google.protobuf import message_factory
 from google.protobuf.descriptor import MethodDescriptor
@@ -26,7 +26,6 @@ from grpclib.server import Server, Stream
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2, state_pb2, time_pb2
 from fakes.loopback import server_tls
-from real.peers.talos.api import MachineApi
 from real.peers.talos.calls import Call, CallError
 from real.peers.talos.node import API_PORT
 
@@ -38,19 +37,32 @@ _SERVICES = (
 )
 
 
+class Api(Protocol):
+    """The handlers behind a listener."""
+
+    def route(self, call: Call) -> Api: ...
+
+    async def unary(self, call: Call, request: Any) -> Any: ...
+
+    def stream(self, call: Call, request: Any) -> AsyncGenerator[Any, None]: ...
+
+
 class ApiServer:
     """The listener at a node's address. `drop` aborts all connections, as a reboot does."""
 
-    def __init__(self, api: MachineApi, *, files: TlsFiles) -> None:
+    def __init__(
+        self, api: Api, address: str, *, files: TlsFiles, verify_mode: ssl.VerifyMode = ssl.CERT_REQUIRED
+    ) -> None:
         self._api = api
-        self._context = server_tls(files, "h2", verify_mode=ssl.CERT_REQUIRED)
+        self._address = address
+        self._context = server_tls(files, "h2", verify_mode=verify_mode)
         self._context.sslobject_class = _AlertingTls
         self._server: _DroppingServer | None = None
 
     async def open(self) -> None:
         """Start listening. Raises OSError if the address is in use."""
         self._server = _DroppingServer([_Methods(self._api)])
-        await self._server.start(self._api.machine.address, API_PORT, ssl=self._context)
+        await self._server.start(self._address, API_PORT, ssl=self._context)
 
     async def drop(self) -> None:
         """Stop listening and abort all connections. Does nothing if the server is closed."""
@@ -110,7 +122,7 @@ def _is_closed(protocol: H2Protocol) -> bool:
 class _Methods:
     """The grpclib handler mapping for all services."""
 
-    def __init__(self, api: MachineApi) -> None:
+    def __init__(self, api: Api) -> None:
         self._api = api
 
     def __mapping__(self) -> dict[str, Handler]:

@@ -54,6 +54,11 @@ class TalosRelease:
         return self >= TalosRelease(1, 13, 0)
 
     @property
+    def reports_version_in_maintenance(self) -> bool:
+        """Since 1.13, apid serves maintenance mode with the os:reader role. Before that, Version is unimplemented."""
+        return self >= TalosRelease(1, 13, 0)
+
+    @property
     def missing_calls(self) -> frozenset[str]:
         """The methods that etcd-dr uses but this release does not have."""
         if self >= TalosRelease(1, 5, 0):
@@ -81,6 +86,7 @@ class Timings:
     time_sync_wait: float = 0.2  # How long Bootstrap waits for time sync.
     sequence: float = 0.1  # The delay between accepting a reset or reboot and stopping etcd.
     reboot: float = 0.2  # From a reset to `Preparing` took 46 s in containers. With firmware, it takes minutes.
+    install: float = 0.2  # From accepting a configuration in maintenance mode to the first boot.
     pull_interval: float = 0.1  # Talos starts at 5 s and backs off.
     pull_timeout: float = 600.0
 

@@ -35,12 +35,13 @@ from real.peers.talos.etcd_service import StartMode
 from real.peers.talos.faults import Faults
 from real.peers.talos.kubernetes_api import KubernetesApi
 from real.peers.talos.machine import Machine
+from real.peers.talos.maintenance import AcceptedConfig, BlankMachine
 from real.peers.talos.node import API_PORT, CLIENT_PORT, PEER_PORT, Node
 from real.peers.talos.other_ports import API_SERVER_PORT, TRUSTD_PORT, OtherPorts
 from real.peers.talos.pki import Authority
 from real.peers.talos.roles import ADMIN
 from real.peers.talos.server import ApiServer
-from real.peers.talos.settings import TalosSettings
+from real.peers.talos.settings import MachineType, TalosSettings
 from real.peers.talos.talosconfig import admin_kubeconfig, machine_config, write_talosconfig
 
 T = TypeVar("T")
@@ -61,6 +62,8 @@ class TalosSimulator:
         self.etcd_authority = Authority.generate("etcd")
         self.kubernetes_authority = Authority.generate("kubernetes")
         self.machines: list[Machine] = []
+        self._blank_machines: list[BlankMachine] = []
+        self._spare_addresses: list[str] = []
         self._apis: dict[str, MachineApi] = {}
         self._kubernetes = KubernetesApi(lambda: [machine.node for machine in self.machines])
         self._changed = threading.Condition()
@@ -155,6 +158,28 @@ class TalosSimulator:
             await machine.boot()
 
         self.run(wipe())
+
+    def destroy(self, *machines: Machine) -> None:
+        """Power off these machines and remove them from the simulator, which frees their addresses."""
+        for machine in machines:
+            self.power_off(machine)
+            self.machines.remove(machine)
+            del self._apis[machine.address]
+
+    def add_blank_machine(self, address: str | None = None) -> BlankMachine:
+        """Boot a machine into maintenance mode, by default at a new address.
+
+        After it has been configured and installed, it appears in `machines`.
+        """
+        blank = BlankMachine(
+            address or self._spare_addresses.pop(0),
+            directory=self.directory / f"blank-{len(self._blank_machines)}",
+            settings=self.settings,
+            boot_configured=self._boot_configured,
+        )
+        self._blank_machines.append(blank)
+        self.run(blank.boot())
+        return blank
 
     def forward_to_kubernetes(self, url: str, administrator: TlsFiles) -> None:
         """Forward port 6443 of every node to a real kube-apiserver, and register all nodes there."""
@@ -265,36 +290,55 @@ class TalosSimulator:
         await asyncio.gather(*(machine.boot(mode) for machine in self.machines))
 
     async def _switch_all_off(self) -> None:
-        await asyncio.gather(*(machine.power_off() for machine in self.machines))
+        await asyncio.gather(*(machine.power_off() for machine in (*self._blank_machines, *self.machines)))
         remaining = asyncio.all_tasks() - {asyncio.current_task()}
         for task in remaining:
             task.cancel()
         await asyncio.gather(*remaining, return_exceptions=True)
 
     def _build(self) -> None:
-        addresses = _free_network(self.settings.nodes)
-        for index, address in enumerate(addresses):
-            node = self._node(index, address)
-            machine = Machine(node, kubernetes=self._kubernetes, on_change=self._notify)
-            api = MachineApi(machine, find=self._apis.get)
-            pair = self.authority.issue(
-                node.hostname,
-                organizations=("os:impersonator",),
-                addresses=(address, "127.0.0.1"),
-                names=(node.hostname, "talos", "talos.default"),
+        addresses = _free_network(2 * self.settings.nodes)
+        self._spare_addresses = addresses[self.settings.nodes :]
+        for index, address in enumerate(addresses[: self.settings.nodes]):
+            hostname = f"talos-{index + 1}"
+            machine_type = self.settings.machine_types.get(index, "controlplane")
+            config = machine_config(
+                self.authority,
+                hostname=hostname,
+                machine_type=machine_type,
+                endpoint=addresses[0],
+                etcd_version=str(self.settings.binaries.version),
             )
-            files = pair.write(node.directory / "pki", "apid", ca=self.authority.certificate)
-            machine.server = ApiServer(api, files=files)
-            machine.other_ports = OtherPorts(
-                address,
-                contexts={
-                    TRUSTD_PORT: self._server_context(self.authority, node, "trustd"),
-                    API_SERVER_PORT: self._server_context(self.kubernetes_authority, node, "kube-apiserver"),
-                },
-                serves={API_SERVER_PORT: self._kubernetes.serve},
-            )
-            self._apis[address] = api
-            self.machines.append(machine)
+            self._add_machine(self._node(address, hostname, machine_type, config, directory=self.directory / hostname))
+
+    def _add_machine(self, node: Node) -> Machine:
+        machine = Machine(node, kubernetes=self._kubernetes, on_change=self._notify)
+        api = MachineApi(machine, find=self._apis.get)
+        pair = self.authority.issue(
+            node.hostname,
+            organizations=("os:impersonator",),
+            addresses=(node.address, "127.0.0.1"),
+            names=(node.hostname, "talos", "talos.default"),
+        )
+        files = pair.write(node.directory / "pki", "apid", ca=self.authority.certificate)
+        machine.server = ApiServer(api, node.address, files=files)
+        machine.other_ports = OtherPorts(
+            node.address,
+            contexts={
+                TRUSTD_PORT: self._server_context(self.authority, node, "trustd"),
+                API_SERVER_PORT: self._server_context(self.kubernetes_authority, node, "kube-apiserver"),
+            },
+            serves={API_SERVER_PORT: self._kubernetes.serve},
+        )
+        self._apis[node.address] = api
+        self.machines.append(machine)
+        return machine
+
+    async def _boot_configured(self, blank: BlankMachine, config: AcceptedConfig) -> None:
+        if config.authority != (self.authority.certificate, self.authority.talos_key_pem):
+            raise AssertionError("the simulator cannot boot a machine with the configuration of another cluster")
+        node = self._node(blank.address, config.hostname, config.machine_type, config.text, directory=blank.directory)
+        await self._add_machine(node).boot()
 
     def _server_context(self, authority: Authority, node: Node, name: str) -> ssl.SSLContext:
         """Return a server TLS context with a certificate from `authority`. Client certificates are optional."""
@@ -302,22 +346,20 @@ class TalosSimulator:
         files = pair.write(node.directory / "pki", name, ca=authority.certificate)
         return server_tls(files, verify_mode=ssl.CERT_OPTIONAL)
 
-    def _node(self, index: int, address: str) -> Node:
-        hostname = f"talos-{index + 1}"
-        machine_type = self.settings.machine_types.get(index, "controlplane")
+    def _node(self, address: str, hostname: str, machine_type: MachineType, config: str, *, directory: Path) -> Node:
         return Node(
             settings=self.settings,
-            index=index,
+            index=len(self.machines),
             hostname=hostname,
             address=address,
             machine_type=machine_type,
-            directory=self.directory / hostname,
+            directory=directory,
             etcd_tls=self._etcd_files(hostname, addresses=(address, "127.0.0.1")),
             etcd_context=client_tls(self.etcd_tls, "h2"),
             faults=Faults(),
             cluster=lambda: [machine.node for machine in self.machines],
             kubeconfig=lambda: admin_kubeconfig(self.kubernetes_authority, endpoint=self.machines[0].address),
-            machine_config=machine_config(self.authority, hostname=hostname, machine_type=machine_type),
+            machine_config=config,
         )
 
     def _etcd_files(self, name: str, *, addresses: Sequence[str] = ()) -> TlsFiles:

@@ -14,6 +14,7 @@ from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2, state_pb2, tim
 from unit.adapters.proto_fields import field_declarations
 
 MACHINE_CALLS = [
+    "ApplyConfiguration",
     "Bootstrap",
     "Containers",
     "Copy",
@@ -51,6 +52,8 @@ PATHS = {
 FIELDS = {
     "common.Data": ["message metadata = 1", "bytes bytes = 2"],
     "common.Metadata": ["string hostname = 1", "string error = 2", "message status = 3"],
+    "machine.ApplyConfigurationRequest": ["bytes data = 1", "enum mode = 4", "bool dry_run = 5"],
+    "machine.ApplyConfiguration": ["message metadata = 1"],
     "machine.EtcdMember": [
         "uint64 id = 2",
         "string hostname = 3",

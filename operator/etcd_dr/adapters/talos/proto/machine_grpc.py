@@ -16,6 +16,10 @@ import etcd_dr.adapters.talos.proto.machine_pb2
 class MachineServiceBase(abc.ABC):
 
     @abc.abstractmethod
+    async def ApplyConfiguration(self, stream: 'grpclib.server.Stream[etcd_dr.adapters.talos.proto.machine_pb2.ApplyConfigurationRequest, etcd_dr.adapters.talos.proto.machine_pb2.ApplyConfigurationResponse]') -> None:
+        pass
+
+    @abc.abstractmethod
     async def Bootstrap(self, stream: 'grpclib.server.Stream[etcd_dr.adapters.talos.proto.machine_pb2.BootstrapRequest, etcd_dr.adapters.talos.proto.machine_pb2.BootstrapResponse]') -> None:
         pass
 
@@ -125,6 +129,12 @@ class MachineServiceBase(abc.ABC):
 
     def __mapping__(self) -> typing.Dict[str, grpclib.const.Handler]:
         return {
+            '/machine.MachineService/ApplyConfiguration': grpclib.const.Handler(
+                self.ApplyConfiguration,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                etcd_dr.adapters.talos.proto.machine_pb2.ApplyConfigurationRequest,
+                etcd_dr.adapters.talos.proto.machine_pb2.ApplyConfigurationResponse,
+            ),
             '/machine.MachineService/Bootstrap': grpclib.const.Handler(
                 self.Bootstrap,
                 grpclib.const.Cardinality.UNARY_UNARY,
@@ -293,6 +303,12 @@ class MachineServiceBase(abc.ABC):
 class MachineServiceStub:
 
     def __init__(self, channel: grpclib.client.Channel) -> None:
+        self.ApplyConfiguration = grpclib.client.UnaryUnaryMethod(
+            channel,
+            '/machine.MachineService/ApplyConfiguration',
+            etcd_dr.adapters.talos.proto.machine_pb2.ApplyConfigurationRequest,
+            etcd_dr.adapters.talos.proto.machine_pb2.ApplyConfigurationResponse,
+        )
         self.Bootstrap = grpclib.client.UnaryUnaryMethod(
             channel,
             '/machine.MachineService/Bootstrap',

@@ -7,6 +7,40 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class ApplyConfigurationRequest(_message.Message):
+    __slots__ = ("data", "mode", "dry_run")
+    class Mode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        REBOOT: _ClassVar[ApplyConfigurationRequest.Mode]
+        AUTO: _ClassVar[ApplyConfigurationRequest.Mode]
+        NO_REBOOT: _ClassVar[ApplyConfigurationRequest.Mode]
+        STAGED: _ClassVar[ApplyConfigurationRequest.Mode]
+        TRY: _ClassVar[ApplyConfigurationRequest.Mode]
+    REBOOT: ApplyConfigurationRequest.Mode
+    AUTO: ApplyConfigurationRequest.Mode
+    NO_REBOOT: ApplyConfigurationRequest.Mode
+    STAGED: ApplyConfigurationRequest.Mode
+    TRY: ApplyConfigurationRequest.Mode
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    MODE_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    data: bytes
+    mode: ApplyConfigurationRequest.Mode
+    dry_run: bool
+    def __init__(self, data: _Optional[bytes] = ..., mode: _Optional[_Union[ApplyConfigurationRequest.Mode, str]] = ..., dry_run: bool = ...) -> None: ...
+
+class ApplyConfiguration(_message.Message):
+    __slots__ = ("metadata",)
+    METADATA_FIELD_NUMBER: _ClassVar[int]
+    metadata: _common_pb2.Metadata
+    def __init__(self, metadata: _Optional[_Union[_common_pb2.Metadata, _Mapping]] = ...) -> None: ...
+
+class ApplyConfigurationResponse(_message.Message):
+    __slots__ = ("messages",)
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    messages: _containers.RepeatedCompositeFieldContainer[ApplyConfiguration]
+    def __init__(self, messages: _Optional[_Iterable[_Union[ApplyConfiguration, _Mapping]]] = ...) -> None: ...
+
 class EtcdSnapshotRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

@@ -1,0 +1,77 @@
+"""Finds the nodes and the credentials for a Talos recovery that has new machines or no talosconfig."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Screen, draw, table
+from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.config.target import Target
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.steps import TalosApplyConfig
+from etcd_dr.errors import Cancelled, UsageError
+from etcd_dr.ports.context import Context
+from etcd_dr.wiring.talos_machines import connect_for_recovery, given_names
+from etcd_dr.workflows.archive import Archive
+
+
+def find_talos_nodes(invocation: Invocation, target: Target, archive: Archive | None, context: Context) -> Target:
+    """Return the target of a Talos cluster for which neither a talosconfig nor the nodes are configured.
+
+    Both the addresses and the CA that authenticates them come from the store, so the user confirms the addresses. With
+    `--new-node`, that is unnecessary: the user already trusts the stored configuration to control the new machines.
+    """
+    connected = connect_for_recovery(target, archive, context)
+    if target.new_nodes:
+        return connected
+    hosts = [node.removesuffix(":50000") for node in connected.require_talos().nodes]
+    flag = f"--nodes {shlex.quote(','.join(hosts))}"
+    if not invocation.stdin.isatty():
+        raise UsageError(
+            "node addresses from the store must be confirmed, but standard input is not a terminal",
+            next_step=f"If these are your Talos control-plane nodes, add `{flag}` to the command.",
+        )
+    screen = Screen(invocation.stderr)
+    screen.line(
+        f"The store lists these Talos control-plane nodes: {', '.join(hosts)}. Anyone with write access to the store "
+        "can modify this list."
+    )
+    prompter = Prompter(invocation.stdin, screen, subject="", cancellation=context.cancellation, retry_command="")
+    if prompter.choose("Connect to these nodes?", ("yes", "no")) == "no":
+        raise Cancelled(
+            "the node addresses were not confirmed, so nothing was changed",
+            next_step=f"To use other addresses, edit this flag and add it to the command: `{flag}`",
+        )
+    return connected
+
+
+def _config_steps(plan: Plan) -> Sequence[TalosApplyConfig]:
+    return [step for step in plan.steps if isinstance(step, TalosApplyConfig)]
+
+
+def show_fingerprints(screen: Screen, plan: Plan) -> None:
+    """List the machines that receive a configuration. Confirming the plan's digest also confirms their fingerprints."""
+    if rows := [(step.node, step.fingerprint) for step in _config_steps(plan)]:
+        draw(
+            screen,
+            ("These machines receive the cluster's secrets, and only their certificates identify them.", "bad"),
+            table(("ADDRESS", "CERTIFICATE FINGERPRINT"), rows),
+            "Check that the addresses are yours, or compare the fingerprints with those on the machines' consoles.",
+        )
+
+
+def raise_if_unconfirmed(plan: Plan, target: Target) -> None:
+    """Raise UsageError if the plan sends a configuration to a machine that was not specified with `--new-node`.
+
+    `--yes` does not confirm such a machine, because the address of a lost node may now belong to someone else.
+    """
+    if unconfirmed := [step for step in _config_steps(plan) if step.node not in given_names(target)]:
+        machines = ", ".join(f"{step.node} (fingerprint {step.fingerprint})" for step in unconfirmed)
+        flags = " ".join(f"--new-node {shlex.quote(step.node)}" for step in unconfirmed)
+        raise UsageError(
+            f"--yes does not confirm sending the cluster's secrets to a machine in maintenance mode: {machines}",
+            subject=plan.cluster,
+            next_step=f"If these are your machines, add `{flags}` to the command.",
+        )

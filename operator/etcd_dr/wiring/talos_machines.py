@@ -1,0 +1,150 @@
+"""Builds the Talos settings of a recovery from the new machines and the stored machine configurations."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from etcd_dr.config.connections import TalosSection
+from etcd_dr.config.target import Target
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.members.urls import url_host_port
+from etcd_dr.domain.nodes.discovery import hosts_of
+from etcd_dr.domain.nodes.talos import API_PORT
+from etcd_dr.domain.nodes.talos_config import StoredConfig, read_authority
+from etcd_dr.domain.recovery.talos_machines import NO_STORED_CONFIG_HINT
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.text import join_host_port
+from etcd_dr.errors import ConfigError, NothingPossible, StoreError, UsageError
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Context
+from etcd_dr.wiring.members import talos_nodes
+from etcd_dr.wiring.toolset import make_decoder
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.recovery.talos_machines import read_stored_configs
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+
+if TYPE_CHECKING:
+    from etcd_dr.adapters.talos.talosconfig import TalosContext
+
+
+def given_names(target: Target) -> dict[str, str]:
+    """Map the node name of each new machine to the name in `--new-node`. A Talos node is named after its address."""
+    hosts = {
+        url_host_port(f"//{join_host_port(node.address or '', API_PORT)}")[0]: node.name for node in target.new_nodes
+    }
+    return {f"[{host}]" if ":" in host else host: name for host, name in hosts.items()}
+
+
+def stored_configs(target: Target, archive: Archive | None, catalog: Catalog | None) -> Sequence[StoredConfig]:
+    """Return the stored machine configurations that have the same CA as the target's credentials."""
+    if archive is None or catalog is None:
+        raise StoreError("the store is unavailable", next_step=NO_STORED_CONFIG_HINT)
+    files = read_stored_configs(
+        archive,
+        catalog,
+        cluster_id=format_etcd_id(talos_nodes(target.require_talos(), archive.context).cluster_id()),
+        decoder=lambda: make_decoder(target.encryption, tools=target.tools),
+    )
+    return [file.stored for file in files]
+
+
+def connect_for_recovery(
+    target: Target, archive: Archive | None, context: Context, *, nodes: Sequence[str] = ()
+) -> Target:
+    """Return the target with Talos credentials, and with a fixed list of nodes that includes the new machines.
+
+    If there is no talosconfig, credentials are issued from a stored machine configuration. `nodes` replaces the
+    configured nodes. A target that has a talosconfig and no new machines is returned unchanged.
+    """
+    from etcd_dr.adapters.talos.members import TalosWithCredentials
+
+    section = target.talos or TalosSection()
+    needs_credentials = target.talos is None or (archive is not None and not _has_talosconfig(section))
+    if not needs_credentials and not target.new_nodes:
+        return target
+    if section.forward and target.new_nodes:
+        raise UsageError(
+            "a machine in maintenance mode cannot be reached through another node",
+            next_step="Run the command on a machine that can reach all nodes, and remove talos.forward.",
+        )
+
+    catalog = _read_catalog(archive, is_required=needs_credentials)
+    snapshots = catalog.snapshots if catalog is not None else ()
+    topology = next((snapshot.manifest.topology for snapshot in reversed(snapshots) if snapshot.manifest.topology), ())
+    stored_hosts = [host for member in topology for host in hosts_of(member)[:1]]
+    new_hosts = list(given_names(target))
+    if needs_credentials:
+        credentials = replace(_issue_credentials(target, archive, catalog), endpoints=tuple(stored_hosts))
+        section = TalosWithCredentials(**section.model_dump(exclude_unset=True), credentials=credentials)
+
+    fleet = talos_nodes(section, context)
+    old_nodes = nodes or fleet.nodes(last_known=stored_hosts or new_hosts)
+    update: dict[str, object] = {"nodes": tuple(dict.fromkeys(map(fleet.normalize_address, (*old_nodes, *new_hosts))))}
+    is_encrypted = target.encryption.enabled and snapshots and all(s.summary.is_encrypted for s in snapshots)
+    if section.machine_configs is None and is_encrypted:
+        update["machine_configs"] = True  # The next disaster needs the configurations of the new machines.
+    return _with_etcd_endpoints(target.replace(talos=section.model_copy(update=update)), new_hosts)
+
+
+def _has_talosconfig(section: TalosSection) -> bool:
+    """Return whether a talosconfig is specified, or exists in a default location."""
+    from etcd_dr.adapters.talos.members import TalosWithCredentials
+    from etcd_dr.adapters.talos.talosconfig import find_talosconfig
+
+    if section.config_file or section.context or isinstance(section, TalosWithCredentials):
+        return True
+    try:
+        find_talosconfig(os.environ)
+    except ConfigError:
+        return False
+    return True
+
+
+def _read_catalog(archive: Archive | None, *, is_required: bool) -> Catalog | None:
+    try:
+        return read_catalog(archive) if archive is not None else None
+    except StoreError:
+        if is_required:
+            raise
+        return None  # The assessment reports the error.
+
+
+def _issue_credentials(target: Target, archive: Archive | None, catalog: Catalog | None) -> TalosContext:
+    from etcd_dr.adapters.talos.talosconfig import issue_admin_context
+
+    snapshots = [s for s in catalog.snapshots if s.summary.source_kind == "talos"] if catalog is not None else []
+    if archive is not None and catalog is not None and snapshots:
+        files = read_stored_configs(
+            archive,
+            catalog,
+            cluster_id=snapshots[-1].summary.cluster_id,
+            decoder=lambda: make_decoder(target.encryption, tools=target.tools),
+        )
+        for file in files:
+            if file.stored.settings.machine_type == "worker":  # A worker does not have the CA's key.
+                continue
+            origin = f"{file.stored.file} in snapshot {file.stored.snapshot_id}"
+            try:
+                certificate, key = read_authority(file.body)
+            except ValueError as error:
+                raise ConfigError(str(error), subject=origin, next_step="Specify --talosconfig FILE.") from None
+            return issue_admin_context(certificate, key, origin=origin, now=archive.context.clock.now())
+    raise NothingPossible(
+        "this is a Talos cluster, but no talosconfig was specified and the store has no machine configuration",
+        next_step=NO_STORED_CONFIG_HINT
+        if target.new_nodes
+        else hint(
+            "Specify a talosconfig that has the os:admin role:", ShellCommand("etcd-dr restore --talosconfig FILE")
+        ),
+    )
+
+
+def _with_etcd_endpoints(target: Target, hosts: Sequence[str]) -> Target:
+    """If direct access to etcd is configured, extend it to the new machines."""
+    if target.etcd is None:
+        return target
+    endpoints = dict.fromkeys((*target.etcd.endpoints, *(f"https://{host}:2379" for host in hosts)))
+    return target.replace(etcd=target.etcd.model_copy(update={"endpoints": tuple(endpoints)}))
