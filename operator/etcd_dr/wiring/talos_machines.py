@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from etcd_dr.config.connections import TalosSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.discovery import hosts_of
 from etcd_dr.domain.nodes.talos import API_PORT
-from etcd_dr.domain.nodes.talos_config import StoredConfig, read_authority
+from etcd_dr.domain.nodes.talos_config import StoredConfig
 from etcd_dr.domain.recovery.talos_machines import NO_STORED_CONFIG_HINT
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.text import join_host_port
@@ -23,7 +22,8 @@ from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import talos_nodes
 from etcd_dr.wiring.toolset import make_decoder
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.talos_machines import read_stored_configs
+from etcd_dr.workflows.markers import read_combined_marker
+from etcd_dr.workflows.recovery.talos_machines import ConfigFile, read_stored_configs
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 if TYPE_CHECKING:
@@ -42,13 +42,21 @@ def stored_configs(target: Target, archive: Archive | None, catalog: Catalog | N
     """Return the stored machine configurations that have the same CA as the target's credentials."""
     if archive is None or catalog is None:
         raise StoreError("the store is unavailable", next_step=NO_STORED_CONFIG_HINT)
-    files = read_stored_configs(
-        archive,
-        catalog,
-        cluster_id=format_etcd_id(talos_nodes(target.require_talos(), archive.context).cluster_id()),
-        decoder=lambda: make_decoder(target.encryption, tools=target.tools),
-    )
-    return [file.stored for file in files]
+    cluster_id = talos_nodes(target.require_talos(), archive.context).cluster_id()
+    return [file.stored for file in _read_configs(target, archive, catalog, cluster_id=cluster_id)]
+
+
+def _read_configs(
+    target: Target, archive: Archive, catalog: Catalog, *, cluster_id: int | None
+) -> Iterator[ConfigFile]:
+    """Yield the configurations with the given CA, which excludes those from before a CA rotation."""
+    from etcd_dr.adapters.talos.talosconfig import certificate_id
+
+    for file in read_stored_configs(
+        archive, catalog, decoder=lambda: make_decoder(target.encryption, tools=target.tools)
+    ):
+        if cluster_id in (None, certificate_id(file.authority_pem)):
+            yield file
 
 
 def connect_for_recovery(
@@ -74,7 +82,7 @@ def connect_for_recovery(
     catalog = _read_catalog(archive, is_required=needs_credentials)
     snapshots = catalog.snapshots if catalog is not None else ()
     topology = next((snapshot.manifest.topology for snapshot in reversed(snapshots) if snapshot.manifest.topology), ())
-    stored_hosts = [host for member in topology for host in hosts_of(member)[:1]]
+    stored_hosts = [url_host_port(url)[0] for member in topology for url in member.client_urls[:1]]
     new_hosts = list(given_names(target))
     if needs_credentials:
         credentials = replace(_issue_credentials(target, archive, catalog), endpoints=tuple(stored_hosts))
@@ -115,23 +123,14 @@ def _read_catalog(archive: Archive | None, *, is_required: bool) -> Catalog | No
 def _issue_credentials(target: Target, archive: Archive | None, catalog: Catalog | None) -> TalosContext:
     from etcd_dr.adapters.talos.talosconfig import issue_admin_context
 
-    snapshots = [s for s in catalog.snapshots if s.summary.source_kind == "talos"] if catalog is not None else []
-    if archive is not None and catalog is not None and snapshots:
-        files = read_stored_configs(
-            archive,
-            catalog,
-            cluster_id=snapshots[-1].summary.cluster_id,
-            decoder=lambda: make_decoder(target.encryption, tools=target.tools),
-        )
-        for file in files:
-            if file.stored.settings.machine_type == "worker":  # A worker does not have the CA's key.
-                continue
-            origin = f"{file.stored.file} in snapshot {file.stored.snapshot_id}"
-            try:
-                certificate, key = read_authority(file.body)
-            except ValueError as error:
-                raise ConfigError(str(error), subject=origin, next_step="Specify --talosconfig FILE.") from None
-            return issue_admin_context(certificate, key, origin=origin, now=archive.context.clock.now())
+    if archive is not None and catalog is not None:
+        marker = read_combined_marker(archive)
+        cluster_id = parse_etcd_id(marker.etcd_cluster_ids[-1]) if marker and marker.etcd_cluster_ids else None
+        for file in _read_configs(target, archive, catalog, cluster_id=cluster_id):
+            if file.authority_key_pem:
+                origin = f"{file.stored.file} in snapshot {file.stored.snapshot_id}"
+                now = archive.context.clock.now()
+                return issue_admin_context(file.authority_pem, file.authority_key_pem, origin=origin, now=now)
     raise NothingPossible(
         "this is a Talos cluster, but no talosconfig was specified and the store has no machine configuration",
         next_step=NO_STORED_CONFIG_HINT

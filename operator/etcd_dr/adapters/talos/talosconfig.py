@@ -271,10 +271,18 @@ def authority_id(context: TalosContext) -> int:
 
     The CA is part of the machine secrets, so this identifier survives a recovery, unlike etcd's cluster ID.
     """
+    identifier = certificate_id(context.ca_pem)
+    if identifier is None:
+        raise _credentials_error(context, "the ca field is not a valid certificate")
+    return identifier
+
+
+def certificate_id(authority_pem: str) -> int | None:
+    """Return the `authority_id` of a CA certificate, or None if the certificate is invalid."""
     try:
-        authority = x509.load_pem_x509_certificate(context.ca_pem.encode())
-    except ValueError as error:
-        raise _credentials_error(context, "the ca field is not a valid certificate") from error
+        authority = x509.load_pem_x509_certificate(authority_pem.encode())
+    except ValueError:
+        return None
     key = authority.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return int.from_bytes(hashlib.sha256(key).digest()[:8], "big")
 

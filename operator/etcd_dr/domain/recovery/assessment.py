@@ -188,6 +188,8 @@ class MemberAssessment:
     @property
     def is_new_machine(self) -> bool:
         """Whether the user specified the node with `--new-node`, or the node is a blank kubeadm or Talos machine."""
+        if self.talos is not None and not self.is_empty:
+            return False  # The node authenticates as part of this cluster and has data, so it is no longer new.
         is_blank = self.needs_kubeadm or self.maintenance is not None
         return is_blank or (self.inspection is not None and self.inspection.is_new)
 

@@ -14,6 +14,7 @@ from types import MappingProxyType
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, get_platform, wipe_etcd_command
+from etcd_dr.domain.recovery import talos_machines
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec
 from etcd_dr.domain.recovery.plan import API_SERVER, api_server_nodes, aside_suffix
@@ -136,6 +137,8 @@ def follow_up_tasks(
     tasks = _new_cluster_tasks(assessment, new_cluster, new_machines) if new_cluster is not None else []
     if new_machines and not is_talos:
         tasks.append(_CONFIGURED_ADDRESSES_HINT)
+    elif new_machines:
+        tasks += talos_machines.follow_up_tasks(assessment)
     if new_cluster is not None and not is_talos and not is_store_available:
         tasks.append(
             hint(
@@ -197,17 +200,17 @@ def _new_cluster_tasks(
         )
     tasks += _excluded_member_tasks(assessment, new_cluster, new_machines)
     lost = ", ".join(m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST)
-    if is_talos:
-        if lost:
-            tasks.append(
-                hint(
-                    f"If a member that was declared lost ({lost}) comes back online, it could join the new cluster "
-                    "with outdated data and cause data inconsistency.",
-                    "If the member's node belongs to another running cluster, do not wipe it. Otherwise, wipe the "
-                    "node before it can reconnect to the other nodes:",
-                    ShellCommand(wipe_etcd_command("NODE", fallback_wipe_labels(assessment))),
-                )
+    if is_talos and lost:
+        tasks.append(
+            hint(
+                f"If a member that was declared lost ({lost}) comes back online, it could join the new cluster "
+                "with outdated data and cause data inconsistency.",
+                "If the member's node belongs to another running cluster, do not wipe it. Otherwise, wipe the "
+                "node before it can reconnect to the other nodes:",
+                ShellCommand(wipe_etcd_command("NODE", fallback_wipe_labels(assessment))),
             )
+        )
+    if is_talos and any(member.has_data for member in assessment.members):
         tasks.append(
             "The etcd data was copied to this machine before the wipe. To find the copy, look for a `copies` "
             f"directory under `{assessment.cluster}/recoveries` in the etcd-dr state directory. Delete the copy when "
@@ -245,7 +248,8 @@ def _excluded_member_tasks(
         return
     membership = new_cluster.membership
     are_nodes_deleted = membership.founder is not None or bool(membership.joiners)
-    if assessment.is_talos or (api_server_nodes(assessment, membership.nodes) and not are_nodes_deleted):
+    has_talos_nodes = assessment.is_talos and bool(omitted_lost - set(new_machines.values()))
+    if has_talos_nodes or (api_server_nodes(assessment, membership.nodes) and not are_nodes_deleted):
         yield _delete_lost_nodes_task(assessment)
     # After a restore to new machines, the lost machines already have replacements.
     old_size = sum(member.id is not None for member in assessment.voters)

@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.recovery import talos
+from etcd_dr.domain.recovery import talos, talos_machines
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import (
     NO_MISSING_COMPANIONS,
@@ -67,6 +67,7 @@ from etcd_dr.domain.recovery.steps import (
     SetDataAside,
     StartEtcd,
     Step,
+    TalosPreflight,
     UpdateEndpoint,
 )
 from etcd_dr.domain.recovery.volumes import VolumeReservation, unsupported_reserve_candidate
@@ -89,6 +90,7 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
     new_cluster = build_new_cluster_candidates(situation)
     if assessment.is_talos:
         candidates = [*talos.existing_cluster_candidates(assessment, options), new_cluster.rebuild, new_cluster.restore]
+        candidates = [talos_machines.with_endpoint_warning(candidate, assessment) for candidate in candidates]
     else:
         candidates = [
             no_action_candidate(assessment),
@@ -427,7 +429,9 @@ def build_plan(
             next_step="Remove --control-plane-endpoint, or specify the blank machines with --new-node NAME=ADDRESS.",
         )
     planned_nodes = {step.node for step in steps}
-    new_machines = {node: lost for node, lost in pair_machines(assessment).items() if node in planned_nodes}
+    planned_nodes |= {node for step in steps if isinstance(step, TalosPreflight) for node in step.nodes}
+    pairs = talos_machines.pair_machines(assessment) if assessment.is_talos else pair_machines(assessment)
+    new_machines = {node: lost for node, lost in pairs.items() if node in planned_nodes}
     return Plan(
         recovery_id=origin.recovery_id,
         cluster=assessment.cluster,

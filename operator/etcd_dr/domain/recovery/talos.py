@@ -369,16 +369,16 @@ def _plan_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> No
     others = _require_configured_members(
         assessment, [m for m in assessment.voters if m.verdict.is_reachable and m not in members]
     )
-    unconfigured = [member for member in members if member.maintenance is not None]
-    new_nodes = [member.node for member in unconfigured]
-    plan.add(steps.TalosPreflight, nodes=[m.node for m in (*members, *others) if m not in unconfigured])
+    new_machines = [member for member in members if member.is_new_machine]
+    new_nodes = [member.node for member in new_machines]
+    plan.add(steps.TalosPreflight, nodes=[m.node for m in (*members, *others) if m.maintenance is None])
     talos_machines.add_steps(plan, steps.TalosCheckConfig, new_nodes)
     snapshot_before_replacement(plan, members)
     plan.add_on_nodes(steps.TalosCopyData, [member.node for member in members if member.has_data])
-    for lost_member in (*lost_voters_to_remove(assessment, members), *unconfigured):
+    for lost_member in (*lost_voters_to_remove(assessment, members), *new_machines):
         plan.remove_member(lost_member, through=others)
     for member in members:
-        if member in unconfigured:
+        if member.is_new_machine:
             continue
         plan.remove_member(member, through=others)
         if member.has_data:

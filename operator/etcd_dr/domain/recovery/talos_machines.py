@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
@@ -20,6 +21,7 @@ from etcd_dr.domain.nodes.talos_config import StoredConfig, companion_host
 from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine, find_misfits, predict_etcd_version
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, UserDeclaration
+from etcd_dr.domain.recovery.candidate import Candidate
 from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.errors import Failure, NodeFault, TlsRefused
@@ -35,11 +37,10 @@ NO_STORED_CONFIG_HINT = hint(
 
 @dataclass(frozen=True, slots=True)
 class MachineSetup:
-    """A machine in maintenance mode, the lost member that it replaces, and the configuration that it receives."""
+    """A machine in maintenance mode, and the configuration that it receives."""
 
     node: str
     machine: MaintenanceMachine
-    replaces: MemberAssessment | None
     config: StoredConfig | None
 
     @property
@@ -61,34 +62,36 @@ def skip_if_declared_lost(row: MemberAssessment, declarations: Mapping[str, User
     return replace(row, node_state=state, inspection=replace(row.inspection, node_state=state))
 
 
-def plan_setups(assessment: Assessment) -> list[MachineSetup]:
-    """Choose the lost member and the configuration for each machine in maintenance mode.
+def pair_machines(assessment: Assessment) -> dict[str, str]:
+    """Map the node of each new machine to the lost member that it replaces, or to an empty string."""
+    return {node: member.name if member else "" for node, member in _replaced_members(assessment).items()}
 
-    A machine replaces the member that the user named, or else the member that had its address. The remaining machines
-    take the remaining lost members, preferring one whose configuration fits.
+
+def plan_setups(assessment: Assessment) -> list[MachineSetup]:
+    replaced = _replaced_members(assessment)
+    setups = (_setup(new, replaced[new.node]) for new in assessment.new_machines)
+    return [setup for setup in setups if setup is not None]
+
+
+def _replaced_members(assessment: Assessment) -> dict[str, MemberAssessment | None]:
+    """Choose the lost member that each new machine replaces.
+
+    The name in `--new-node` comes first, then the address, then the host name. The remaining machines take the remaining
+    members, preferring a member whose configuration fits.
     """
     lost = [member for member in assessment.members if _is_lost(member)]
     replaced: dict[str, MemberAssessment] = {}
-    for is_same in (_is_named_after, _is_on_same_node, _has_same_hostname):
+    for is_match in (_is_named_after, _is_on_same_node, _has_same_hostname, _fits_config_of, lambda *_: True):
         for new in assessment.new_machines:
-            member = next((member for member in lost if is_same(new, member)), None)
-            if member is not None and new.node not in replaced:
+            if new.node not in replaced and (member := next((m for m in lost if is_match(new, m)), None)):
                 replaced[new.node] = member
                 lost.remove(member)
+    return {new.node: replaced.get(new.node) for new in assessment.new_machines}
 
-    setups = []
-    for new in assessment.new_machines:
-        machine = new.maintenance
-        if machine is None:
-            continue
-        members: Sequence[MemberAssessment | None] = [replaced[new.node]] if new.node in replaced else lost
-        options = [
-            MachineSetup(new.node, machine, member, _find_config(machine, member)) for member in members or [None]
-        ]
-        setup = next((option for option in options if option.config and not option.misfits), options[0])
-        lost = [member for member in lost if member is not setup.replaces]
-        setups.append(setup)
-    return setups
+
+def _setup(new: MemberAssessment, replaced: MemberAssessment | None) -> MachineSetup | None:
+    machine = new.maintenance
+    return MachineSetup(new.node, machine, _find_config(machine, replaced)) if machine is not None else None
 
 
 def _is_lost(member: MemberAssessment) -> bool:
@@ -107,6 +110,11 @@ def _is_on_same_node(new: MemberAssessment, member: MemberAssessment) -> bool:
 
 def _has_same_hostname(new: MemberAssessment, member: MemberAssessment) -> bool:
     return new.talos is not None and new.configured_name == member.name
+
+
+def _fits_config_of(new: MemberAssessment, member: MemberAssessment) -> bool:
+    setup = _setup(new, member)
+    return setup is not None and setup.config is not None and not setup.misfits
 
 
 def _hosts(member: MemberAssessment) -> set[str]:
@@ -164,7 +172,7 @@ def _setup_obstacle(assessment: Assessment, setup: MachineSetup, setups: Sequenc
         return hint(
             f"{setup.node} is not blank: /dev/{partitions[0]} may contain the etcd data of an earlier installation",
             "Talos would start etcd with that data. If you do not need the data, wipe it:",
-            ShellCommand(f"talosctl wipe disk --insecure --nodes {setup.machine.host} {' '.join(partitions)}"),
+            ShellCommand(f"talosctl wipe disk --insecure --nodes {setup.machine.host} {shlex.join(partitions)}"),
         )
     config = setup.config
     if config is None:
@@ -264,37 +272,53 @@ def add_steps(
         )
 
 
-def endpoint_warnings(assessment: Assessment) -> tuple[str, ...]:
-    """Warn if the Kubernetes endpoint is the address of a lost machine, and no new machine has that address."""
+def with_endpoint_warning(candidate: Candidate, assessment: Assessment) -> Candidate:
+    """Add a warning if the candidate sets up machines whose Kubernetes endpoint no longer leads to a node."""
+    affected = {effect.node for effect in candidate.effects}
+    is_affected = any(new.node in affected for new in assessment.new_machines)
+    if not is_affected or not (warnings := _endpoint_warnings(assessment)):
+        return candidate
+    return candidate.model_copy(
+        update={"warnings": (*warnings, *candidate.warnings), "reasons": (*warnings, *candidate.reasons)}
+    )
+
+
+def _abandoned_endpoints(assessment: Assessment) -> list[str]:
     setups = plan_setups(assessment)
     abandoned = {host for member in assessment.members if _is_lost(member) for host in _hosts(member)}
     for setup in setups:
         abandoned -= {setup.machine.host, *setup.machine.addresses}
-    endpoints = {setup.config.settings.endpoint_host for setup in setups if setup.config is not None}
-    return tuple(
-        hint(
-            f"the Kubernetes endpoint {host} is the address of a lost machine",
-            "kubectl and the workers cannot use this endpoint until the address leads to a control-plane node again. "
-            "If you change the endpoint in the machine configurations instead, existing service account tokens "
-            "become invalid.",
-        )
-        for host in sorted(endpoints & abandoned)
-    )
+    return sorted(abandoned & {setup.config.settings.endpoint_host for setup in setups if setup.config is not None})
+
+
+def _endpoint_warnings(assessment: Assessment) -> list[str]:
+    return [
+        f"the Kubernetes endpoint {host} is the address of a lost machine, so clients that use it cannot connect"
+        for host in _abandoned_endpoints(assessment)
+    ]
 
 
 def follow_up_tasks(assessment: Assessment) -> Iterator[str]:
-    setups = plan_setups(assessment)
-    hostnames = {setup.config.settings.hostname for setup in setups if setup.config is not None}
-    if old_names := [
-        setup.replaces.name for setup in setups if setup.replaces and setup.replaces.name not in hostnames
-    ]:
+    """Yield the manual tasks after a recovery that has set up the new machines."""
+    for host in _abandoned_endpoints(assessment):
+        yield (
+            f"Route the Kubernetes endpoint {host} to a control-plane node, or change the endpoint in the machine "
+            "configuration of every node. Changing it invalidates the existing service account tokens."
+        )
+    hostnames = {new.configured_name for new in assessment.new_machines}
+    hostnames |= {setup.config.settings.hostname for setup in plan_setups(assessment) if setup.config is not None}
+    if old_names := [name for name in pair_machines(assessment).values() if name and name not in hostnames]:
         yield hint(
-            "If the new machines have different host names, delete the Node objects of the lost machines:",
+            "Delete the Node objects of the lost machines, except those whose name a new machine has taken:",
             ShellCommand("kubectl get nodes -o wide"),
-            ShellCommand(f"kubectl delete node {' '.join(old_names)}"),
+            ShellCommand(f"kubectl delete node {shlex.join(old_names)}"),
         )
     if moved := [new.node for new in assessment.new_machines if new.id is None]:
         yield (
-            "Replace the addresses of the lost machines in your talosconfig, the etcd-dr configuration and any load "
-            f"balancer or DNS record for the Kubernetes API. New addresses: {', '.join(moved)}."
+            f"Add the new addresses ({', '.join(moved)}) to your talosconfig, the etcd-dr configuration, and any load "
+            "balancer or DNS record for the Kubernetes API. Remove the addresses of the lost machines."
         )
+    yield hint(
+        "If you no longer have a talosconfig, create one from a stored machine configuration:",
+        ShellCommand("etcd-dr docs renew-a-talosconfig"),
+    )

@@ -289,6 +289,9 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
         elif report is None:
             problem = failure.message if failure else "the node was not inspected"
             next_step = failure.next_step if failure else ""
+        elif report.maintenance is not None:
+            yield passed_check(f"node {name}", f"maintenance mode, fingerprint {report.maintenance.fingerprint}")
+            continue
         elif report.talos is not None:
             yield passed_check(f"node {name}", "the Talos API responds")
             continue

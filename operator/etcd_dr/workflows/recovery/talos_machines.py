@@ -17,7 +17,7 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.talos import RECOVERABLE_STATES, SETTLED_STAGES
-from etcd_dr.domain.nodes.talos_config import CONFIG_PATH, StoredConfig, parse_machine_config
+from etcd_dr.domain.nodes.talos_config import CONFIG_PATH, StoredConfig, parse_machine_config, read_authority
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import NodeInspection
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
@@ -49,20 +49,21 @@ _MAX_SNAPSHOTS = 200
 
 @dataclass(frozen=True, slots=True)
 class ConfigFile:
+    """A stored configuration and its Talos CA. The key is empty in the configuration of a worker."""
+
     stored: StoredConfig
-    body: bytes = field(repr=False)
+    authority_pem: str
+    authority_key_pem: str = field(repr=False)
 
 
-def read_stored_configs(
-    archive: Archive, catalog: Catalog, *, cluster_id: str | None, decoder: Callable[[], Decoder]
-) -> Iterator[ConfigFile]:
+def read_stored_configs(archive: Archive, catalog: Catalog, *, decoder: Callable[[], Decoder]) -> Iterator[ConfigFile]:
     """Yield the newest machine configuration of each node, newest first.
 
     The newest snapshot is not enough, because the operator omits the configurations by default, and a snapshot omits
-    those of unreachable nodes. `cluster_id` is derived from the Talos CA, so it excludes configurations from before a CA
-    rotation. An unreadable snapshot is skipped. Its error is raised only if no configuration can be read.
+    those of unreachable nodes. An unreadable snapshot is skipped. Its error is raised only if no configuration can be
+    read.
     """
-    snapshots = [s for s in catalog.snapshots if s.summary.companions_bytes and s.summary.cluster_id == cluster_id]
+    snapshots = [snapshot for snapshot in catalog.snapshots if snapshot.summary.companions_bytes]
     seen: set[str] = set()
     errors: list[EtcdDrError] = []
     for snapshot in reversed(snapshots[-_MAX_SNAPSHOTS:]):
@@ -92,10 +93,12 @@ def _config_host(file_name: str) -> str:
 def _parse(body: bytes, snapshot_id: SnapshotId, file_name: str) -> ConfigFile:
     try:
         settings = parse_machine_config(body)
+        certificate, key = read_authority(body)
     except ValueError as error:
         message = f"the machine configuration {file_name} is invalid: {error}"
         raise SnapshotDamaged(message, subject=f"snapshot {snapshot_id}") from None
-    return ConfigFile(StoredConfig(str(snapshot_id), _config_host(file_name), _digest(body), settings), body)
+    stored = StoredConfig(str(snapshot_id), _config_host(file_name), _digest(body), settings)
+    return ConfigFile(stored, certificate, key)
 
 
 def _digest(body: bytes) -> str:

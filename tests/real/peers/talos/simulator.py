@@ -27,8 +27,10 @@ from grpclib.const import Status
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.programs import log_tail
+from etcd_dr.adapters.talos.proto import machine_pb2
 from fakes.loopback import client_tls, server_tls
 from real.peers.talos.api import MachineApi
+from real.peers.talos.calls import Call
 from real.peers.talos.client import MachineClient
 from real.peers.talos.etcd_rpc import EtcdClient
 from real.peers.talos.etcd_service import StartMode
@@ -180,6 +182,14 @@ class TalosSimulator:
         self._blank_machines.append(blank)
         self.run(blank.boot())
         return blank
+
+    def apply_config(self, blank: BlankMachine, config: str) -> None:
+        """Configure a blank machine as `talosctl apply-config --insecure` does, and wait until it has booted."""
+        request = machine_pb2.ApplyConfigurationRequest(data=config.encode())
+        self.run(blank.unary(Call("ApplyConfiguration", frozenset()), request))
+        self.wait_until(
+            lambda: any(m.address == blank.address and m.etcd_history.state == "Preparing" for m in self.machines)
+        )
 
     def forward_to_kubernetes(self, url: str, administrator: TlsFiles) -> None:
         """Forward port 6443 of every node to a real kube-apiserver, and register all nodes there."""

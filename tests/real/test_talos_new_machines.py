@@ -1,0 +1,359 @@
+"""End-to-end tests of replacing lost Talos machines, against the Talos API simulator with real etcd and etcdutl.
+
+Unless a test says otherwise, the user has only the store and the key. unit/domain/nodes/test_talos_maintenance.py and
+unit/domain/recovery/test_talos_machines.py cover the individual rules.
+"""
+
+from __future__ import annotations
+
+import base64
+import shutil
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from builders.command_line import CommandLine, CommandResult
+from etcd_dr.workflows.recovery import executor
+from real.peers.talos import Machine, TalosSimulator
+from real.peers.talos.maintenance import BlankMachine
+from real.talos_harness import SAVED_VALUE, StartSimulator, step_kinds
+
+
+@dataclass
+class Site:
+    """A Talos cluster and its backup. Calling it runs a command with the store and the key, but no talosconfig."""
+
+    simulator: TalosSimulator
+    directory: Path
+
+    def __post_init__(self) -> None:
+        self.cli = CommandLine(self.directory)
+        self.key = self.directory / "etcd-dr.key"
+        self.store = self.directory / "store"
+        self.state = self.directory / "state"
+        assert self.cli("keygen", "--to", self.key).status == 0
+
+    def __call__(self, *arguments: object, stdin: str | None = None) -> CommandResult:
+        tools = Path(self.simulator.settings.binaries.etcdutl or "").parent
+        environment = {"ETCD_DR_TOOLS__DIRECTORIES": f'["{tools}"]', "ETCD_DR_STATE_DIR": str(self.state)}
+        return self.cli(*arguments, "--store", self.store, "--identity", self.key, stdin=stdin, environment=environment)
+
+    def back_up(self, *, role: str = "os:admin") -> None:
+        self.simulator.put(b"/kept", SAVED_VALUE)
+        recipient = self.cli("keygen", "--public-of", self.key).out.strip()
+        talosconfig = self.simulator.talosconfig(roles=(role,))
+        result = self.cli(
+            "snapshot", "save", "--talosconfig", talosconfig, "--store", self.store, "--recipient", recipient
+        )
+        assert result.status == 0, result.err
+
+    def edit_config(self, machine: Machine, edit: Callable[[dict[str, Any]], object]) -> None:
+        """Change the `machine` section of the configuration that the node reports."""
+        config = yaml.safe_load(machine.node.machine_config)
+        edit(config["machine"])
+        machine.node = replace(machine.node, machine_config=yaml.safe_dump(config))
+
+    def lose_everything(self) -> None:
+        self.simulator.destroy(*self.simulator.machines)
+
+    def restore(self, *arguments: object) -> CommandResult:
+        return self("restore", "--yes", "-o", "json", *arguments)
+
+    def save_plan(self, *arguments: object) -> dict[str, Any]:
+        result = self("recover", "plan", "-o", "json", *arguments)
+        assert result.status == 0, result.err
+        (self.directory / "plan.json").write_text(result.out)
+        return dict(result.document)
+
+    def run_plan(self) -> CommandResult:
+        return self("recover", "run", "--plan", self.directory / "plan.json", "--yes", "-o", "json")
+
+    def assert_serves(self, key: bytes, *, members: int) -> None:
+        """Assert that every machine is a voting member and has the key, and that there is no other member."""
+        listed = self.simulator.members()
+        assert {member.peerURLs[0] for member in listed} == {m.node.peer_url for m in self.simulator.machines}
+        assert [member.isLearner for member in listed] == [False] * members
+        assert all(self.simulator.get(key, machine=machine) for machine in self.simulator.machines)
+
+
+StartSite = Callable[..., Site]
+
+
+@pytest.fixture
+def start_site(talos_simulator: StartSimulator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> StartSite:
+    monkeypatch.setenv("TALOS_HOME", str(tmp_path / "no-talosconfig"))
+    monkeypatch.delenv("TALOSCONFIG", raising=False)
+    return lambda **settings: Site(talos_simulator(**settings), tmp_path)
+
+
+def new_node(blank: BlankMachine, name: str = "") -> str:
+    return f"--new-node={name}={blank.address}" if name else f"--new-node={blank.address}"
+
+
+def test_restores_all_machines_at_new_addresses(start_site: StartSite) -> None:
+    site = start_site()
+    site.back_up()
+    configs = [machine.node.machine_config.encode() for machine in site.simulator.machines]
+    site.lose_everything()
+    blanks = [site.simulator.add_blank_machine() for _ in range(3)]
+
+    result = site.restore(*(new_node(blank, f"talos-{number}") for number, blank in enumerate(blanks, start=1)))
+    print(result.err, result.out)
+
+    assert result.status == 0, result.err
+    assert result.document["way"] == "restore"
+    site.assert_serves(b"/kept", members=3)
+    assert [blank.received[-1] for blank in blanks] == configs
+    assert "Route the Kubernetes endpoint" in result.out
+    newest = site("snapshot", "show", "latest", "-o", "json")
+    assert all(f"{blank.address}/system/state/config.yaml" in newest.out for blank in blanks)
+
+    secret = base64.b64encode(site.simulator.authority.talos_key_pem)
+    files = [path for directory in (site.store, site.state) for path in directory.rglob("*") if path.is_file()]
+    assert any(path.name == "plan.json" for path in files)
+    assert not [path for path in files if secret in path.read_bytes()]
+    assert secret.decode() not in result.out + result.err
+
+
+@pytest.mark.parametrize("keeps_address", [False, True], ids=["new address", "old address"])
+def test_replaces_a_minority_without_losing_data(start_site: StartSite, keeps_address: bool) -> None:
+    """Running the command again does not touch the machine that has joined."""
+    site = start_site()
+    site.back_up()
+    site.simulator.put(b"/newer", b"than the snapshot")
+    lost = site.simulator.machines[1]
+    site.simulator.destroy(lost)
+    blank = site.simulator.add_blank_machine(lost.address if keeps_address else None)
+
+    result = site.restore(new_node(blank, "talos-2"))
+    print(result.err, result.out)
+    assert result.status == 0, result.err
+    boot_ids = [machine.boot_id for machine in site.simulator.machines]
+    repeated = site.restore(new_node(blank, "talos-2"))
+    print(repeated.err)
+
+    assert result.document["way"] == "replace"
+    assert repeated.status != 0
+    assert [machine.boot_id for machine in site.simulator.machines] == boot_ids
+    site.assert_serves(b"/newer", members=3)
+
+
+def test_rebuilds_from_the_survivor_with_a_talosconfig(start_site: StartSite) -> None:
+    """One machine has an old address, and one a new address. Before 1.13, maintenance mode reports no version."""
+    site = start_site(release="1.12.6")
+    site.back_up()
+    talosconfig = site.simulator.talosconfig()
+    site.simulator.put(b"/newer", b"than the snapshot")
+    _, second, third = site.simulator.machines
+    site.simulator.destroy(second, third)
+    blanks = [site.simulator.add_blank_machine(second.address), site.simulator.add_blank_machine()]
+
+    result = site.restore("--talosconfig", talosconfig, *map(new_node, blanks), "--lost", "talos-3")
+    print(result.err, result.out)
+
+    assert result.status == 0, result.err
+    assert result.document["way"] == "rebuild"
+    site.assert_serves(b"/newer", members=3)
+
+
+@pytest.mark.quick
+def test_machine_at_an_old_address_is_recognized_but_must_be_confirmed(start_site: StartSite) -> None:
+    site = start_site(nodes=1)
+    site.back_up()
+    [address] = site.simulator.addresses
+    site.lose_everything()
+    blank = site.simulator.add_blank_machine(address)
+
+    without_nodes = site.restore()
+    with_yes = site.restore("--nodes", address)
+    declined = site("restore", stdin="yes\nq\n")
+    print(declined.err)
+
+    assert f"--nodes {address}" in without_nodes.error["next_step"]
+    assert f"--new-node {address}" in with_yes.error["next_step"]
+    assert blank.fingerprint in declined.err
+    assert blank.received == []
+
+    plan = site.save_plan("--nodes", address)
+    result = site.run_plan()
+
+    assert {step["fingerprint"] for step in plan["steps"] if "fingerprint" in step} == {blank.fingerprint}
+    assert result.status == 0, result.err
+    site.assert_serves(b"/kept", members=1)
+
+
+def test_configuration_is_not_sent_to_a_machine_with_another_certificate(start_site: StartSite) -> None:
+    site = start_site(nodes=1)
+    site.back_up()
+    site.lose_everything()
+    blank = site.simulator.add_blank_machine()
+    site.save_plan(new_node(blank, "talos-1"))
+    site.simulator.run(blank.boot())
+
+    result = site.run_plan()
+    aborted = site("recover", "abort", "--yes")
+    print(result.err, aborted.out)
+
+    assert result.error["context"]["step"].startswith("02-talos-check-config")
+    assert blank.fingerprint in result.error["message"]
+    assert blank.received == []
+    assert aborted.status == 0, aborted.err
+    assert site.restore(new_node(blank, "talos-1")).status == 0
+
+
+def test_rejected_configuration_stops_the_recovery_before_any_change(start_site: StartSite) -> None:
+    """Talos quotes the part that it does not know, which is a secret here."""
+    site = start_site()
+    site.edit_config(site.simulator.machines[2], lambda machine: machine.update(token="abc123.secretsecret"))
+    site.back_up()
+    site.simulator.destroy(site.simulator.machines[2])
+    blank = site.simulator.add_blank_machine()
+    blank.unknown_keys.add("token")
+
+    result = site.restore(new_node(blank, "talos-3"))
+
+    assert "unknown keys" in result.error["message"]
+    assert "secretsecret" not in result.out + result.err
+    assert not [path for path in site.state.rglob("*.json*") if b"secretsecret" in path.read_bytes()]
+    assert len(site.simulator.members()) == 3
+    assert not blank.is_configured
+
+
+def test_refuses_a_machine_of_another_cluster(start_site: StartSite, talos_simulator: StartSimulator) -> None:
+    site = start_site(nodes=1)
+    site.back_up()
+    site.lose_everything()
+    [stranger] = talos_simulator(nodes=1, start="unbootstrapped").machines
+
+    result = site.restore(f"--new-node=talos-1={stranger.address}")
+    print(result.err)
+
+    assert "another cluster" in result.err
+    assert stranger.node.etcd_directory_is_empty
+    assert not list(site.store.glob("v1/*/recoveries/*"))
+
+
+def test_configuration_that_does_not_fit_can_be_applied_manually(start_site: StartSite) -> None:
+    site = start_site(nodes=1)
+    [old] = site.simulator.machines
+    portable_config = old.node.machine_config
+    interface = {"interface": "eth0", "addresses": [f"{old.address}/24"]}
+    site.edit_config(old, lambda machine: machine["network"].update(interfaces=[interface]))
+    site.back_up()
+    site.lose_everything()
+    blank = site.simulator.add_blank_machine()
+
+    refused = site.restore(new_node(blank, "talos-1"))
+    print(refused.err)
+    assert f"static address {old.address}" in refused.error["message"]
+    assert blank.received == []
+
+    site.simulator.apply_config(blank, portable_config)
+    plan = site.save_plan(new_node(blank, "talos-1"))
+    result = site.run_plan()
+
+    assert "talos-apply-config" not in step_kinds(plan)
+    assert result.status == 0, result.err
+    site.assert_serves(b"/kept", members=1)
+
+
+def test_explains_what_to_do_without_a_stored_configuration(start_site: StartSite) -> None:
+    site = start_site(nodes=1)
+    site.back_up(role="os:etcd:backup")
+    talosconfig = site.simulator.talosconfig()
+    site.lose_everything()
+    flag = new_node(site.simulator.add_blank_machine(), "talos-1")
+
+    for result in (site.restore(flag), site.restore(flag, "--talosconfig", talosconfig)):
+        print(result.err)
+        assert "no machine configuration" in result.error["message"]
+        assert "talosctl apply-config --insecure" in result.error["next_step"]
+
+
+def test_uses_the_configuration_of_an_older_snapshot(start_site: StartSite) -> None:
+    """The operator's snapshots have no configurations by default. A dry run changes nothing."""
+    site = start_site(nodes=1)
+    site.back_up()
+    site.simulator.put(b"/newer", b"than the first snapshot")
+    site.back_up(role="os:etcd:backup")
+    site.lose_everything()
+    blank = site.simulator.add_blank_machine()
+
+    dry_run = site("restore", "--dry-run", new_node(blank, "talos-1"))
+    print(dry_run.out)
+    assert dry_run.status in (0, 1), dry_run.out
+    assert blank.received == []
+    result = site.restore(new_node(blank, "talos-1"))
+
+    assert result.status == 0, result.err
+    site.assert_serves(b"/newer", members=1)
+
+
+class Killed(BaseException):
+    """Ends a command like a kill signal, without a journal entry."""
+
+
+def test_resumes_after_being_killed_in_every_step(start_site: StartSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each step takes effect, but is killed before it is recorded. The last resume happens on another machine."""
+    site = start_site(nodes=1)
+    site.back_up()
+    site.lose_everything()
+    blank = site.simulator.add_blank_machine()
+    plan = site.save_plan(new_node(blank, "talos-1"))
+    killed: list[str] = []
+
+    def kill_once_after(handler: executor.StepHandler) -> executor.StepHandler:
+        def execute(step: Any, execution: Any) -> Any:
+            facts = handler.execute(step, execution)
+            if step.id not in killed:
+                killed.append(step.id)
+                raise Killed
+            return facts
+
+        return replace(handler, execute=execute)
+
+    for kind, handler in executor.STEP_HANDLERS.items():
+        monkeypatch.setitem(executor.STEP_HANDLERS, kind, kill_once_after(handler))
+
+    with pytest.raises(Killed):
+        site.run_plan()
+    for _ in plan["steps"][1:]:
+        with pytest.raises(Killed):
+            site("recover", "resume")
+    shutil.rmtree(site.state)
+    unconfirmed = site("recover", "resume", "--take-over", "-o", "json")
+    result = site("recover", "resume", "--take-over", "--nodes", blank.address)
+
+    assert killed == [step["id"] for step in plan["steps"]]
+    assert f"--nodes {blank.address}" in unconfirmed.error["next_step"]
+    assert result.status == 0, result.err
+    assert len(blank.received) == 3  # Two dry runs, and one that applied the configuration.
+    site.assert_serves(b"/kept", members=1)
+
+
+def test_failed_installation_leaves_the_survivor_intact_and_can_be_resumed(start_site: StartSite) -> None:
+    site = start_site(nodes=2)
+    site.back_up()
+    site.simulator.put(b"/newer", b"than the snapshot")
+    survivor, lost = site.simulator.machines
+    site.simulator.destroy(lost)
+    blank = site.simulator.add_blank_machine()
+    blank.may_install = False
+    config = site.directory / "impatient.yaml"
+    talos = {"config_file": str(site.simulator.talosconfig()), "nodes": [survivor.address], "reboot_timeout": "2s"}
+    config.write_text(yaml.safe_dump({"clusters": [{"name": "default", "talos": talos}]}))
+
+    stalled = site.restore(new_node(blank, "talos-2"), "--config", config)
+    print(stalled.err)
+    assert "talos-apply-config" in stalled.error["context"]["step"]
+    assert not survivor.node.etcd_directory_is_empty
+
+    blank.may_install = True
+    result = site("recover", "resume")
+
+    assert result.status == 0, result.err
+    site.assert_serves(b"/newer", members=2)
