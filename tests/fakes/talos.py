@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from types import TracebackType
-from typing import Self, cast
+from typing import NoReturn, Self, cast
 from urllib.parse import urlsplit
 
 from etcd_dr.adapters.talos.members import TalosMember, TalosMemberProbe, TalosNodes
@@ -41,7 +41,7 @@ from etcd_dr.domain.nodes.talos import (
     is_time_synced,
     missing_role,
 )
-from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable
+from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable, TlsRefused
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import SnapshotChunk
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
@@ -323,6 +323,10 @@ class FakeFleet:
 
     def __init__(self, count: int) -> None:
         self._nodes = {f"10.0.0.{i}:50000": FakeTalosNode(f"10.0.0.{i}:50000") for i in range(1, count + 1)}
+
+    def open_maintenance(self, address: str, *, fingerprint: str | None = None) -> NoReturn:
+        """Every fake node has a configuration, so it rejects a client without a certificate."""
+        raise TlsRefused("the node rejected the client certificate", subject=address)
 
     @classmethod
     def healthy(cls, count: int) -> FakeFleet:

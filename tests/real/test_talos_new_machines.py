@@ -20,7 +20,7 @@ from builders.command_line import CommandLine, CommandResult
 from etcd_dr.workflows.recovery import executor
 from real.peers.talos import Machine, TalosSimulator
 from real.peers.talos.maintenance import BlankMachine
-from real.talos_harness import SAVED_VALUE, StartSimulator, step_kinds
+from real.talos_harness import SAVED_VALUE, StartSimulator, step_kinds, verification
 
 
 @dataclass
@@ -56,6 +56,13 @@ class Site:
         config = yaml.safe_load(machine.node.machine_config)
         edit(config["machine"])
         machine.node = replace(machine.node, machine_config=yaml.safe_dump(config))
+
+    def write_config(self, **cluster: object) -> Path:
+        path = self.directory / "site.yaml"
+        stores = [{"name": "here", "directory": {"path": str(self.store)}}]
+        clusters = [{"name": "default", "store": "here", **cluster}]
+        path.write_text(yaml.safe_dump({"clusters": clusters, "stores": stores}))
+        return path
 
     def lose_everything(self) -> None:
         self.simulator.destroy(*self.simulator.machines)
@@ -94,6 +101,15 @@ def new_node(blank: BlankMachine, name: str = "") -> str:
     return f"--new-node={name}={blank.address}" if name else f"--new-node={blank.address}"
 
 
+def stall_in_installation(site: Site, blank: BlankMachine, *, replaces: str, nodes: list[str]) -> None:
+    """Run a recovery that times out while the machine installs Talos. The installation then continues."""
+    blank.may_install = False
+    talos = {"config_file": str(site.simulator.talosconfig()), "nodes": nodes, "reboot_timeout": "2s"}
+    stalled = site.restore(new_node(blank, replaces), "--config", site.write_config(talos=talos))
+    assert "talos-apply-config" in stalled.error["context"]["step"]
+    blank.may_install = True
+
+
 def test_restores_all_machines_at_new_addresses(start_site: StartSite) -> None:
     site = start_site()
     site.back_up()
@@ -102,7 +118,6 @@ def test_restores_all_machines_at_new_addresses(start_site: StartSite) -> None:
     blanks = [site.simulator.add_blank_machine() for _ in range(3)]
 
     result = site.restore(*(new_node(blank, f"talos-{number}") for number, blank in enumerate(blanks, start=1)))
-    print(result.err, result.out)
 
     assert result.status == 0, result.err
     assert result.document["way"] == "restore"
@@ -130,11 +145,9 @@ def test_replaces_a_minority_without_losing_data(start_site: StartSite, keeps_ad
     blank = site.simulator.add_blank_machine(lost.address if keeps_address else None)
 
     result = site.restore(new_node(blank, "talos-2"))
-    print(result.err, result.out)
     assert result.status == 0, result.err
     boot_ids = [machine.boot_id for machine in site.simulator.machines]
     repeated = site.restore(new_node(blank, "talos-2"))
-    print(repeated.err)
 
     assert result.document["way"] == "replace"
     assert repeated.status != 0
@@ -153,7 +166,6 @@ def test_rebuilds_from_the_survivor_with_a_talosconfig(start_site: StartSite) ->
     blanks = [site.simulator.add_blank_machine(second.address), site.simulator.add_blank_machine()]
 
     result = site.restore("--talosconfig", talosconfig, *map(new_node, blanks), "--lost", "talos-3")
-    print(result.err, result.out)
 
     assert result.status == 0, result.err
     assert result.document["way"] == "rebuild"
@@ -171,7 +183,6 @@ def test_machine_at_an_old_address_is_recognized_but_must_be_confirmed(start_sit
     without_nodes = site.restore()
     with_yes = site.restore("--nodes", address)
     declined = site("restore", stdin="yes\nq\n")
-    print(declined.err)
 
     assert f"--nodes {address}" in without_nodes.error["next_step"]
     assert f"--new-node {address}" in with_yes.error["next_step"]
@@ -196,7 +207,6 @@ def test_configuration_is_not_sent_to_a_machine_with_another_certificate(start_s
 
     result = site.run_plan()
     aborted = site("recover", "abort", "--yes")
-    print(result.err, aborted.out)
 
     assert result.error["context"]["step"].startswith("02-talos-check-config")
     assert blank.fingerprint in result.error["message"]
@@ -230,7 +240,6 @@ def test_refuses_a_machine_of_another_cluster(start_site: StartSite, talos_simul
     [stranger] = talos_simulator(nodes=1, start="unbootstrapped").machines
 
     result = site.restore(f"--new-node=talos-1={stranger.address}")
-    print(result.err)
 
     assert "another cluster" in result.err
     assert stranger.node.etcd_directory_is_empty
@@ -248,7 +257,6 @@ def test_configuration_that_does_not_fit_can_be_applied_manually(start_site: Sta
     blank = site.simulator.add_blank_machine()
 
     refused = site.restore(new_node(blank, "talos-1"))
-    print(refused.err)
     assert f"static address {old.address}" in refused.error["message"]
     assert blank.received == []
 
@@ -269,7 +277,6 @@ def test_explains_what_to_do_without_a_stored_configuration(start_site: StartSit
     flag = new_node(site.simulator.add_blank_machine(), "talos-1")
 
     for result in (site.restore(flag), site.restore(flag, "--talosconfig", talosconfig)):
-        print(result.err)
         assert "no machine configuration" in result.error["message"]
         assert "talosctl apply-config --insecure" in result.error["next_step"]
 
@@ -284,13 +291,45 @@ def test_uses_the_configuration_of_an_older_snapshot(start_site: StartSite) -> N
     blank = site.simulator.add_blank_machine()
 
     dry_run = site("restore", "--dry-run", new_node(blank, "talos-1"))
-    print(dry_run.out)
     assert dry_run.status in (0, 1), dry_run.out
     assert blank.received == []
     result = site.restore(new_node(blank, "talos-1"))
 
     assert result.status == 0, result.err
+    assert "comes from the older snapshot" in result.err
     site.assert_serves(b"/newer", members=1)
+
+
+def test_recovery_stops_if_the_new_machine_joins_a_cluster_that_was_declared_lost(start_site: StartSite) -> None:
+    """The old node is running, but etcd-dr cannot reach its Talos API. A bootstrap would create a second cluster."""
+    site = start_site(nodes=1)
+    [old] = site.simulator.machines
+    site.edit_config(old, lambda machine: machine.pop("network"))
+    site.back_up()
+    site.simulator.run(old.server.drop())
+    blank = site.simulator.add_blank_machine()
+    stall_in_installation(site, blank, replaces="talos-1", nodes=[old.address])
+    site.simulator.wait_until(lambda: len(site.simulator.machines) == 2 and site.simulator.machines[1].is_serving)
+
+    result = site("recover", "resume", "-o", "json")
+
+    assert "talos-apply-config" in result.error["context"]["step"]
+    assert "joined a cluster that is still running" in result.error["message"]
+
+
+def test_direct_etcd_access_extends_to_the_new_machine(start_site: StartSite) -> None:
+    site = start_site(nodes=1)
+    site.back_up()
+    tls = site.simulator.etcd_tls
+    etcd = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
+    talos = {"config_file": str(site.simulator.talosconfig()), "nodes": site.simulator.addresses}
+    config = site.write_config(talos=talos, etcd={**etcd, "endpoints": site.simulator.etcd_endpoints})
+    site.lose_everything()
+
+    result = site.restore(new_node(site.simulator.add_blank_machine(), "talos-1"), "--config", config)
+
+    assert result.status == 0, result.err
+    assert verification(result)["written_at_revision"]
 
 
 class Killed(BaseException):
@@ -342,17 +381,9 @@ def test_failed_installation_leaves_the_survivor_intact_and_can_be_resumed(start
     survivor, lost = site.simulator.machines
     site.simulator.destroy(lost)
     blank = site.simulator.add_blank_machine()
-    blank.may_install = False
-    config = site.directory / "impatient.yaml"
-    talos = {"config_file": str(site.simulator.talosconfig()), "nodes": [survivor.address], "reboot_timeout": "2s"}
-    config.write_text(yaml.safe_dump({"clusters": [{"name": "default", "talos": talos}]}))
 
-    stalled = site.restore(new_node(blank, "talos-2"), "--config", config)
-    print(stalled.err)
-    assert "talos-apply-config" in stalled.error["context"]["step"]
+    stall_in_installation(site, blank, replaces="talos-2", nodes=[survivor.address])
     assert not survivor.node.etcd_directory_is_empty
-
-    blank.may_install = True
     result = site("recover", "resume")
 
     assert result.status == 0, result.err

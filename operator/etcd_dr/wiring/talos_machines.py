@@ -16,7 +16,7 @@ from etcd_dr.domain.nodes.talos_config import StoredConfig
 from etcd_dr.domain.recovery.talos_machines import NO_STORED_CONFIG_HINT
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.text import join_host_port
-from etcd_dr.errors import ConfigError, NothingPossible, StoreError, UsageError
+from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NothingPossible, StoreError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import talos_nodes
@@ -28,6 +28,10 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.talos.talosconfig import TalosContext
+
+_TALOSCONFIG_HINT = hint(
+    "Specify a talosconfig that has the os:admin role:", ShellCommand("etcd-dr restore --talosconfig FILE")
+)
 
 
 def given_names(target: Target) -> dict[str, str]:
@@ -121,24 +125,27 @@ def _read_catalog(archive: Archive | None, *, is_required: bool) -> Catalog | No
 
 
 def _issue_credentials(target: Target, archive: Archive | None, catalog: Catalog | None) -> TalosContext:
+    """Issue an os:admin certificate from the cluster's current CA, which the store records as the cluster ID."""
     from etcd_dr.adapters.talos.talosconfig import issue_admin_context
 
-    if archive is not None and catalog is not None:
-        marker = read_combined_marker(archive)
-        cluster_id = parse_etcd_id(marker.etcd_cluster_ids[-1]) if marker and marker.etcd_cluster_ids else None
-        for file in _read_configs(target, archive, catalog, cluster_id=cluster_id):
-            if file.authority_key_pem:
+    problem = "the store has no machine configuration"
+    next_step = NO_STORED_CONFIG_HINT if target.new_nodes else _TALOSCONFIG_HINT
+    try:
+        if archive is not None and catalog is not None:
+            marker = read_combined_marker(archive)
+            cluster_id = parse_etcd_id(marker.etcd_cluster_ids[-1]) if marker and marker.etcd_cluster_ids else None
+            files = _read_configs(target, archive, catalog, cluster_id=cluster_id)
+            if file := next((file for file in files if file.authority_key_pem), None):
                 origin = f"{file.stored.file} in snapshot {file.stored.snapshot_id}"
                 now = archive.context.clock.now()
                 return issue_admin_context(file.authority_pem, file.authority_key_pem, origin=origin, now=now)
-    raise NothingPossible(
-        "this is a Talos cluster, but no talosconfig was specified and the store has no machine configuration",
-        next_step=NO_STORED_CONFIG_HINT
-        if target.new_nodes
-        else hint(
-            "Specify a talosconfig that has the os:admin role:", ShellCommand("etcd-dr restore --talosconfig FILE")
-        ),
-    )
+    except Cancelled:
+        raise
+    except EtcdDrError as error:
+        problem = f"the stored machine configurations cannot be used: {error.message}"
+        next_step = hint(error.next_step, _TALOSCONFIG_HINT)
+    error_type = NothingPossible if target.talos is None else ConfigError
+    raise error_type(f"this is a Talos cluster, but no talosconfig was specified and {problem}", next_step=next_step)
 
 
 def _with_etcd_endpoints(target: Target, hosts: Sequence[str]) -> Target:

@@ -292,7 +292,7 @@ def issue_admin_context(authority_pem: str, authority_key_pem: str, *, origin: s
 
     Talos requires a client certificate whose only extended key usage is client authentication.
     """
-    next_step = "Specify a talosconfig that has the os:admin role with --talosconfig FILE."
+    next_step = "Store a snapshot with valid machine configurations."
     try:
         authority = x509.load_pem_x509_certificate(authority_pem.encode())
         authority_key = load_pem_private_key(

@@ -11,6 +11,7 @@ from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.commands import RestoreCommand
 from etcd_dr.documents.recovery import RestoreDryRunDocument, RestorePrerequisiteDocument
 from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed_check, passed_check, worst_result
+from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import PassedDryRun
@@ -91,7 +92,7 @@ def _run_checks(session: RecoverySession, choice: RecoveryChoice, overview: Reco
         )
     )
     if overview.assessment.is_talos:
-        checks.append(_check_talos_role(session))
+        checks.append(_check_talos_role(session, overview.assessment))
     snapshot = overview.restored_snapshot
     if snapshot is None:
         return checks
@@ -125,8 +126,10 @@ def _check_plan(
         yield failed_check("plan", str(error), error.next_step)
 
 
-def _check_talos_role(session: RecoverySession) -> KitCheck:
+def _check_talos_role(session: RecoverySession, assessment: Assessment) -> KitCheck:
+    # Lost machines and machines in maintenance mode cannot accept a talosconfig.
+    unconfigured = {member.node for member in assessment.members if member.talos is None and assessment.new_machines}
     for node in node_access(session.target, session.context):
-        if node.failure is not None:
+        if node.failure is not None and node.name.removesuffix(":50000") not in unconfigured:
             return failed_check("talosconfig", node.failure.message, node.failure.next_step)
     return passed_check("talosconfig", "the talosconfig has the os:admin role")

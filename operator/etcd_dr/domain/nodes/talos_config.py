@@ -76,6 +76,7 @@ class StoredConfig:
     host: str
     digest: str
     settings: MachineConfig
+    is_in_newest_snapshot: bool = True
 
     @property
     def file(self) -> str:

@@ -199,7 +199,8 @@ def _new_cluster_tasks(
             "revision numbers again.",
         )
     tasks += _excluded_member_tasks(assessment, new_cluster, new_machines)
-    lost = ", ".join(m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST)
+    unreplaced = (member for member in assessment.members if member.name not in new_machines.values())
+    lost = ", ".join(member.name for member in unreplaced if member.verdict is MemberVerdict.SAID_LOST)
     if is_talos and lost:
         tasks.append(
             hint(

@@ -90,7 +90,6 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
     new_cluster = build_new_cluster_candidates(situation)
     if assessment.is_talos:
         candidates = [*talos.existing_cluster_candidates(assessment, options), new_cluster.rebuild, new_cluster.restore]
-        candidates = [talos_machines.with_endpoint_warning(candidate, assessment) for candidate in candidates]
     else:
         candidates = [
             no_action_candidate(assessment),
@@ -117,6 +116,8 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
             recommended = reserve
     marked = [_with_recommendation(c, situation, is_recommended=c is recommended) for c in candidates]
     marked = [with_distribution_steps(candidate, assessment) for candidate in marked]
+    if assessment.is_talos:
+        marked = [talos_machines.with_warnings(candidate, assessment) for candidate in marked]
     return sort_candidates((_with_total_loss(candidate, assessment) for candidate in marked), situation)
 
 

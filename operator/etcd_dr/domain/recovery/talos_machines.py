@@ -272,11 +272,11 @@ def add_steps(
         )
 
 
-def with_endpoint_warning(candidate: Candidate, assessment: Assessment) -> Candidate:
-    """Add a warning if the candidate sets up machines whose Kubernetes endpoint no longer leads to a node."""
+def with_warnings(candidate: Candidate, assessment: Assessment) -> Candidate:
+    """Add the warnings about the stored configurations to a candidate that applies them."""
     affected = {effect.node for effect in candidate.effects}
     is_affected = any(new.node in affected for new in assessment.new_machines)
-    if not is_affected or not (warnings := _endpoint_warnings(assessment)):
+    if not is_affected or not (warnings := list(_warnings(assessment))):
         return candidate
     return candidate.model_copy(
         update={"warnings": (*warnings, *candidate.warnings), "reasons": (*warnings, *candidate.reasons)}
@@ -291,11 +291,15 @@ def _abandoned_endpoints(assessment: Assessment) -> list[str]:
     return sorted(abandoned & {setup.config.settings.endpoint_host for setup in setups if setup.config is not None})
 
 
-def _endpoint_warnings(assessment: Assessment) -> list[str]:
-    return [
-        f"the Kubernetes endpoint {host} is the address of a lost machine, so clients that use it cannot connect"
-        for host in _abandoned_endpoints(assessment)
-    ]
+def _warnings(assessment: Assessment) -> Iterator[str]:
+    for host in _abandoned_endpoints(assessment):
+        yield f"the Kubernetes endpoint {host} is the address of a lost machine, so clients that use it cannot connect"
+    configs = (setup.config for setup in plan_setups(assessment) if setup.config is not None)
+    for snapshot_id in sorted({config.snapshot_id for config in configs if not config.is_in_newest_snapshot}):
+        yield (
+            f"a machine configuration comes from the older snapshot {snapshot_id}, so it lacks any later changes, "
+            "such as a Kubernetes upgrade or a new encryption key"
+        )
 
 
 def follow_up_tasks(assessment: Assessment) -> Iterator[str]:
@@ -312,6 +316,13 @@ def follow_up_tasks(assessment: Assessment) -> Iterator[str]:
             "Delete the Node objects of the lost machines, except those whose name a new machine has taken:",
             ShellCommand("kubectl get nodes -o wide"),
             ShellCommand(f"kubectl delete node {shlex.join(old_names)}"),
+        )
+    at_old_address = {new.name for new in assessment.new_machines}
+    if gone := [name for name in pair_machines(assessment).values() if name and name not in at_old_address]:
+        yield (
+            f"If a lost machine ({', '.join(gone)}) becomes available again, erase its system disk before you connect "
+            "it to the network. It could otherwise join the cluster with outdated data, or displace the member that "
+            "has its host name."
         )
     if moved := [new.node for new in assessment.new_machines if new.id is None]:
         yield (

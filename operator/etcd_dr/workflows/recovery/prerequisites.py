@@ -14,7 +14,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed_check, passed_check, skipped_check, warning_check
 from etcd_dr.domain.readiness.ownership import MISMATCH_HINT, RunningCluster, describe_mismatch
-from etcd_dr.domain.recovery.assessment import Assessment
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster import choose_new_members
 from etcd_dr.domain.recovery.plan import Plan
@@ -283,6 +283,8 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
         name = member.node or member.name
         report = member.node_state.value
         failure = member.node_state.failure
+        if member.verdict is MemberVerdict.SAID_LOST and assessment.new_machines:
+            continue
         if not member.node:
             problem = "no node was found for this member"
             next_step = "Specify every node with --ssh-node ADDRESS."

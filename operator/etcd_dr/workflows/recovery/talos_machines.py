@@ -13,7 +13,6 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.talos import RECOVERABLE_STATES, SETTLED_STAGES
@@ -23,7 +22,10 @@ from etcd_dr.domain.recovery.assessment import NodeInspection
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import (
+    AccessDenied,
     Cancelled,
     EtcdDrError,
     EtcdError,
@@ -73,7 +75,7 @@ def read_stored_configs(archive: Archive, catalog: Catalog, *, decoder: Callable
             continue
         try:
             files = read_companions(archive, snapshot.id, facts, decoder=decoder())
-            configs = [_parse(file.body, snapshot.id, file.name) for file in files if file.name in names]
+            configs = [_parse(file, snapshot, catalog) for file in files if file.name in names]
         except Cancelled:
             raise
         except EtcdDrError as error:
@@ -90,14 +92,20 @@ def _config_host(file_name: str) -> str:
     return host if file_name == f"{host}{CONFIG_PATH}" else ""
 
 
-def _parse(body: bytes, snapshot_id: SnapshotId, file_name: str) -> ConfigFile:
+def _parse(file: CompanionFile, snapshot: Snapshot, catalog: Catalog) -> ConfigFile:
     try:
-        settings = parse_machine_config(body)
-        certificate, key = read_authority(body)
+        settings = parse_machine_config(file.body)
+        certificate, key = read_authority(file.body)
     except ValueError as error:
-        message = f"the machine configuration {file_name} is invalid: {error}"
-        raise SnapshotDamaged(message, subject=f"snapshot {snapshot_id}") from None
-    stored = StoredConfig(str(snapshot_id), _config_host(file_name), _digest(body), settings)
+        message = f"the machine configuration {file.name} is invalid: {error}"
+        raise SnapshotDamaged(message, subject=f"snapshot {snapshot.id}") from None
+    stored = StoredConfig(
+        snapshot_id=str(snapshot.id),
+        host=_config_host(file.name),
+        digest=_digest(file.body),
+        settings=settings,
+        is_in_newest_snapshot=snapshot is catalog.newest,
+    )
     return ConfigFile(stored, certificate, key)
 
 
@@ -172,6 +180,11 @@ def _send_config(step: steps.TalosConfigStep, execution: RecoveryExecution, *, d
             api.apply_config(body, dry_run=dry_run, deadline=execution.limits.change_deadline)
         except (MemberUnreachable, MemberTimeout):
             raise
+        except AccessDenied as error:
+            # Talos denies the request between accepting a configuration and replacing its certificate.
+            if dry_run:
+                raise
+            raise ConditionNotMet(f"{step.node}: the machine is leaving maintenance mode") from error
         except EtcdError as error:
             if error.context.get("reason") == "fingerprint":
                 advice = (

@@ -1,0 +1,173 @@
+"""Whether a stored Talos machine configuration fits a machine in maintenance mode."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+import yaml
+
+from etcd_dr.domain.nodes.talos import TalosVersion
+from etcd_dr.domain.nodes.talos_config import companion_host, parse_machine_config, redact_error
+from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine, find_misfits, predict_etcd_version
+
+MAC = "52:54:00:12:34:56"
+MACHINE = MaintenanceMachine(
+    host="10.1.0.1",
+    fingerprint="abc=",
+    address_specs={"eth0/10.1.0.1/24": {"address": "10.1.0.1/24", "scope": "global"}},
+    links={"eth0": {"hardwareAddr": MAC, "driver": "virtio_net", "altNames": ["enp0s3"]}},
+    disks={"sda": {"symlinks": ["/dev/disk/by-id/wwn-1"]}, "sr0": {"cdrom": True, "readonly": True}},
+    volumes={"sda": {"name": ""}, "sr0": {"name": "iso9660"}},
+)
+EXT4_PARTITION = {"sda": {"name": "gpt"}, "sda1": {"name": "extfs", "parent": "sda"}}
+
+
+def config(*documents: dict[str, Any], cluster: dict[str, Any] | None = None, **machine: Any) -> bytes:
+    machine = {"type": "controlplane", "install": {"disk": "/dev/sda"}, **machine}
+    return yaml.safe_dump_all([{"version": "v1alpha1", "machine": machine, "cluster": cluster}, *documents]).encode()
+
+
+def with_interface(**interface: Any) -> bytes:
+    return config(network={"interfaces": [interface]})
+
+
+def link_config(name: str, address: str) -> dict[str, Any]:
+    return {"kind": "LinkConfig", "name": name, "addresses": [{"address": address}]}
+
+
+def alias(mac: str) -> dict[str, Any]:
+    return {"kind": "LinkAliasConfig", "name": "net0", "selector": {"match": f'mac(link.permanent_addr) == "{mac}"'}}
+
+
+def misfits(body: bytes, machine: MaintenanceMachine = MACHINE, *, is_at_old_address: bool = False) -> list[str]:
+    return list(find_misfits(parse_machine_config(body), machine, is_at_old_address=is_at_old_address))
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        pytest.param(config({"kind": "HostnameConfig", "auto": "stable"}), id="default"),
+        pytest.param(with_interface(interface="eth0", addresses=["10.1.0.1/24"]), id="own address"),
+        pytest.param(with_interface(interface="enp0s3", dhcp=True, vip={"ip": "10.1.0.9"}), id="alternative name"),
+        pytest.param(with_interface(interface="eth7", ignore=True), id="ignored interface"),
+        pytest.param(with_interface(interface="lo", addresses=["169.254.1.1/32"]), id="shared address"),
+        pytest.param(with_interface(interface="bond0", bond={"interfaces": ["eth0"]}), id="bond"),
+        pytest.param(with_interface(deviceSelector={"driver": "virtio*", "physical": True}), id="selector"),
+        pytest.param(config(alias(MAC), link_config("net0", "10.1.0.1/24")), id="alias"),
+        pytest.param(config(install={"disk": "/dev/disk/by-id/wwn-1"}), id="disk symlink"),
+        pytest.param(config(install={"disk": "/dev/sdz", "diskSelector": {"size": ">1GB"}}), id="disk selector"),
+        pytest.param(config(cluster={"etcd": {"advertisedSubnets": ["!10.9.0.0/16"]}}), id="other subnet excluded"),
+    ],
+)
+def test_configuration_fits(body: bytes) -> None:
+    assert misfits(body) == []
+
+
+@pytest.mark.parametrize(
+    ("body", "cause"),
+    [
+        (config(type="init"), "init"),
+        (config(cluster={"etcd": {"extraArgs": {"force-new-cluster": "true"}}}), "force-new-cluster"),
+        (with_interface(interface="eth0", addresses=["10.0.0.1/24"]), "10.0.0.1"),
+        (with_interface(interface="eth0", cidr="10.0.0.1/24"), "10.0.0.1"),
+        (with_interface(interface="eth0", vlans=[{"addresses": ["10.0.0.1/24"]}]), "10.0.0.1"),
+        (config(link_config("eth0", "10.0.0.1/24")), "10.0.0.1"),
+        (with_interface(interface="eno1", dhcp=True), "eno1"),
+        (with_interface(interface="bond0", bond={"interfaces": ["eth0", "eth1"]}), "eth1"),
+        (config({"kind": "BondConfig", "name": "bond0", "links": ["eth1"]}), "eth1"),
+        (with_interface(deviceSelector={"hardwareAddr": "aa:*"}), "aa:*"),
+        (config(alias("aa:aa:aa:aa:aa:aa")), "aa:aa:aa:aa:aa:aa"),
+        (config(cluster={"etcd": {"advertisedSubnets": ["10.0.0.0/24"]}}), "advertisedSubnets"),
+        (config(kubelet={"nodeIP": {"validSubnets": ["10.0.0.0/8", "!10.1.0.1/32"]}}), "validSubnets"),
+        (config(install={"disk": "/dev/nvme0n1"}), "/dev/nvme0n1"),
+        (config(install={"disk": "/dev/sr0"}), "/dev/sr0"),
+    ],
+)
+def test_configuration_does_not_fit(body: bytes, cause: str) -> None:
+    [misfit] = misfits(body)
+
+    assert cause in misfit
+
+
+def test_second_static_address_is_accepted_at_the_old_address() -> None:
+    body = with_interface(interface="eth0", dhcp=True, vlans=[{"addresses": ["192.168.0.1/24"]}])
+
+    assert misfits(body, is_at_old_address=True) == []
+    assert misfits(body) != []
+
+
+def test_translated_address_must_be_in_the_certificate() -> None:
+    behind_nat = replace(MACHINE, host="203.0.113.1")
+
+    assert "certSANs" in misfits(config(), behind_nat)[0]
+    assert misfits(config(certSANs=["203.0.113.1"]), behind_nat) == []
+
+
+@pytest.mark.parametrize("install", [{"disk": "/dev/sda"}, {"diskSelector": {"size": ">1GB"}}])
+def test_installer_must_not_overwrite_data(install: dict[str, Any]) -> None:
+    used = replace(MACHINE, volumes=EXT4_PARTITION)
+
+    assert "contains data" in misfits(config(install=install), used)[0]
+    assert misfits(config(install=install), replace(used, is_installed=True)) == []
+
+
+def test_installer_must_not_overwrite_the_boot_medium() -> None:
+    booted_from_usb = replace(MACHINE, volumes={"sda": {"name": "iso9660"}})
+
+    assert "boot medium" in misfits(config(), booted_from_usb)[0]
+
+
+@pytest.mark.parametrize(
+    ("body", "is_installed", "minor"),
+    [
+        (config(install={"image": "factory.example:5000/installer/abc:v1.10.3"}), False, 5),
+        (config(install={"image": "installer:v1.10.3"}), True, 6),
+        (config(), False, 6),
+        (config(cluster={"etcd": {"image": "etcd:v3.7.1"}}), False, 7),
+    ],
+)
+def test_predicts_the_etcd_version(body: bytes, is_installed: bool, minor: int) -> None:
+    machine = replace(MACHINE, release=TalosVersion("v1.13.9"), is_installed=is_installed)
+
+    version = predict_etcd_version(parse_machine_config(body), machine)
+
+    assert version is not None
+    assert version.minor == minor
+
+
+def test_reads_the_host_name_and_the_endpoint_from_separate_documents() -> None:
+    settings = parse_machine_config(
+        config(
+            {"kind": "HostnameConfig", "hostname": "cp1.example.org"},
+            {"kind": "KubeClusterConfig", "endpoint": "https://10.0.0.1:6443"},
+        )
+    )
+
+    assert (settings.hostname, settings.endpoint_host) == ("cp1", "10.0.0.1")
+
+
+@pytest.mark.parametrize("body", [b"machine: {token: [secret", b"token: secret", b"- secret"])
+def test_invalid_configuration_is_not_quoted(body: bytes) -> None:
+    with pytest.raises(ValueError, match="the file") as raised:
+        parse_machine_config(body)
+
+    assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("message", "redacted"),
+    [
+        ("unknown keys found during decoding:\nmachine:\n    pin: hunter2\n", "unknown keys found during decoding:"),
+        ("cannot unmarshal !!str `abc123....` into bool", "cannot unmarshal !!str ... into bool"),
+        ('1 error occurred:\n\t* invalid token "abc123.secret"\n\n', '1 error occurred: * invalid token "..."'),
+    ],
+)
+def test_errors_from_talos_lose_the_configured_values(message: str, redacted: str) -> None:
+    assert redact_error(message, config(token="abc123.secret", pin="hunter2")) == redacted
+
+
+@pytest.mark.parametrize("address", ["[fd00::1]:50000", "[fd00::1]", "fd00::1"])
+def test_spellings_of_an_address_have_the_same_companion_name(address: str) -> None:
+    assert companion_host(address) == "fd00--1"

@@ -1,0 +1,207 @@
+"""Plans that replace lost Talos machines. The old members cp1, cp2 and cp3 had the addresses 10.0.0.1 to 10.0.0.3."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from etcd_dr.domain.members.observation import Observation, ProbeResult
+from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.nodes.talos_config import MachineConfig, StoredConfig
+from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    AssessmentInput,
+    MemberVerdict,
+    NodeInspection,
+    QuorumStatus,
+    UserDeclaration,
+)
+from etcd_dr.domain.recovery.assessor import assess
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.steps import TalosApplyConfig
+from etcd_dr.domain.snapshots.manifest import TopologyMember
+from fakes.catalog import catalog_of
+from fakes.clock import START_TIME
+from unit.domain.recovery.talos_nodes import (
+    CATALOG,
+    UNREACHABLE_NODE,
+    candidate_for,
+    failed_node,
+    node,
+    plan_for,
+    step_kinds,
+    with_member,
+)
+
+LOST = UserDeclaration.LOST
+
+
+def stored(number: int, **settings: Any) -> StoredConfig:
+    defaults = {"machine_type": "controlplane", "hostname": f"cp{number}", "install_disk": "/dev/sda"}
+    return StoredConfig("S", f"10.0.0.{number}", "sha256:0", MachineConfig(**defaults | settings))
+
+
+CONFIGS = (stored(1), stored(2), stored(3))
+
+
+def blank(
+    address: str, name: str = "", *, configs: Sequence[StoredConfig] = CONFIGS, is_new: bool = True, **facts: Any
+) -> NodeInspection:
+    machine = MaintenanceMachine(
+        host=address,
+        fingerprint=f"fingerprint of {address}",
+        address_specs={address: {"address": f"{address}/24", "scope": "global"}},
+        disks={"sda": {}},
+        stored_configs=tuple(configs),
+        **facts,
+    )
+    report = ProbeResult(NodeReport.from_maintenance(address, machine))
+    return NodeInspection(address, f"talos {address}", report, is_new=is_new, given_name=name)
+
+
+def assess_with(
+    *inspections: NodeInspection, statements: Mapping[str, UserDeclaration] | None = None, size: int = 3
+) -> Assessment:
+    topology = tuple(
+        TopologyMember(
+            id=f"a{number}",
+            name=f"cp{number}",
+            peer_urls=(f"https://10.0.0.{number}:2380",),
+            client_urls=(f"https://10.0.0.{number}:2379",),
+        )
+        for number in range(1, size + 1)
+    )
+    [snapshot] = CATALOG.snapshots
+    catalog = ProbeResult(catalog_of(snapshot.with_records(manifest=snapshot.manifest.replace(topology=topology))))
+    no_responses = Observation(START_TIME, ())
+    return assess(
+        AssessmentInput("prod", "talos", START_TIME, no_responses, inspections, catalog, declarations=statements or {})
+    )
+
+
+def with_quorum(assessment: Assessment) -> Assessment:
+    for member in assessment.members:
+        if member.has_data:
+            assessment = with_member(assessment, member.name, verdict=MemberVerdict.HEALTHY, is_live=True)
+    return replace(assessment, quorum=QuorumStatus.HELD)
+
+
+def applied_hosts(plan: Plan) -> dict[str, str]:
+    """Map each new machine to the old node whose configuration it receives."""
+    return {step.node: step.file.partition("/")[0] for step in plan.steps if isinstance(step, TalosApplyConfig)}
+
+
+def restore_obstacle(*inspections: NodeInspection, **options: Any) -> str:
+    return candidate_for(assess_with(*inspections, **options), RecoveryMethod.RESTORE).obstacle
+
+
+def test_machines_are_paired_by_name_then_by_address_then_in_order() -> None:
+    assessment = assess_with(blank("10.1.0.1"), blank("10.0.0.1"), blank("10.1.0.2", "cp2"), statements={"cp3": LOST})
+
+    plan = plan_for(assessment)
+
+    assert plan.new_machines == {"10.1.0.1": "cp3", "10.0.0.1": "cp1", "10.1.0.2": "cp2"}
+    assert applied_hosts(plan) == {"10.1.0.1": "10.0.0.3", "10.0.0.1": "10.0.0.1", "10.1.0.2": "10.0.0.2"}
+
+
+def test_unnamed_machine_takes_the_configuration_that_fits() -> None:
+    configs = (stored(1, addresses=frozenset({"10.0.0.1"})), stored(2), stored(3))
+    assessment = assess_with(node(3), blank("10.1.0.1", configs=configs), statements={"cp1": LOST, "cp2": LOST})
+
+    assert applied_hosts(plan_for(assessment)) == {"10.1.0.1": "10.0.0.2"}
+
+
+def test_unnamed_machine_does_not_declare_a_member_lost() -> None:
+    assert "--lost cp3" in restore_obstacle(node(1), node(2), blank("10.1.0.3"))
+
+
+def test_generic_configuration_of_another_node_is_used_and_the_old_node_must_be_deleted() -> None:
+    plan = plan_for(assess_with(node(1), node(2), blank("10.1.0.3", "cp3", configs=[stored(1, hostname="")])))
+
+    assert applied_hosts(plan) == {"10.1.0.3": "10.0.0.1"}
+    assert any("kubectl delete node cp3" in task for task in plan.afterwards)
+
+
+def test_node_object_is_kept_if_the_new_machine_has_its_name() -> None:
+    plan = plan_for(assess_with(node(1), node(2), blank("10.1.0.3", "cp3")))
+
+    assert not any("delete node" in task for task in plan.afterwards)
+
+
+def test_machines_are_checked_before_any_change_and_installed_before_the_survivor_is_wiped() -> None:
+    plan = plan_for(assess_with(failed_node(1), blank("10.0.0.2"), blank("10.1.0.3", "cp3")), RecoveryMethod.REBUILD)
+
+    assert list(dict.fromkeys(step_kinds(plan)))[:7] == [
+        "talos-preflight",
+        "talos-check-config",
+        "fetch-survivor",
+        "build-data",
+        "talos-copy-data",
+        "talos-apply-config",
+        "talos-wipe",
+    ]
+
+
+def test_all_lost_members_are_removed_before_a_machine_is_configured() -> None:
+    """etcd rejects a new member while a voter is disconnected."""
+    configs = [stored(4), stored(5)]
+    machines = (blank("10.0.0.4", configs=configs), blank("10.1.0.5", "cp5", configs=configs))
+
+    plan = plan_for(with_quorum(assess_with(*map(failed_node, (1, 2, 3)), *machines, size=5)))
+
+    changes = [kind for kind in step_kinds(plan) if kind in ("talos-remove-member", "talos-apply-config", "talos-wipe")]
+    assert changes == ["talos-remove-member"] * 2 + ["talos-apply-config"] * 2
+
+
+@pytest.mark.parametrize(
+    ("machine", "cause"),
+    [
+        (blank("10.1.0.3", "cp3", configs=[]), "no machine configuration of this cluster"),
+        (blank("10.1.0.3", "cp3", configs=[stored(1)]), "static host name or address of another node"),
+        (blank("10.1.0.3", "cp3", configs=[stored(3, hostname="cp1")]), "host name cp1 also belongs to 10.0.0.1"),
+        (blank("10.1.0.3", "cp1"), "the node of cp1 still responds"),
+        (
+            blank("10.0.0.3", configs=[stored(3, addresses=frozenset({"10.0.0.3", "10.0.0.2"}))]),
+            "address 10.0.0.2 also belongs to 10.0.0.2",
+        ),
+        (blank("10.1.0.3", "cp3", configs=[stored(3, etcd_image="etcd:v3.4.0")]), "would run etcd 3.4"),
+        (blank("10.0.0.3", volumes={"sda6": {"partition_label": "EPHEMERAL", "name": "xfs"}}), "is not blank"),
+        (replace(UNREACHABLE_NODE, is_new=True), "cannot inspect the new machine"),
+    ],
+)
+def test_unusable_machine_blocks_both_a_restore_and_a_replacement(machine: NodeInspection, cause: str) -> None:
+    serving = with_quorum(assess_with(failed_node(1), failed_node(2), machine, statements={"cp3": LOST}))
+
+    assert cause in restore_obstacle(node(1), node(2), machine, statements={"cp3": LOST})
+    assert cause in candidate_for(serving, RecoveryMethod.REPLACE).obstacle
+
+
+def test_two_machines_never_get_the_same_host_name() -> None:
+    configs = [stored(2, hostname="cp"), stored(3, hostname="cp")]
+
+    obstacle = restore_obstacle(node(1), blank("10.0.0.2", configs=configs), blank("10.0.0.3", configs=configs))
+
+    assert "host name cp also belongs to" in obstacle
+
+
+def test_machine_at_an_old_address_is_left_alone_if_its_member_is_declared_lost() -> None:
+    unspecified = blank("10.0.0.3", configs=[], is_new=False)
+
+    plan = plan_for(assess_with(node(1), node(2), unspecified, statements={"cp3": LOST}))
+
+    assert plan.new_machines == {}
+    assert "10.0.0.3" not in plan.required_nodes
+
+
+@pytest.mark.parametrize(("address", "is_reported"), [("10.1.0.3", True), ("10.0.0.3", False)])
+def test_reports_an_endpoint_that_no_machine_has(address: str, is_reported: bool) -> None:
+    configs = [stored(3, endpoint_host="10.0.0.3")]
+
+    plan = plan_for(assess_with(node(1), node(2), blank(address, "cp3", configs=configs)))
+
+    assert any("Kubernetes endpoint" in warning for warning in plan.chosen.warnings) is is_reported
