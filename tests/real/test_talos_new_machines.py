@@ -126,6 +126,7 @@ def test_restores_all_machines_at_new_addresses(start_site: StartSite) -> None:
     assert "Route the Kubernetes endpoint" in result.out
     newest = site("snapshot", "show", "latest", "-o", "json")
     assert all(f"{blank.address}/system/state/config.yaml" in newest.out for blank in blanks)
+    assert newest.out.count("/system/state/config.yaml") == 3  # The lost nodes are not listed as missing.
 
     secret = base64.b64encode(site.simulator.authority.talos_key_pem)
     files = [path for directory in (site.store, site.state) for path in directory.rglob("*") if path.is_file()]

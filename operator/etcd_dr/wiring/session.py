@@ -30,7 +30,15 @@ from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import EtcdPrograms
 from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.wiring.new_members import with_new_members
-from etcd_dr.wiring.recovery import assess_ports, find_differences, journal_sources, recovery_journal, recovery_ports
+from etcd_dr.wiring.recovery import (
+    assess_ports,
+    find_differences,
+    is_driven_by_talos,
+    journal_sources,
+    recovery_journal,
+    recovery_ports,
+)
+from etcd_dr.wiring.talos_machines import without_lost_nodes
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_encoder, make_scan_request
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest, ExternalBackupDependencies
@@ -89,6 +97,8 @@ class ConfiguredSessionDependencies:
         )
 
     def with_new_members(self, session: RecoverySession, plan: Plan) -> Target:
+        if is_driven_by_talos(session.target):
+            return without_lost_nodes(session.target, plan)
         return with_new_members(session.target, plan, session.control_plane)
 
     def is_statefulset_held(self, section: PodsSection) -> bool:

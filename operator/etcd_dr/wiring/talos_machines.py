@@ -13,6 +13,7 @@ from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.talos import API_PORT
 from etcd_dr.domain.nodes.talos_config import StoredConfig
+from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.talos_machines import NO_STORED_CONFIG_HINT
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.text import join_host_port
@@ -96,9 +97,19 @@ def connect_for_recovery(
     old_nodes = nodes or fleet.nodes(last_known=stored_hosts or new_hosts)
     update: dict[str, object] = {"nodes": tuple(dict.fromkeys(map(fleet.normalize_address, (*old_nodes, *new_hosts))))}
     is_encrypted = target.encryption.enabled and snapshots and all(s.summary.is_encrypted for s in snapshots)
-    if section.machine_configs is None and is_encrypted:
+    if section.machine_configs is None and is_encrypted and not target.companions.required:
         update["machine_configs"] = True  # The next disaster needs the configurations of the new machines.
     return _with_etcd_endpoints(target.replace(talos=section.model_copy(update=update)), new_hosts)
+
+
+def without_lost_nodes(target: Target, plan: Plan) -> Target:
+    """Remove the nodes that the plan replaces, so that its snapshots do not report their configurations as missing."""
+    section = target.require_talos()
+    lost = {fact.node for fact in plan.facts.members if fact.name in plan.new_machines.values()} - set(
+        plan.new_machines
+    )
+    nodes = tuple(node for node in section.nodes if node.removesuffix(f":{API_PORT}") not in lost)
+    return target.replace(talos=section.model_copy(update={"nodes": nodes}))
 
 
 def _has_talosconfig(section: TalosSection) -> bool:
