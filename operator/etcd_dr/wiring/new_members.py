@@ -32,7 +32,15 @@ def with_new_members(target: Target, plan: Plan, control_plane: ControlPlane | N
     for node in control_plane.nodes:
         if node.name in founders:
             settings |= _deferred_tls_files(node)
-    return target.replace(etcd=target.etcd.model_copy(update=settings))
+    return _without_lost_nodes(target, plan).replace(etcd=target.etcd.model_copy(update=settings))
+
+
+def _without_lost_nodes(target: Target, plan: Plan) -> Target:
+    """Return a target whose snapshots collect no files from the lost machines."""
+    if target.control_plane is None:
+        return target
+    nodes = tuple(node for node in target.control_plane.nodes if node.name not in plan.lost_nodes)
+    return target.replace(control_plane=target.control_plane.model_copy(update={"nodes": nodes}))
 
 
 def _deferred_tls_files(node: Node) -> dict[str, DeferredFile]:

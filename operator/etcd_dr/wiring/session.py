@@ -28,7 +28,7 @@ from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import EtcdPrograms
-from etcd_dr.wiring.members import connect_etcd
+from etcd_dr.wiring.members import connect_etcd, with_kubeadm_files
 from etcd_dr.wiring.new_members import with_new_members
 from etcd_dr.wiring.recovery import (
     assess_ports,
@@ -85,7 +85,7 @@ class ConfiguredSessionDependencies:
 
     def for_execution(self, session: RecoverySession, *, trust_unsigned: Sequence[str]) -> RecoveryPorts:
         return recovery_ports(
-            session.target,
+            with_kubeadm_files(session.target),
             session.stores,
             session.cluster,
             session.context,

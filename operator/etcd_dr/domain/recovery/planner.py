@@ -431,8 +431,7 @@ def build_plan(
         )
     planned_nodes = {step.node for step in steps}
     planned_nodes |= {node for step in steps if isinstance(step, TalosPreflight) for node in step.nodes}
-    pairs = talos_machines.pair_machines(assessment) if assessment.is_talos else pair_machines(assessment)
-    new_machines = {node: lost for node, lost in pairs.items() if node in planned_nodes}
+    new_machines = {node: lost for node, lost in pair_machines(assessment).items() if node in planned_nodes}
     return Plan(
         recovery_id=origin.recovery_id,
         cluster=assessment.cluster,

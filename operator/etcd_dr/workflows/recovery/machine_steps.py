@@ -20,6 +20,7 @@ from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.kubeadm_access import (
     CONFIG_FILE,
+    KUBEADM_SECONDS,
     Files,
     call_api,
     kubeadm_node,
@@ -30,7 +31,7 @@ from etcd_dr.workflows.recovery.kubeadm_access import (
     run_kubeadm,
     shared_files,
 )
-from etcd_dr.workflows.recovery.member_steps import remove_promoted
+from etcd_dr.workflows.recovery.member_steps import await_earlier_joins, remove_promoted
 
 # The add-on phase would overwrite a customized kube-proxy or CoreDNS, and `mark_node` replaces mark-control-plane.
 _SKIPPED_INIT_PHASES = "preflight,certs,kubeconfig,etcd,mark-control-plane,addon,show-join-command"
@@ -113,6 +114,8 @@ def join_control_plane(step: steps.JoinControlPlane, execution: RecoveryExecutio
     selection, files = shared_files(read_node_files(execution, setup.first_node))
     _install_files(step.node, files, execution)
     _delete_own_node(step, execution)  # kubeadm rejects the Node that an interrupted join has registered.
+
+    await_earlier_joins(step, execution, seconds=KUBEADM_SECONDS)
 
     checked = _checked(execution)
     config = read_live_settings(execution).join_config(
