@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from etcd_dr.domain.recovery import talos_machines
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.snapshots.rebuild_files import DEFAULT_CERTIFICATES_DIRECTORY, IDENTITY_FILES
@@ -38,6 +39,8 @@ def pair_machines(assessment: Assessment) -> dict[str, str]:
 
     Machines are paired by name, then by address, and the rest in order.
     """
+    if assessment.is_talos:
+        return talos_machines.pair_machines(assessment)
     unpaired = [member.name for member in lost_members(assessment)]
     pairs = {}
     for preferred in (machine_name, lambda machine: machine.name, lambda _: next(iter(unpaired), "")):
