@@ -120,6 +120,8 @@ class PlanningHarness(FakeEnvironment):
         """The installed versions of etcdutl. If None, the planner does not check them."""
         self.pause: Pause | None = None
         self._declarations: dict[str, UserDeclaration] = {}
+        self.new_nodes: list[str] = []
+        """The nodes that are specified with `--new-node`."""
         self.set_members(*ALL_MEMBERS)
         self.register_cluster_ids(CLUSTER_ID)
 
@@ -158,6 +160,7 @@ class PlanningHarness(FakeEnvironment):
             archive=self.archive if self.has_store else None,
             pause=self.pause,
             journals=[JournalSource(self.journal)],
+            new_nodes=self.new_nodes,
         )
         return assess_cluster(
             ports,
@@ -203,6 +206,14 @@ class PlanningHarness(FakeEnvironment):
         learner = self.cluster.add_learner(name)
         self.plane.nodes = (*existing_nodes, self._create_node(name))
         return learner
+
+    def add_blank_machine(self, name: str) -> FakeNode:
+        """Add a blank kubeadm machine at a new address, and specify it with `--new-node`."""
+        node = FakeNode(name)
+        node.make_blank()
+        self.plane.nodes = (*self.plane.nodes, node)
+        self.new_nodes.append(name)
+        return node
 
     def add_unstarted_voter_without_node(self, name: str) -> str:
         """Add a voter at 10.0.0.7 and return its ID. The member list has no name for a member that never started."""

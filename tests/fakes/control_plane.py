@@ -96,6 +96,7 @@ class FakeNode:
         self.abandoned: list[FakeData] = []
         self.held_open: FakeData | None = None
         self.is_running = True
+        self.is_blank = False
         self.has_concurrent_writes = False
         """If true, the database changes during an inspection and cannot be read while etcd is running."""
         self.addresses = frozenset({"127.0.0.1"})
@@ -134,6 +135,15 @@ class FakeNode:
         self.aside.clear()
         self.is_running = False
         self.held_open = None
+
+    def make_blank(self) -> None:
+        """Simulate a new machine. `launch` stands for the settings that kubeadm would give it."""
+        self.wipe()
+        self.is_blank = True
+        self.writers = {}
+        self.api = None
+        self.etcd_version = None
+        self.stored_members = None
 
     def delete_files(self) -> None:
         """Delete the data directory while etcd keeps running with its open files."""
@@ -424,6 +434,7 @@ class FakeNode:
             log_tail=self.log_tail,
             addresses=self.addresses,
             clock=self.clock,
+            is_blank=self.is_blank,
         )
 
     def _data_state(self) -> DataState:

@@ -27,18 +27,39 @@ def check_world(world: World) -> None:
     destroyed = frozenset(name for name, machine in world.machines.items() if machine.is_destroyed)
     inaccessible = frozenset(name for name, machine in world.machines.items() if not machine.is_accessible)
     for lost in {frozenset(), destroyed, inaccessible}:
-        harness = ModelHarness(world, lost=lost)
-        result = harness.assess()
-        for options, plan in _offered_plans(result, world):
-            outcome = run(plan, world, harness.backups)
-            context = f"{plan.chosen.summary!r} with --lost {sorted(lost)} and {options}"
-            _check_one_cluster(world, outcome, lost, context)
-            _check_loss(world, outcome, plan, context)
-            _check_foreign_snapshot(world, outcome, options, context)
-            if plan.chosen.is_recommended and not options.member:
-                _check_recommendation(world, outcome, plan, context)
+        harness, result = _check_offers(world, lost)
         if lost == destroyed:
             _follow_advice(world, harness, result)
+        if lost == inaccessible and lost:
+            _, with_spares = _check_offers(world.with_spares_for(lost), lost)
+            _check_spares_are_used(world.with_spares_for(lost), with_spares)
+    if inaccessible:  # A new machine does not prove that the old machine is gone.
+        _check_offers(world.with_spares_for(inaccessible), frozenset())
+
+
+def _check_offers(world: World, lost: frozenset[str]) -> tuple[ModelHarness, PlanningResult]:
+    harness = ModelHarness(world, lost=lost)
+    result = harness.assess()
+    for options, plan in _offered_plans(result, world):
+        context = f"{plan.chosen.summary!r} with --lost {sorted(lost)}, spares {sorted(world.spares)} and {options}"
+        outcome = run(plan, world, harness.backups)
+        _check_one_cluster(world, outcome, lost, context)
+        _check_loss(world, outcome, plan, context)
+        _check_foreign_snapshot(world, outcome, options, context)
+        if plan.chosen.is_recommended and not options.member:
+            _check_recommendation(world, outcome, plan, context)
+    return harness, result
+
+
+def _check_spares_are_used(world: World, result: PlanningResult) -> None:
+    """Check that a new cluster includes every blank machine, and that one is offered if only a snapshot is left."""
+    for candidate in result.candidates:
+        if candidate.is_ready and candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE):
+            assert result.plan_for(candidate).new_machines.keys() == world.blank_machines
+    is_all_lost = all(machine.is_destroyed or machine.is_blank for machine in world.machines.values())
+    if is_all_lost and world.backups and not world.has_foreign_store:
+        assert result.recommended is not None
+        assert result.recommended.way is RecoveryMethod.RESTORE
 
 
 def _offered_plans(result: PlanningResult, world: World) -> Iterator[tuple[PlanOptions, Plan]]:

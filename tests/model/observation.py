@@ -34,6 +34,8 @@ class ModelHarness(PlanningHarness):
             self.store_member_list(name, voters=list(world.voters), learners=learners)
             self._set_disk(name, machine)
             self._set_process(name, machine)
+        for name in sorted(world.spares):
+            self.add_blank_machine(name)
         running = (name for name, machine in world.voters.items() if machine.process is Process.RUNNING)
         self.cluster.leader = next(running, None)
         self.declare_lost(*lost)
@@ -61,6 +63,8 @@ class ModelHarness(PlanningHarness):
         node = self.node(name)
         if not machine.is_accessible:
             node.drop_connection(times=1_000_000)
+        if machine.is_blank:
+            node.make_blank()
         if machine.log is None:
             node.wipe()
             return

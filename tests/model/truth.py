@@ -8,7 +8,7 @@ may have formed a quorum without that data, and acknowledged other writes at the
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from itertools import combinations
@@ -89,6 +89,8 @@ class Machine:
     is_accessible: bool = True
     is_destroyed: bool = False
     is_learner: bool = False
+    is_blank: bool = False
+    """The machine is new, so etcd cannot start on it until kubeadm has set it up."""
 
     @property
     def database(self) -> Data | None:
@@ -124,6 +126,7 @@ MEMBER_STATES = {
     "powered off": Machine(is_accessible=False),
     "destroyed": Machine(None, is_accessible=False, is_destroyed=True),
     "wiped": Machine(None),
+    "blank": Machine(None, is_blank=True),
     "damaged WAL": Machine(damage=Damage.WAL),
     "damaged database": Machine(damage=Damage.DATABASE),
     "damaged value": Machine(damage=Damage.VALUE),
@@ -160,10 +163,11 @@ def majority(count: int) -> int:
 
 @dataclass(frozen=True)
 class World:
-    """The machines of a cluster, by name, and the snapshots in its store."""
+    """The machines of a cluster, by name, and the snapshots in its store. `spares` are blank machines elsewhere."""
 
     machines: dict[str, Machine]
     backups: tuple[Backup, ...]
+    spares: frozenset[str] = frozenset()
 
     @classmethod
     def of(cls, member_states: Sequence[str], store_state: str) -> World:
@@ -172,6 +176,13 @@ class World:
 
     def with_machines(self, machines: dict[str, Machine]) -> World:
         return replace(self, machines=self.machines | machines)
+
+    def with_spares_for(self, names: Iterable[str]) -> World:
+        return replace(self, spares=frozenset(f"new-{name}" for name in names))
+
+    @property
+    def blank_machines(self) -> frozenset[str]:
+        return self.spares.union(name for name, machine in self.machines.items() if machine.is_blank)
 
     @property
     def voters(self) -> dict[str, Machine]:
