@@ -110,6 +110,10 @@ EXPECTED_OUTPUT = {
         table_row(f"snapshot and {NUMBER} changes", numbers=4),
         rf"Ratio: {NUMBER}; target {NUMBER}\. Memory target: {NUMBER} MB\.",
     ],
+    "bench_new_machines": [
+        table_row("old addresses", numbers=5),
+        table_row("new addresses", numbers=5),
+    ],
     "bench_objects": [
         table_row("-A -o json", numbers=3),
         table_row(f"etcd-dr objects list, {NUMBER} MB", numbers=4),
@@ -211,7 +215,7 @@ def required_programs(request: pytest.FixtureRequest, script: str) -> None:
     if script == "bench_objects_restore":
         request.getfixturevalue("kube_programs")
         request.getfixturevalue("stock_program")("kubectl")
-    if script in ("bench_kubeadm", "bench_pods"):
+    if script in ("bench_kubeadm", "bench_new_machines", "bench_pods"):
         request.getfixturevalue("kubeadm_assets")
 
 

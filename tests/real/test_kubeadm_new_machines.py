@@ -71,20 +71,6 @@ def run_until_killed(user: User, command: str, *, at: str = "") -> Transcript:
     return user.run_in_terminal(f"{CREDENTIALS}\nKILL_AT={at} /opt/{RELEASE.name}/bin/mortal {command} {FLAGS} || exit")
 
 
-def save_snapshot(site: ProductionSite, flags: str = "") -> User:
-    """Save a snapshot without an operator, and return a user on a workstation who has only the key."""
-    root = site.install(site.machines[0])
-    recipient = "--recipient $(etcd-dr keygen --to etcd-dr.key)"
-    root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod {recipient} {flags}")
-    return site.move_to_workstation()
-
-
-def replace_machines(site: ProductionSite, lost: list[str], new: dict[str, int]) -> str:
-    """Destroy machines, boot blank ones at the addresses with these numbers, and return the flags that name them."""
-    site.destroy(*lost)
-    return " ".join(f"--new-node {name}={site.blank_machine(name, number=n).address}" for name, n in new.items())
-
-
 def recovery_files(user: User) -> list[Path]:
     return [path for path in (user.home / ".local/state/etcd-dr").rglob("*") if path.is_file()]
 
@@ -106,7 +92,7 @@ def test_restores_three_machines_at_new_addresses(
 ) -> None:
     site = make_site(ProductionSite, 3)
     user = site.install_with_frequent_backups(stock_program("helm"))
-    replace_machines(site, ["cp1", "cp2", "cp3"], {"cp1": 7, "cp2": 8, "cp3": 9})
+    site.replace_machines(["cp1", "cp2", "cp3"], {"cp1": 7, "cp2": 8, "cp3": 9})
 
     result = user.run_in_terminal(f"{CREDENTIALS}\n{REPLACE_MACHINES}")
 
@@ -125,7 +111,7 @@ def test_restores_the_only_machine_at_its_old_address(
 ) -> None:
     site = make_site(SiteWithoutEndpoint, 1)
     user = site.install_with_frequent_backups(stock_program("helm"))
-    replace_machines(site, ["cp1"], {"cp1": 1})
+    site.replace_machines(["cp1"], {"cp1": 1})
 
     succeed(user, "restore")
 
@@ -145,7 +131,7 @@ def test_replaces_a_minority_and_then_a_majority_without_losing_data(
     ):
         site.kubectl("create", "configmap", f"before-{method}")
 
-        succeed(user, f"restore {replace_machines(site, lost, new)}")
+        succeed(user, f"restore {site.replace_machines(lost, new)}")
 
         assert last_report(user)["way"] == method
         assert site.get_json("configmap", f"before-{method}")
@@ -157,8 +143,8 @@ def test_replaces_a_minority_and_then_a_majority_without_losing_data(
 @pytest.mark.parametrize("lost", [["cp3"], ["cp2", "cp3"], ["cp1", "cp2", "cp3"]], ids=["minority", "majority", "all"])
 def test_resumes_after_being_killed_at_each_step(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(ProductionSite, 3)
-    user = save_snapshot(site)
-    flags = replace_machines(site, lost, {name: 9 if name == "cp3" else int(name[-1]) for name in lost})
+    user = site.save_snapshot()
+    flags = site.replace_machines(lost, {name: 9 if name == "cp3" else int(name[-1]) for name in lost})
 
     result = run_until_killed(user, f"restore {flags}")
     while result.status == KILLED:
@@ -173,8 +159,8 @@ def test_resumes_after_being_killed_at_each_step(make_site: Callable[..., Produc
 @pytest.mark.matrix
 def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 3)
-    user = save_snapshot(site)
-    flags = replace_machines(site, ["cp1", "cp2", "cp3"], {"cp1": 7, "cp2": 8, "cp3": 9})
+    user = site.save_snapshot()
+    flags = site.replace_machines(["cp1", "cp2", "cp3"], {"cp1": 7, "cp2": 8, "cp3": 9})
     assert run_until_killed(user, f"restore {flags}", at="kubeadm-join").status == KILLED
     for machine in site.machines:
         machine.power_off()
@@ -192,8 +178,8 @@ def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site:
 @pytest.mark.parametrize("lost", [["cp3"], ["cp2", "cp3"], ["cp1", "cp2", "cp3"]], ids=["minority", "majority", "all"])
 def test_abort_makes_the_machines_blank_again(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(ProductionSite, 3)
-    user = save_snapshot(site)
-    flags = replace_machines(site, lost, {name: 6 + int(name[-1]) for name in lost})
+    user = site.save_snapshot()
+    flags = site.replace_machines(lost, {name: 6 + int(name[-1]) for name in lost})
     assert run_until_killed(user, f"restore {flags}", at="kubeadm-join").status == KILLED
 
     succeed(user, "recover abort --yes")
@@ -206,8 +192,8 @@ def test_abort_makes_the_machines_blank_again(make_site: Callable[..., Productio
 @pytest.mark.matrix
 def test_refuses_machines_that_are_not_blank(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 1)
-    user = save_snapshot(site)
-    flags = replace_machines(site, ["cp1"], {"cp1": 7})
+    user = site.save_snapshot()
+    flags = site.replace_machines(["cp1"], {"cp1": 7})
     [machine] = site.machines
     worker = site.cluster.machines[WORKER]
 
@@ -239,8 +225,8 @@ def run_advice_on_worker(site: ProductionSite, user: User, marker: str) -> None:
 @pytest.mark.matrix
 def test_changes_an_endpoint_that_was_the_address_of_the_lost_machine(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(SiteWithoutEndpoint, 1)
-    user = save_snapshot(site)
-    flags = replace_machines(site, ["cp1"], {"cp1": 7, "cp2": 8})
+    user = site.save_snapshot()
+    flags = site.replace_machines(["cp1"], {"cp1": 7, "cp2": 8})
     assert "--control-plane-endpoint HOST" in fail(user, f"restore {flags}")
     succeed(user, "recover abort --yes")
 
@@ -261,8 +247,8 @@ class SiteWithFirstNodeAsEndpoint(ProductionSite):
 @pytest.mark.parametrize("lost", [["cp1"], ["cp1", "cp2"]], ids=["minority", "majority"])
 def test_changes_the_endpoint_on_surviving_nodes(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(SiteWithFirstNodeAsEndpoint, 3)
-    user = save_snapshot(site)
-    flags = replace_machines(site, lost, {name: 6 + int(name[-1]) for name in lost})
+    user = site.save_snapshot()
+    flags = site.replace_machines(lost, {name: 6 + int(name[-1]) for name in lost})
 
     succeed(user, f"restore {flags} --control-plane-endpoint {site.cluster.load_balancer}")
 
@@ -275,12 +261,12 @@ def test_creates_new_keys_if_the_backup_has_none(make_site: Callable[..., Produc
     site = make_site(ProductionSite, 1)
     root = site.user(site.machines[0], "root")
     (root.home / "no-files.yaml").write_text("clusters: [{name: prod, companions: {kubeadm: false}}]")
-    user = save_snapshot(site, "--config no-files.yaml")
+    user = site.save_snapshot("--config no-files.yaml")
     kept_files = {
         path: (site.machines[0].disk / path.lstrip("/")).read_bytes()
         for path in (ENCRYPTION_CONFIG, "/etc/kubernetes/audit/policy.yaml")
     }
-    flags = replace_machines(site, ["cp1"], {"cp1": 7})
+    flags = site.replace_machines(["cp1"], {"cp1": 7})
 
     output = fail(user, f"restore {flags}")
     assert "existing kubeconfigs stop working" in output.partition("To start the recovery")[0]
@@ -304,8 +290,8 @@ def test_creates_new_keys_if_the_backup_has_none(make_site: Callable[..., Produc
 @pytest.mark.matrix
 def test_runs_on_the_new_machine_without_a_terminal(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 1)
-    key = save_snapshot(site).home / "etcd-dr.key"
-    flags = replace_machines(site, ["cp1"], {"cp1": 7})
+    key = site.save_snapshot().home / "etcd-dr.key"
+    flags = site.replace_machines(["cp1"], {"cp1": 7})
     root = site.install(site.machines[0])
     root.copy_in(key)
 

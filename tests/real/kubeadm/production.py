@@ -11,6 +11,8 @@ import base64
 import json
 import secrets
 import subprocess
+import time
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -84,9 +86,12 @@ class ProductionSite(KubeadmSite):
             {} if self.endpoint is None else {"controlPlaneEndpoint": self.endpoint}
         )
         self.cluster.files = _control_plane_files()
-        self.cluster.init("cp1")
-        for number in range(2, size + 1):
-            self.cluster.join(f"cp{number}")
+        first, *others = [self.cluster.machine(f"cp{number}").name for number in range(1, size + 1)]
+        started = time.monotonic()
+        self.cluster.init(first)
+        for name in others:
+            self.cluster.join(name)
+        self.kubeadm_seconds = time.monotonic() - started
         self.cluster.join_worker(WORKER, number=_WORKER_NUMBER)
         self._create_objects()
 
@@ -131,18 +136,19 @@ class ProductionSite(KubeadmSite):
         self.wait_for_scheduled_snapshot(user)
         return user
 
-    def move_to_workstation(self) -> User:
-        """Return a user on a workstation who has only the decryption key. The user knows the host key of any machine."""
-        user = self.workstation_user()
-        self.take_key(user)
-        host_key = (self.machines[0].disk / "etc/ssh/ssh_host_ed25519_key.pub").read_text()
-        (user.home / ".ssh/known_hosts").write_text(f"10.0.0.* {host_key}")
-        return user
+    def save_snapshot(self, flags: str = "") -> User:
+        """Save a snapshot without an operator, and return a user on a workstation who has only the key."""
+        recipient = "--recipient $(etcd-dr keygen --to etcd-dr.key)"
+        root = self.install(self.machines[0])
+        root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod {recipient} {flags}")
+        return self.move_to_workstation()
 
-    def destroy(self, *names: str) -> None:
-        self.cluster.destroy(*names)
+    def replace_machines(self, lost: Sequence[str], new: Mapping[str, int]) -> str:
+        """Destroy machines, and boot blank ones at the addresses with these numbers. Return the flags that name them."""
+        self.cluster.destroy(*lost)
+        return " ".join(f"--new-node {name}={self._boot_blank(name, number).address}" for name, number in new.items())
 
-    def blank_machine(self, name: str, *, number: int) -> Machine:
+    def _boot_blank(self, name: str, number: int) -> Machine:
         """Boot a machine that has only what a registry would supply: the images."""
         machine = self.cluster.machine(name, number=number)
         self.cluster.point_api_name(machine, at=machine)

@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import shutil
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -71,6 +72,14 @@ class Site:
         user = self.user(machine, "admin")
         user.install(self._archive, {"zstd": self._zstd})
         user.allow_ssh_to(self.machines, self.network)
+        return user
+
+    def move_to_workstation(self) -> User:
+        """Return a user on a workstation who has only the decryption key. The user knows the host key of any machine."""
+        user = self.workstation_user()
+        self.take_key(user)
+        host_key = (self.machines[0].disk / "etc/ssh/ssh_host_ed25519_key.pub").read_text()
+        (user.home / ".ssh/known_hosts").write_text(f"10.0.0.* {host_key}")
         return user
 
     def node_user(self) -> User:
@@ -190,28 +199,42 @@ ETCDCTL_KEY={_PKI}/admin.key
 
 class SystemdSite(Site):
     def create(self, size: int, etcd: EtcdBinaries):
-        numbers = range(1, size + 1)
-        self.machines = [Machine(self.network, f"etcd{number}", number=number, kit=self._kit) for number in numbers]
+        self._etcd = etcd
         now = datetime.now(UTC)
-        certificates = self.network.directory / "pki"
         authority = LocalAuthority(
-            certificates, valid_from=now - timedelta(hours=1), valid_until=now + timedelta(days=365)
+            self.network.directory / "pki", valid_from=now - timedelta(hours=1), valid_until=now + timedelta(days=365)
         )
-        authority.issue("member", addresses=[machine.address for machine in self.machines])
+        authority.issue("member", addresses=[f"10.0.0.{number}" for number in range(1, 10)])
         authority.issue("admin", serves=False)
+        self.machines = []
+        for machine in self.add_machines({f"etcd{number}": number for number in range(1, size + 1)}):
+            machine.run("systemctl", "start", "--no-block", "etcd")
+        self.wait_until_it_serves()
+
+    def add_machines(self, numbers: Mapping[str, int]) -> list[Machine]:
+        """Boot machines on which etcd's unit is installed, but not started."""
+        added = [Machine(self.network, name, number=number, kit=self._kit) for name, number in numbers.items()]
+        self.machines += added
         initial_cluster = ",".join(f"{machine.name}=https://{machine.address}:2380" for machine in self.machines)
-        for machine in self.machines:
+        for machine in added:
             disk = machine.disk
-            shutil.copytree(certificates, disk / _PKI.lstrip("/"))
-            shutil.copytree(etcd.etcd.parent, disk / "opt/etcd")
+            shutil.copytree(self.network.directory / "pki", disk / _PKI.lstrip("/"))
+            shutil.copytree(self._etcd.etcd.parent, disk / "opt/etcd")
             (disk / "etc/systemd/system/etcd.service").write_text(_UNIT)
             settings = _ENVIRONMENT.format(name=machine.name, address=machine.address, initial_cluster=initial_cluster)
             (disk / "etc/etcd.env").write_text(settings)
             machine.boot()
             machine.run("systemctl", "disable", "--now", "kubelet", "containerd")
             machine.run("sh", "-c", f"useradd etcd; mkdir -m 700 /var/lib/etcd; chown -R etcd /var/lib/etcd {_PKI}")
-            machine.run("sh", "-c", "chmod -R a+rx /opt/etcd; systemctl start --no-block etcd")
-        self.wait_until_it_serves()
+            machine.run("chmod", "-R", "a+rx", "/opt/etcd")
+        return added
+
+    def destroy(self, *names: str) -> None:
+        """Power off these machines and delete their disks."""
+        for machine in [machine for machine in self.machines if machine.name in names]:
+            self.machines.remove(machine)
+            machine.power_off()
+            shutil.rmtree(machine.disk)
 
     def etcdctl(self, arguments: str, *, on=0):
         variables = "export $(grep ^ETCDCTL_ /etc/etcd.env)"

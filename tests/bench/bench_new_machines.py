@@ -1,0 +1,85 @@
+"""Measures a restore of three destroyed kubeadm machines on blank machines.
+
+The baseline is `kubeadm init` and two `kubeadm join` commands on machines that already have the images. It creates an
+empty cluster, and includes no download, verification or snapshot. All machines share this machine's CPUs. Run
+`make kubeadm` first.
+
+    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_new_machines.py [--smallest]
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from datetime import datetime
+from pathlib import Path
+
+from real.kubeadm.fixtures import kubeadm_skip_reason
+from real.kubeadm.machines import Network
+from real.kubeadm.production import ProductionSite
+from real.kubeadm.sites import CREDENTIALS, STORE_FLAG
+from real.kubeadm.store import ExternalS3Server
+from real.kubeadm.user import User
+from real.peers.local_cluster import preferred_etcd_binaries
+from tools import kubeadm
+from tools.image_archive import build_archive_from_checkout
+
+NODES = 3
+_ADDRESS_NUMBERS = {"old addresses": (1, 2, 3), "new addresses": (7, 8, 9)}
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--smallest", action="store_true", help="run with one node as a smoke test")
+    options = parser.parse_args()
+    kit = kubeadm.find(os.environ)
+    skip_reason = kubeadm_skip_reason()
+    tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
+    zstd = shutil.which("zstd", path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
+    if kit is None or skip_reason or zstd is None:
+        print(f"not measured: {skip_reason or 'zstd is not installed: run `make tools`'}")
+        return 0
+
+    etcd = preferred_etcd_binaries(os.environ)
+    programs = [path for path in (etcd.etcd, etcd.etcdctl, etcd.etcdutl) if path is not None]
+    with (
+        tempfile.TemporaryDirectory(prefix="etcd-dr-bench-", ignore_cleanup_errors=True) as directory,
+        Network(Path(directory)) as network,
+        ExternalS3Server(network.directory / "store", network) as store,
+    ):
+        release = Path(tempfile.mkdtemp(dir=directory))
+        archive = build_archive_from_checkout(release, environ=os.environ, etcd=programs)
+        site = ProductionSite(network, store, kit=kit, archive=archive, zstd=Path(zstd))
+        with site.cleanup:
+            site.create(1 if options.smallest else NODES, etcd)
+            user = site.save_snapshot()
+            print("| new machines at | kubeadm s | after the confirmation s | ratio | entire command s | ratio |")
+            print("| --- | ---: | ---: | ---: | ---: | ---: |")
+            for label, numbers in _ADDRESS_NUMBERS.items():
+                cells = (f"{s:.1f} | {s / site.kubeadm_seconds:.2f}" for s in measure_restore(site, user, numbers))
+                print(f"| {label} | {site.kubeadm_seconds:.1f} | {' | '.join(cells)} |", flush=True)
+    return 0
+
+
+def measure_restore(site: ProductionSite, user: User, numbers: Sequence[int]) -> tuple[float, float]:
+    """Replace all machines. Return the seconds from the confirmation to the end, and those of the entire command."""
+    names = [machine.name for machine in site.machines]
+    flags = site.replace_machines(names, dict(zip(names, numbers, strict=False)))
+    started = time.monotonic()
+    result = user.run_in_terminal(f"{CREDENTIALS}\netcd-dr restore {STORE_FLAG} --identity etcd-dr.key {flags}")
+    seconds = time.monotonic() - started
+    if result.status != 0:
+        raise SystemExit(result.output)
+    report = json.loads(max(user.home.glob(".local/state/etcd-dr/prod/recoveries/*/report.json")).read_text())
+    recovery = datetime.fromisoformat(report["ended_at"]) - datetime.fromisoformat(report["begun_at"])
+    return recovery.total_seconds(), seconds
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,43 @@
+"""One command replaces destroyed machines with machines on which etcd's systemd unit is installed but has no data."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+
+import pytest
+
+from real.kubeadm.sites import CREDENTIALS, STORE_FLAG, SystemdSite
+
+pytestmark = pytest.mark.timeout(1800)
+
+
+@pytest.mark.parametrize(
+    ("lost", "new", "word"),
+    [
+        pytest.param(["etcd1", "etcd2", "etcd3"], {"etcd1": 7, "etcd2": 2, "new3": 9}, "saved", id="all"),
+        pytest.param(["etcd2", "etcd3"], {"etcd2": 8, "etcd3": 9}, "last", id="majority", marks=pytest.mark.matrix),
+        pytest.param(["etcd3"], {"etcd3": 9}, "last", id="minority", marks=pytest.mark.matrix),
+        pytest.param(["etcd3"], {"etcd3": 3}, "last", id="old-address", marks=pytest.mark.matrix),
+    ],
+)
+def test_replaces_lost_machines(
+    make_site: Callable[..., SystemdSite], lost: list[str], new: dict[str, int], word: str
+) -> None:
+    site = make_site(SystemdSite, 3)
+    assert site.etcdctl("put word saved").returncode == 0
+    site.install_and_save_snapshot()
+    user = site.move_to_workstation()
+    assert site.etcdctl("put word last").returncode == 0
+    site.destroy(*lost)
+    flags = " ".join(f"--new-node {machine.name}={machine.address}" for machine in site.add_machines(new))
+
+    result = user.run_in_terminal(f"{CREDENTIALS}\netcd-dr restore {STORE_FLAG} --identity etcd-dr.key {flags}")
+
+    assert result.status == 0, result.output
+    members = json.loads(site.etcdctl("member list -w json").stdout)["members"]
+    assert {member["name"]: member["peerURLs"] for member in members if not member.get("isLearner")} == {
+        machine.name: [f"https://{machine.address}:2380"] for machine in site.machines
+    }
+    for index in range(3):
+        assert site.etcdctl("get word --print-value-only", on=index).stdout.strip() == word

@@ -1,0 +1,128 @@
+"""The checks that decide whether kubeadm can set up a blank machine."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from typing import Any
+
+import pytest
+import yaml
+
+from etcd_dr.domain.nodes.kubeadm import KubeadmSettings, parse_api_endpoint, replace_server
+from etcd_dr.domain.nodes.node_objects import MachineName, NodeObject
+from etcd_dr.domain.recovery import machine_checks
+from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
+from etcd_dr.errors import NodeFault, RecoveryError, UsageError
+
+FIRST = KubeadmMachine(node="cp1", name="cp1", address="10.0.0.7")
+SECOND = KubeadmMachine(node="cp2", name="cp2", address="10.0.0.8")
+
+
+def step(**changes: Any) -> CheckMachines:
+    fields = {"machines": (FIRST, SECOND), "lost": (MachineName(name="cp1", addresses=("10.0.0.1",)),), "kept": ()}
+    texts = {"donor": "", "files_snapshot_id": "", "endpoint": "", "etcd_version": "3.5.30"}
+    return CheckMachines(id="03-check-machines", phase=0, **fields | texts | changes)
+
+
+def settings(**cluster: Any) -> KubeadmSettings:
+    return KubeadmSettings({"apiVersion": "kubeadm.k8s.io/v1beta4", "kubernetesVersion": "v1.34.3", **cluster}, {}, "")
+
+
+def failure(message: str):
+    return pytest.raises(NodeFault, match=message) if message else nullcontext()
+
+
+@pytest.mark.parametrize(
+    ("addresses", "is_refused", "message"),
+    [
+        (["10.0.0.100"], False, ""),
+        (["10.0.0.7"], False, ""),
+        (["10.0.0.1", "10.0.0.7"], False, ""),
+        (None, False, ""),
+        (["127.0.0.1"], True, ""),
+        ([], False, "does not resolve"),
+        (["10.0.0.1"], False, "no API server will be running"),
+        (["10.0.0.8"], False, "no API server will be running"),
+        (["10.0.0.100"], True, "does not accept connections"),
+    ],
+)
+@pytest.mark.parametrize("machine", [FIRST, SECOND], ids=["init", "join"])
+def test_endpoint_must_lead_to_an_api_server(
+    machine: KubeadmMachine, addresses: list[str] | None, is_refused: bool, message: str
+) -> None:
+    with failure(message):
+        machine_checks.check_endpoint(step(), machine, "api:6443", addresses=addresses, is_refused=is_refused)
+
+
+def test_chooses_the_flag_then_the_setting_then_the_only_machine() -> None:
+    configured = settings(controlPlaneEndpoint="api")
+
+    assert machine_checks.choose_endpoint(step(endpoint="new:443"), configured, port=6443) == "new:443"
+    assert machine_checks.choose_endpoint(step(), configured, port=6443) == "api:6443"
+    assert machine_checks.choose_endpoint(step(machines=(FIRST,)), settings(), port=8443) == "10.0.0.7:8443"
+
+
+@pytest.mark.parametrize(
+    ("cluster", "message"),
+    [({}, "no controlPlaneEndpoint"), ({"etcd": {"external": {"endpoints": ["x"]}}}, "external etcd")],
+)
+def test_rejects_a_cluster_that_kubeadm_cannot_extend(cluster: dict[str, Any], message: str) -> None:
+    with pytest.raises(RecoveryError, match=message):
+        machine_checks.choose_endpoint(step(), settings(**cluster), port=6443)
+
+
+@pytest.mark.parametrize(("version", "message"), [("v1.34.0\n", ""), ("v1.35.0", "kubeadm v1.35.0"), ("", "kubeadm")])
+def test_kubeadm_must_have_the_minor_version_of_the_cluster(version: str, message: str) -> None:
+    with failure(message):
+        machine_checks.check_kubeadm_version(FIRST, version, settings())
+
+
+@pytest.mark.parametrize(("tag", "message"), [("3.5.9-0", ""), ("3.6.5-0", ""), ("3.4.13-0", "3.4"), ("v3.7.0", "3.7")])
+def test_etcd_must_be_able_to_open_the_data(tag: str, message: str) -> None:
+    with failure(message):
+        machine_checks.check_etcd_version(step(), FIRST, f"    image: mirror:5000/etcd:{tag}\n".encode())
+
+
+def test_rejects_the_name_of_a_worker() -> None:
+    with pytest.raises(RecoveryError, match="already named cp2"):
+        machine_checks.check_names(step(), [NodeObject("cp1"), NodeObject("cp2")])
+
+
+@pytest.mark.parametrize(
+    ("arguments", "kept"),
+    [
+        ({"bind-address": "10.0.0.1", "v": "2"}, {"v": "2"}),
+        ({"bind-address": "10.0.0.10"}, {"bind-address": "10.0.0.10"}),
+        ([{"name": "advertise-address", "value": "10.0.0.1"}], []),
+    ],
+)
+def test_removes_arguments_that_name_a_lost_machine(arguments: object, kept: object) -> None:
+    cleaned = settings(apiServer={"extraArgs": arguments}).without_addresses({"10.0.0.1"})
+
+    assert yaml.safe_load(cleaned.cluster_yaml)["apiServer"] == {"extraArgs": kept}
+
+
+@pytest.mark.parametrize("body", ["", "{", "- a", "kind: ClusterConfiguration"])
+def test_names_the_config_map_that_cannot_be_read(body: str) -> None:
+    with pytest.raises(RecoveryError, match="no valid ClusterConfiguration"):
+        KubeadmSettings.parse({"kube-system/kubeadm-config": {"ClusterConfiguration": body}})
+
+
+@pytest.mark.parametrize(
+    ("text", "endpoint"),
+    [("API.example", "api.example:6443"), (" https://api:443/ ", "api:443"), ("[fd00::1]", "[fd00::1]:6443")],
+)
+def test_parses_an_endpoint(text: str, endpoint: str) -> None:
+    assert parse_api_endpoint(text) == endpoint
+
+
+@pytest.mark.parametrize("text", ["", "api:0", "api:65536", "fd00::1", "api/path", "a b", "api|x", "$(id)"])
+def test_rejects_an_invalid_endpoint(text: str) -> None:
+    with pytest.raises(UsageError, match="invalid control-plane endpoint"):
+        parse_api_endpoint(text)
+
+
+def test_changes_only_the_old_endpoint_in_a_kubeconfig() -> None:
+    kubeconfig = "    server: https://old:6443\n    server: https://10.0.0.2:6443\n"
+
+    assert replace_server(kubeconfig, "old:6443", "new:443") == kubeconfig.replace("old:6443", "new:443")

@@ -1,0 +1,82 @@
+"""The plans for blank kubeadm machines. `tests/model` checks their safety in every state of the cluster."""
+
+from __future__ import annotations
+
+import pytest
+
+from builders.planning import ALL_MEMBERS, PlanningHarness
+from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.errors import UsageError
+
+
+def replace_machines(*lost: str) -> PlanningHarness:
+    harness = PlanningHarness()
+    harness.save_snapshot()
+    harness.power_off(*lost)
+    harness.declare_lost(*lost)
+    for name in lost:
+        harness.add_blank_machine(f"new-{name}")
+    return harness
+
+
+@pytest.mark.parametrize(
+    ("lost", "method", "joined"),
+    [
+        (["cp3"], RecoveryMethod.REPLACE, ["new-cp3"]),
+        (["cp2", "cp3"], RecoveryMethod.REBUILD, ["new-cp2", "new-cp3"]),
+        (ALL_MEMBERS, RecoveryMethod.RESTORE, ["new-cp2", "new-cp3"]),
+    ],
+)
+def test_one_plan_replaces_every_lost_machine(lost: list[str], method: RecoveryMethod, joined: list[str]) -> None:
+    result = replace_machines(*lost).assess()
+
+    assert result.plan.method is method
+    assert result.plan.new_machines == {f"new-{name}": name for name in lost}
+    assert [step.node for step in result.steps(steps.JoinControlPlane)] == joined
+    assert result.unrecovered_members == {}
+    assert Plan.model_validate_json(result.plan.model_dump_json()).digest == result.plan.digest
+
+
+def test_recognizes_a_blank_machine_at_an_old_address() -> None:
+    harness = PlanningHarness()
+    harness.wipe("cp3")
+    harness.node("cp3").make_blank()
+
+    result = harness.assess()
+
+    assert result.plan.new_machines == {"cp3": "cp3"}
+    assert [step.member for step in result.steps(steps.RemoveMember)] == ["cp3"]
+
+
+def test_states_what_stops_working_if_the_keys_are_not_stored() -> None:
+    chosen = replace_machines(*ALL_MEMBERS).plan().chosen
+
+    assert "existing kubeconfigs stop working" in chosen.model_dump_json()
+
+
+def test_a_new_machine_with_data_blocks_every_method() -> None:
+    harness = replace_machines("cp3")
+    harness.new_nodes.append("cp2")
+
+    error = harness.assess().expect_planning_error()
+
+    assert "cp2 is not a blank machine" in f"{error} {error.next_step}"
+
+
+def test_an_unreachable_new_machine_blocks_every_method() -> None:
+    harness = replace_machines("cp3")
+    harness.node("new-cp3").drop_connection(times=1000)
+
+    error = harness.assess().expect_planning_error()
+
+    assert "cannot inspect the new machine new-cp3" in f"{error} {error.next_step}"
+
+
+def test_the_endpoint_changes_only_with_blank_machines() -> None:
+    harness = PlanningHarness()
+    harness.wipe("cp3")
+
+    with pytest.raises(UsageError, match="cannot change the endpoint"):
+        harness.plan(PlanOptions(control_plane_endpoint="api:6443"))
