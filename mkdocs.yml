@@ -150,6 +150,7 @@ nav:
       - concepts/overview.md
       - concepts/verification-levels.md
       - concepts/recovery-methods.md
+      - concepts/machine-replacement.md
       - concepts/recovery-process.md
       - concepts/point-in-time-recovery.md
       - concepts/etcd-in-pods.md
