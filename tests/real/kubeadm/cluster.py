@@ -133,6 +133,8 @@ class KubeadmCluster:
         machine = self.machine(name, number=number)
         self.point_api_name(machine, at=self.machines["cp1"])
         self._kubeadm(machine, "join", self._join_config(name))
+        shutil.copy(self.machines["cp1"].disk / "etc/kubernetes/admin.conf", machine.disk / "etc/kubernetes")
+        machine.run("systemctl", "start", "kube-proxy")  # Its unit uses admin.conf.
 
     def _join_config(self, name: str) -> dict[str, Any]:
         endpoint = (
