@@ -11,12 +11,15 @@ import base64
 import json
 import secrets
 import subprocess
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from real.kubeadm.cluster import PATCHES, KubeadmCluster
 from real.kubeadm.load_balancer import load_balancer
 from real.kubeadm.machines import Machine, wait_for
-from real.kubeadm.sites import RELEASE, KubeadmSite
+from real.kubeadm.sites import CREDENTIALS, RELEASE, STORE_FLAG, KubeadmSite
 from real.kubeadm.user import User
 from real.peers.local_cluster import EtcdBinaries
 from tools.node_disk import PAUSE_IMAGE
@@ -24,6 +27,7 @@ from tools.node_disk import PAUSE_IMAGE
 WORKER = "worker"
 ENCRYPTION_CONFIG = "/etc/kubernetes/enc/enc.yaml"
 AUDIT_POLICY = "/etc/kubernetes/audit/policy.yaml"
+_ADMIN_CONF = "/etc/kubernetes/admin.conf"
 _WORKER_NUMBER = 4
 _SECRET_VALUE = "open sesame"
 _AUDIT_SETTINGS = {
@@ -82,9 +86,12 @@ class ProductionSite(KubeadmSite):
             {} if self.endpoint is None else {"controlPlaneEndpoint": self.endpoint}
         )
         self.cluster.files = _control_plane_files()
-        self.cluster.init("cp1")
-        for number in range(2, size + 1):
-            self.cluster.join(f"cp{number}")
+        first, *others = [self.cluster.machine(f"cp{number}").name for number in range(1, size + 1)]
+        started = time.monotonic()
+        self.cluster.init(first)
+        for name in others:
+            self.cluster.join(name)
+        self.kubeadm_seconds = time.monotonic() - started
         self.cluster.join_worker(WORKER, number=_WORKER_NUMBER)
         self._create_objects()
 
@@ -117,18 +124,31 @@ class ProductionSite(KubeadmSite):
     def get_json(self, *args: str) -> dict[str, Any]:
         return self.cluster.get_json(*args, node=self.machines[0].name)
 
-    def move_to_workstation(self) -> User:
-        """Return a user on a workstation who has only the decryption key. The user knows the host key of any machine."""
-        user = self.workstation_user()
-        self.take_key(user)
-        host_key = (self.machines[0].disk / "etc/ssh/ssh_host_ed25519_key.pub").read_text()
-        (user.home / ".ssh/known_hosts").write_text(f"10.0.0.* {host_key}")
+    def install_with_frequent_backups(self, helm: Path) -> User:
+        """Follow the README, then shorten only the schedule. Return a user on a workstation who has only the key."""
+        self.install_by_the_readme(helm)
+        root = self.user(self.machines[0], "root")
+        root.succeed(
+            "sed -i 's/@hourly/* * * * */' values.yaml\n"
+            f"helm upgrade etcd-dr {RELEASE.name}.tgz -n kube-system -f values.yaml --wait --kubeconfig {_ADMIN_CONF}"
+        )
+        user = self.move_to_workstation()
+        self.wait_for_scheduled_snapshot(user)
         return user
 
-    def destroy(self, *names: str) -> None:
-        self.cluster.destroy(*names)
+    def save_snapshot(self, flags: str = "") -> User:
+        """Save a snapshot without an operator, and return a user on a workstation who has only the key."""
+        recipient = "--recipient $(etcd-dr keygen --to etcd-dr.key)"
+        root = self.install(self.machines[0])
+        root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod {recipient} {flags}")
+        return self.move_to_workstation()
 
-    def blank_machine(self, name: str, *, number: int) -> Machine:
+    def replace_machines(self, lost: Sequence[str], new: Mapping[str, int]) -> str:
+        """Destroy machines, and boot blank ones at the addresses with these numbers. Return the flags that name them."""
+        self.cluster.destroy(*lost)
+        return " ".join(f"--new-node {name}={self._boot_blank(name, number).address}" for name, number in new.items())
+
+    def _boot_blank(self, name: str, number: int) -> Machine:
         """Boot a machine that has only what a registry would supply: the images."""
         machine = self.cluster.machine(name, number=number)
         self.cluster.point_api_name(machine, at=machine)
@@ -192,3 +212,18 @@ class ProductionSite(KubeadmSite):
             return self.get_json("pod", name).get("status", {}).get("phase") == "Running"
 
         wait_for("a new pod on the worker", is_running, seconds=300, every=1)
+
+    def wait_for_scheduled_snapshot(self, user: User) -> None:
+        """Wait for a new verified snapshot of the operator, and assert that it is sufficient for a rebuild."""
+
+        def run_json(command: str) -> dict[str, Any]:
+            return json.loads(user.run(f"{CREDENTIALS}\netcd-dr {command} {STORE_FLAG} -o json").stdout)
+
+        def verified() -> set[str]:
+            snapshots = run_json("snapshot list")["snapshots"]
+            return {s["id"] for s in snapshots if s["reason"] == "scheduled" and s["level"] == "consistent"}
+
+        known = verified()
+        wait_for("a new snapshot of the operator", lambda: verified() - known, seconds=420, every=5)
+        rebuild = run_json("readiness")["rebuild"]
+        assert rebuild["answer"] == "yes", rebuild

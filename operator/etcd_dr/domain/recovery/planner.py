@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.recovery import talos
+from etcd_dr.domain.recovery import talos, talos_machines
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import (
     NO_MISSING_COMPANIONS,
@@ -67,6 +67,7 @@ from etcd_dr.domain.recovery.steps import (
     SetDataAside,
     StartEtcd,
     Step,
+    TalosPreflight,
     UpdateEndpoint,
 )
 from etcd_dr.domain.recovery.volumes import VolumeReservation, unsupported_reserve_candidate
@@ -115,6 +116,8 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
             recommended = reserve
     marked = [_with_recommendation(c, situation, is_recommended=c is recommended) for c in candidates]
     marked = [with_distribution_steps(candidate, assessment) for candidate in marked]
+    if assessment.is_talos:
+        marked = [talos_machines.with_warnings(candidate, assessment) for candidate in marked]
     return sort_candidates((_with_total_loss(candidate, assessment) for candidate in marked), situation)
 
 
@@ -427,6 +430,7 @@ def build_plan(
             next_step="Remove --control-plane-endpoint, or specify the blank machines with --new-node NAME=ADDRESS.",
         )
     planned_nodes = {step.node for step in steps}
+    planned_nodes |= {node for step in steps if isinstance(step, TalosPreflight) for node in step.nodes}
     new_machines = {node: lost for node, lost in pair_machines(assessment).items() if node in planned_nodes}
     return Plan(
         recovery_id=origin.recovery_id,

@@ -237,6 +237,8 @@ class RecoveryExecution:
     workspace: Workspace
     recorder: JournalRecorder
     shared_restore: SharedRestore = field(default_factory=SharedRestore)
+    has_failed: threading.Event = field(default_factory=threading.Event)
+    """Set when a step of this run fails, so that no step of the same phase keeps waiting for it."""
 
     @property
     def recovery_id(self) -> str:
@@ -284,8 +286,8 @@ class RecoveryExecution:
             "--config FILE, then resume the recovery.",
         )
 
-    @contextmanager
-    def talos(self, name: str) -> Iterator[TalosAdmin]:
+    @property
+    def talos_fleet(self) -> TalosFleet:
         if self.ports.talos is None:
             raise UsageError(
                 "the plan is for Talos, but the configuration does not specify how to connect to Talos",
@@ -293,7 +295,11 @@ class RecoveryExecution:
                 next_step="Resume with the configuration that was used to create the plan, or specify --talosconfig "
                 "FILE --nodes IP,IP,IP.",
             )
-        with closing(self.ports.talos.open(name)) as node:
+        return self.ports.talos
+
+    @contextmanager
+    def talos(self, name: str) -> Iterator[TalosAdmin]:
+        with closing(self.talos_fleet.open(name)) as node:
             yield node
 
     @contextmanager

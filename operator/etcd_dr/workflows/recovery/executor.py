@@ -50,6 +50,7 @@ from etcd_dr.workflows.recovery import (
     member_steps,
     node_steps,
     source_data,
+    talos_machines,
     talos_steps,
     volume_steps,
 )
@@ -125,6 +126,8 @@ STEP_HANDLERS = {
     "take-snapshot": StepHandler(cluster_steps.take_fresh_snapshot),
     "talos-preflight": StepHandler(talos_steps.preflight),
     "talos-copy-data": StepHandler(talos_steps.copy_data),
+    "talos-check-config": StepHandler(talos_machines.check_config),
+    "talos-apply-config": StepHandler(talos_machines.apply_config),
     "talos-wipe": StepHandler(talos_steps.wipe),
     "talos-await-ready": StepHandler(talos_steps.await_ready),
     "talos-bootstrap": StepHandler(talos_steps.bootstrap),
@@ -246,6 +249,7 @@ def _run_step(step: Step, execution: RecoveryExecution, *, undo: bool) -> EtcdDr
     except (Cancelled, HandsNeeded) as error:
         return error
     except EtcdDrError as error:
+        execution.has_failed.set()
         failure = source_data.with_password_hint(error, execution)
         seconds = clock.monotonic() - started_at
         faults: StepFacts = {fault.value: failure.context[fault] for fault in DataFault if fault in failure.context}

@@ -65,6 +65,7 @@ _IRREVERSIBLE_STEP_WARNINGS = {
     ("delete-nodes",): "The Nodes of the lost machines may remain deleted. The journal lists their labels and taints.",
     ("reserve-volume",): "The reattached PersistentVolumes remain reserved for their original PVCs.",
     ("bind-volume",): "Volumes whose reclaim policy was set to Retain keep that policy.",
+    ("talos-apply-config",): "New machines that received a machine configuration keep it, with the cluster's secrets.",
     ("talos-wipe",): "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
     (
         "talos-bootstrap",
