@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from etcd_dr.domain.recovery import talos_machines
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.problems import combine_problems
-from etcd_dr.domain.snapshots.rebuild_files import DEFAULT_CERTIFICATES_DIRECTORY, IDENTITY_FILES
+from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, DEFAULT_CERTIFICATES_DIRECTORY, IDENTITY_FILES
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import hint
 
@@ -93,21 +93,29 @@ def _obstacle(assessment: Assessment, machine: MemberAssessment) -> str:
 def find_files_snapshot(restored: Snapshot, snapshots: Sequence[Snapshot]) -> Snapshot:
     """Return the snapshot whose companion files are used to restore `restored` on blank machines.
 
-    Some snapshots lack the cluster's keys, such as those that a recovery takes. Another snapshot's files are verified
-    against the restored data before they are used.
+    A snapshot can lack the cluster's keys, or the API server's manifest if that was moved away during an outage.
+    Another snapshot's files are verified against the restored data before they are used.
     """
-    preferred = [restored, *reversed(snapshots)]
-    return next((snapshot for snapshot in preferred if not missing_identity_files(snapshot)), restored)
+
+    def lacks(snapshot: Snapshot) -> tuple[bool, bool]:
+        has_manifest = any(name.endswith(API_SERVER_MANIFEST) for name in _companion_names(snapshot))
+        return bool(missing_identity_files(snapshot)), not has_manifest
+
+    return min([restored, *reversed(snapshots)], key=lacks)
 
 
 def missing_identity_files(snapshot: Snapshot) -> list[str]:
-    companions = snapshot.manifest.companions
-    names = [entry.name for entry in companions.files] if companions is not None else []
+    names = _companion_names(snapshot)
 
     def is_stored(file: str) -> bool:
         return any(name.endswith(f"/{file}") and not name.endswith(f"/etcd/{file}") for name in names)
 
     return [file for file in IDENTITY_FILES if not is_stored(file)]
+
+
+def _companion_names(snapshot: Snapshot) -> list[str]:
+    companions = snapshot.manifest.companions
+    return [entry.name for entry in companions.files] if companions is not None else []
 
 
 def new_identity_warning(files_snapshot: Snapshot, node: str) -> str:
