@@ -73,6 +73,9 @@ class ClusterObjects(Protocol):
         If `uid` is given and another Node now has the name, nothing is deleted.
         """
 
+    def create_node(self, name: str, marks: NodeMarks, *, deadline: float) -> None:
+        """Create a Node without a machine, unless a Node has this name."""
+
     def mark_node(self, name: str, marks: NodeMarks, *, deadline: float) -> None:
         """Add labels and taints to a Node. Raises ResourceMissing, or ResourceConflict on a concurrent update."""
 

@@ -41,6 +41,11 @@ class KubeClusterObjects:
         for pod in pods.get("items") or ():
             self._delete_pod(pod, deadline, grace_seconds=0)
 
+    def create_node(self, name: str, marks: NodeMarks, *, deadline: float) -> None:
+        node = {"metadata": {"name": name, "labels": marks.labels}, "spec": {"taints": marks.taints}}
+        with suppress(ResourceConflict):
+            self._api.create(_NODES, {"apiVersion": "v1", "kind": "Node", **node}, seconds=deadline)
+
     def mark_node(self, name: str, marks: NodeMarks, *, deadline: float) -> None:
         current = self._api.get(f"{_NODES}/{name}", seconds=deadline)
         node = _parse_node(current)

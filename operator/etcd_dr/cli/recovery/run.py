@@ -365,7 +365,7 @@ def abort(invocation: Invocation, options: RecoverAbortCommand) -> int:
                 "wipes, cannot be undone"
             )
         elif any(isinstance(step, CheckMachines) for step in recovery_plan.steps):
-            message += ". The new machines are reset, and Nodes that were deleted from a running cluster stay deleted"
+            message += ". The new machines become blank again"
         confirm(invocation, message, cluster=recovery_plan.cluster, yes=options.yes, preview_hint=check_hint)
         on_entry = _progress_callback(invocation, RecoveryProgressPrinter(Screen(invocation.stderr), recovery_plan))
         outcome = abort_recovery(recovery_id, ports, by=whoami(), take_over=options.take_over, on_entry=on_entry)

@@ -916,6 +916,7 @@ class DeleteNodes(PlanStep):
     title: str = "delete the Nodes of the lost machines and their pods"
     why: str = "Kubernetes would wait five minutes before it replaces the pods, and a Node blocks the reuse of its name"
     check: str = "the recorded Nodes and their pods no longer exist"
+    undo: str = "recreate the Nodes with their labels and taints"
 
 
 class JoinControlPlane(MemberStep):

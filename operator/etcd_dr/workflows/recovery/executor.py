@@ -151,7 +151,7 @@ STEP_HANDLERS = {
     "update-endpoint": StepHandler(endpoint_step.update_endpoint, undo=endpoint_step.undo_update_endpoint),
     "record-nodes": StepHandler(machine_steps.record_nodes),
     "mark-node": StepHandler(machine_steps.mark_node),
-    "delete-nodes": StepHandler(machine_steps.delete_nodes),
+    "delete-nodes": StepHandler(machine_steps.delete_nodes, undo=machine_steps.recreate_nodes),
     "kubeadm-join": StepHandler(machine_steps.join_control_plane, undo=machine_steps.undo_join),
     "verify-members": StepHandler(cluster_steps.verify_cluster),
     "by-hand": StepHandler(await_manual_step),

@@ -83,7 +83,11 @@ def record_nodes(_: steps.RecordNodes, execution: RecoveryExecution) -> StepFact
         if predecessor is None and machine.replaces in lost:
             predecessor = find_node(old_nodes, lost[machine.replaces])
         marks[machine.node] = NodeMarks.inherited_from(predecessor).model_dump()
-    return {"old_nodes": json.dumps({node.name: node.uid for node in old_nodes}), "marks": json.dumps(marks)}
+    return {
+        "old_nodes": json.dumps({node.name: node.uid for node in old_nodes}),
+        "old_marks": json.dumps({node.name: NodeMarks.inherited_from(node).model_dump() for node in old_nodes}),
+        "marks": json.dumps(marks),
+    }
 
 
 def delete_nodes(_: steps.DeleteNodes, execution: RecoveryExecution) -> StepFacts:
@@ -96,6 +100,20 @@ def delete_nodes(_: steps.DeleteNodes, execution: RecoveryExecution) -> StepFact
 
     call_api(execution, delete)
     return {"deleted": ", ".join(old_nodes)}
+
+
+def recreate_nodes(_: steps.DeleteNodes, execution: RecoveryExecution) -> StepFacts:
+    """Put the deleted Nodes back, so that the next recovery finds their labels and taints."""
+    if execution.plan.expected is not None:  # The abort discards the entire new cluster.
+        return {}
+    old_marks = json.loads(str(_recorded(execution)["old_marks"]))
+
+    def create(objects: ClusterObjects) -> None:
+        for name, marks in old_marks.items():
+            objects.create_node(name, NodeMarks.model_validate(marks), deadline=execution.limits.change_deadline)
+
+    call_api(execution, create)
+    return {"created": ", ".join(old_marks)}
 
 
 def mark_node(step: steps.MarkNode | steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
