@@ -144,9 +144,7 @@ def test_advice_for_lost_machines_is_to_delete_and_replace_them(planning: Planni
     advice = "\n".join(plan.afterwards)
     assert plan.method is RecoveryMethod.REBUILD
     assert "cp2, cp3 (declared permanently lost)" in advice
-    assert (
-        advice.index("Never start etcd with its old data") < advice.index("delete node") < advice.index("kubeadm join")
-    )
+    assert advice.index("Never start etcd with its old data") < advice.index("delete node") < advice.index("--new-node")
     assert "reachable again" not in advice
     assert "restore point" not in advice
 
@@ -158,9 +156,9 @@ def test_advice_for_lost_machines_without_kubernetes_does_not_mention_it(plannin
 
     advice = "\n".join(planning.plan().afterwards)
 
-    assert "add a replacement" in advice
+    assert "Install and configure etcd on the new machine" in advice
     assert "delete node" not in advice
-    assert "kubeadm join" not in advice
+    assert "the kubelet and kubeadm" not in advice
 
 
 def test_error_has_a_fix_for_a_webhook_that_blocks_new_objects(recovery: RecoveryHarness) -> None:

@@ -11,7 +11,7 @@ from typing import Protocol, runtime_checkable
 
 
 @dataclass(frozen=True, slots=True)
-class NodeFile:
+class MachineFile:
     """The permission bits and the contents of a file. `body` can contain secrets and must not be logged."""
 
     mode: int
@@ -33,10 +33,10 @@ class KubeadmNode(Protocol):
     @property
     def name(self) -> str: ...
 
-    def read_files(self, paths: Collection[str], *, deadline: float) -> Mapping[str, NodeFile]:
+    def read_files(self, paths: Collection[str], *, deadline: float) -> Mapping[str, MachineFile]:
         """Return the files at or below the absolute `paths`. Missing paths are skipped, and symlinks are followed."""
 
-    def read_static_pods(self, *, deadline: float) -> Mapping[str, NodeFile]:
+    def read_static_pods(self, *, deadline: float) -> Mapping[str, MachineFile]:
         """Return the static pod manifests by their usual paths, including those that a recovery has moved aside."""
 
     def probe_endpoint(self, host: str, port: int, *, deadline: float) -> EndpointProbe: ...
@@ -54,7 +54,7 @@ class KubeadmNode(Protocol):
         """
 
     def install_files(
-        self, files: Mapping[str, NodeFile], *, data_dir: str, recovery_id: str, deadline: float
+        self, files: Mapping[str, MachineFile], *, data_dir: str, recovery_id: str, deadline: float
     ) -> tuple[str, ...]:
         """Start setting up a blank machine: create the files that it lacks, and return their paths.
 

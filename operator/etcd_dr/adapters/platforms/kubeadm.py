@@ -17,7 +17,7 @@ from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_MANIFESTS, KUBERNETES
 from etcd_dr.domain.text import collapse_whitespace, escape_unprintable, format_size
 from etcd_dr.errors import NodeFault
 from etcd_dr.hints import hint
-from etcd_dr.ports.kubeadm import EndpointProbe, NodeFile
+from etcd_dr.ports.kubeadm import EndpointProbe, MachineFile
 
 _STATE_DIRECTORY = "/var/lib/etcd-dr"
 _MAX_READ_BYTES = 32 << 20
@@ -125,7 +125,7 @@ rm -rf -- "$work"
 class ShellKubeadmNode(ShellNode):
     """A static pod node that can also be set up by kubeadm."""
 
-    def read_files(self, paths: Collection[str], *, deadline: float) -> Mapping[str, NodeFile]:
+    def read_files(self, paths: Collection[str], *, deadline: float) -> Mapping[str, MachineFile]:
         archive = self._shell.run(_READ_FILES, str(_MAX_READ_BYTES), *paths, deadline=deadline).output
         if len(archive) >= _MAX_READ_BYTES:
             raise NodeFault(
@@ -135,7 +135,7 @@ class ShellKubeadmNode(ShellNode):
             )
         return _unpack(archive) if archive else {}
 
-    def read_static_pods(self, *, deadline: float) -> Mapping[str, NodeFile]:
+    def read_static_pods(self, *, deadline: float) -> Mapping[str, MachineFile]:
         session = NodeSession.start(self._shell, deadline=deadline)
         moved = session.output(_LIST_MOVED_MANIFESTS, KUBERNETES_DIRECTORY).decode().splitlines()
         files = self.read_files([*moved, MANIFESTS_DIRECTORY], deadline=session.seconds_left)
@@ -155,7 +155,7 @@ class ShellKubeadmNode(ShellNode):
 
     def write_work_files(self, files: Mapping[str, bytes], *, recovery_id: str, deadline: float) -> str:
         session, work_dir = self._start(recovery_id, deadline)
-        archive = _pack({name: NodeFile(0o600, body) for name, body in files.items()})
+        archive = _pack({name: MachineFile(0o600, body) for name, body in files.items()})
         session.run(_WRITE_WORK_FILES, work_dir, feed=lambda write: write(archive))
         return work_dir
 
@@ -179,7 +179,7 @@ class ShellKubeadmNode(ShellNode):
         )
 
     def install_files(
-        self, files: Mapping[str, NodeFile], *, data_dir: str, recovery_id: str, deadline: float
+        self, files: Mapping[str, MachineFile], *, data_dir: str, recovery_id: str, deadline: float
     ) -> tuple[str, ...]:
         session, work_dir = self._start(recovery_id, deadline)
         archive = _pack(files)
@@ -203,7 +203,7 @@ def _summarize_errors(errors: str) -> str:
     return escape_unprintable(collapse_whitespace("; ".join(failed_checks or last_error or lines[-1:])))[:1000]
 
 
-def _pack(files: Mapping[str, NodeFile]) -> bytes:
+def _pack(files: Mapping[str, MachineFile]) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.GNU_FORMAT) as archive:
         for path, file in files.items():
@@ -214,11 +214,11 @@ def _pack(files: Mapping[str, NodeFile]) -> bytes:
     return buffer.getvalue()
 
 
-def _unpack(body: bytes) -> dict[str, NodeFile]:
+def _unpack(body: bytes) -> dict[str, MachineFile]:
     files = {}
     with tarfile.open(fileobj=io.BytesIO(body), mode="r:") as archive:
         for header in archive:
             content = archive.extractfile(header) if header.isreg() or header.islnk() else None
             if content is not None:
-                files[f"/{header.name}"] = NodeFile(header.mode & 0o777, content.read())
+                files[f"/{header.name}"] = MachineFile(header.mode & 0o777, content.read())
     return files

@@ -280,7 +280,8 @@ def _replace_lost_machines_task(assessment: Assessment) -> str:
         return hint(task, platform.add_member_hint(), update)
     return hint(
         "To restore fault tolerance, replace each lost machine.",
-        "Install a container runtime, the kubelet and kubeadm on the new machine."
+        "Install a container runtime, the kubelet and kubeadm on the new machine. If you keep the lost machine's Node "
+        "until then, a new machine with the same name inherits its labels and taints."
         if platform.has_kubelet
         else "Install and configure etcd on the new machine, but do not start it.",
         "Then add the machine to the cluster:",

@@ -10,7 +10,7 @@ from etcd_dr.domain.recovery.steps import CheckMachines
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, parse_name
 from etcd_dr.domain.snapshots.rebuild_files import RebuildFiles, find_needed_paths, select_rebuild_files
 from etcd_dr.errors import NodeFault, NodeUnreachable, SnapshotNotFound
-from etcd_dr.ports.kubeadm import KubeadmNode, NodeFile
+from etcd_dr.ports.kubeadm import KubeadmNode, MachineFile
 from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.companions import read_companions
 from etcd_dr.workflows.recovery.api_server import ApiServerInaccessible, open_api_server
@@ -22,7 +22,7 @@ KUBEADM_SECONDS = 1200.0
 """The timeout for one kubeadm command. kubeadm has its own timeouts of up to five minutes for each wait."""
 
 ResultT = TypeVar("ResultT")
-Files = Mapping[str, NodeFile]
+Files = Mapping[str, MachineFile]
 
 
 def planned_setup(execution: RecoveryExecution) -> CheckMachines:
@@ -86,7 +86,7 @@ def read_stored_files(execution: RecoveryExecution) -> Files:
         **selection.kubeadm_manifests,
     }
     unselected_keys = set(selection.missing_identity)  # They would come from a node with another identity.
-    return {path: NodeFile(file.mode, file.body) for path, file in files.items() if path not in unselected_keys}
+    return {path: MachineFile(file.mode, file.body) for path, file in files.items() if path not in unselected_keys}
 
 
 def read_node_files(execution: RecoveryExecution, name: str) -> Files:

@@ -35,7 +35,7 @@ from etcd_dr.domain.snapshots.rebuild_files import (
     RebuildFiles,
 )
 from etcd_dr.errors import ConfigError, NodeFault, RecoveryError
-from etcd_dr.ports.kubeadm import NodeFile
+from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.ports.kubernetes import ReadKeys
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.kubeadm_access import (
@@ -142,7 +142,7 @@ def _complete_stored_files(
     is_unconfigured = API_SERVER_MANIFEST not in files and b"--encryption-provider-config=" not in api_server
     if encryption_config is not None and is_unconfigured:
         old_manifests[API_SERVER_MANIFEST] = with_encryption_config(api_server, encryption_config)
-    manifests = {path: NodeFile(0o600, body) for path, body in {**generated, **old_manifests}.items()}
+    manifests = {path: MachineFile(0o600, body) for path, body in {**generated, **old_manifests}.items()}
     return with_files_of_node(execution, step.first_node, {**files, **manifests}), old_manifests
 
 

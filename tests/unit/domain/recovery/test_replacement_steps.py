@@ -51,7 +51,7 @@ def candidates_for(assessment: Assessment, options: PlanOptions = DEFAULT_OPTION
 
 def replacement_plan(assessment: Assessment, files: MissingCompanions = NO_MISSING_COMPANIONS) -> StepList:
     plan = StepList(assessment)
-    plan_replacement(plan, candidates_for(assessment)[0], files)
+    plan_replacement(plan, candidates_for(assessment)[0], files, endpoint="")
     return plan
 
 
