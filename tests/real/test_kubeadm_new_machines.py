@@ -259,11 +259,7 @@ def test_changes_the_endpoint_on_surviving_nodes(make_site: Callable[..., Produc
 @pytest.mark.matrix
 def test_creates_new_keys_if_the_backup_has_none(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 1)
-    root = site.user(site.machines[0], "root")
-    (root.home / "no-files.yaml").write_text(
-        "clusters: [{name: prod, etcd: {kubeadm: true}, companions: {kubeadm: false}}]"
-    )
-    user = site.save_snapshot("--config no-files.yaml")
+    user = site.save_snapshot(encrypts=False)  # An unencrypted snapshot has no keys.
     kept_files = {
         path: (site.machines[0].disk / path.lstrip("/")).read_bytes()
         for path in (ENCRYPTION_CONFIG, "/etc/kubernetes/audit/policy.yaml")

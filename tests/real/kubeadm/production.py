@@ -136,11 +136,12 @@ class ProductionSite(KubeadmSite):
         self.wait_for_scheduled_snapshot(user)
         return user
 
-    def save_snapshot(self, flags: str = "") -> User:
+    def save_snapshot(self, *, encrypts: bool = True) -> User:
         """Save a snapshot without an operator, and return a user on a workstation who has only the key."""
-        recipient = "--recipient $(etcd-dr keygen --to etcd-dr.key)"
         root = self.install(self.machines[0])
-        root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod {recipient} {flags}")
+        recipient = root.succeed("etcd-dr keygen --to etcd-dr.key").stdout.strip()
+        flag = f"--recipient {recipient}" if encrypts else "--no-encryption"
+        root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod {flag}")
         return self.move_to_workstation()
 
     def replace_machines(self, lost: Sequence[str], new: Mapping[str, int]) -> str:
