@@ -278,6 +278,7 @@ def test_creates_new_keys_if_the_backup_has_none(make_site: Callable[..., Produc
     assert "The cluster has a new CA" in output
     site.assert_has_old_data()
     assert site.with_old_credentials("get", "configmaps").returncode != 0
+    site.kubectl("wait", f"node/{WORKER}", "--for=condition=Ready=Unknown", "--timeout=110s")
     join = site.machines[0].run("kubeadm", "token", "create", "--print-join-command").strip()
     site.cluster.machines[WORKER].run(
         "sh", "-c", f"kubeadm reset -f && {join} --ignore-preflight-errors=all", seconds=300

@@ -19,7 +19,7 @@ def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
             "The cluster has a new CA. Replace all kubeconfigs, starting from /etc/kubernetes/admin.conf.",
             "To get the join command for the workers, run on a control-plane node:",
             ShellCommand("kubeadm token create --print-join-command"),
-            "Then reset each worker, which stops its pods, and run the join command on it:",
+            "When a worker's Node is NotReady, reset the worker, which stops its pods, and run the join command on it:",
             ShellCommand("kubeadm reset"),
         )
     elif old_endpoint != endpoint:
