@@ -19,7 +19,7 @@ _PKI = "/etc/kubernetes/pki/etcd"
 
 
 def configure(user: User, nodes: dict[str, Machine]) -> None:
-    """Write the configuration of "Restore to new machines", with these names for the machines."""
+    """Write a configuration that lists only these machines, with these names."""
     cluster = {
         "name": "prod",
         "store": "backups",
@@ -78,7 +78,7 @@ def test_rebuilds_from_the_survivor_after_two_of_three_machines_are_destroyed(
 
     wait_for("the lost machines to leave the kubernetes Service", has_only_the_survivor, seconds=300, every=1)
 
-    # Follow the report's advice for one of the lost machines.
+    # A machine can also be joined manually.
     cluster.kubectl("delete", "node", "cp2", "cp3")
     cluster.join("cp2")
     assert cluster.get_json("configmap", "survived", node="cp2")["data"] == {"word": "last"}
@@ -106,7 +106,7 @@ def test_restores_to_a_new_machine_that_is_configured_with_the_old_node_name(
     assert cluster.get_json("configmap", "kept", node="cp2")["data"] == {"word": "before"}
     cluster.wait_until_pods_run()
 
-    # Follow the remaining steps of the manual.
+    # Recreate the objects that `kubeadm init` wrote before the restore.
     cluster.kubectl("delete", "node", "cp1", node="cp2")
     root.succeed("kubeadm init phase upload-config kubeadm --config /etc/kubeadm.yaml")
     root.succeed("kubeadm init phase bootstrap-token --config /etc/kubeadm.yaml")
