@@ -20,7 +20,7 @@ class MachineFile:
 
 @dataclass(frozen=True, slots=True)
 class EndpointProbe:
-    """An endpoint as one machine sees it. A field is None if the machine lacks the tool to determine it."""
+    """The result of probing an endpoint from a machine. None means that the required tool is not installed."""
 
     addresses: tuple[str, ...] | None
     accepts_connections: bool | None

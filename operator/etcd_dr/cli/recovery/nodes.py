@@ -10,13 +10,13 @@ from etcd_dr.adapters.platforms.this_host import is_container, is_own_address
 from etcd_dr.cli.detection import combine_errors, detect_for_recovery, managed_cluster_error
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
-from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.cli.recovery.talos_nodes import find_talos_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreError, UsageError
+from etcd_dr.errors import NodeDenied, NothingPossible, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
@@ -106,12 +106,6 @@ def _confirm_addresses(
             "this host is one of the etcd nodes, and reading its etcd configuration requires root privileges",
             next_step="Run the command again with sudo -E.",
         )
-    flags = ssh_node_flags(nodes)
-    if not invocation.stdin.isatty():
-        raise UsageError(
-            "node addresses from the store must be confirmed, but standard input is not a terminal",
-            next_step=f"If these are your control-plane nodes, add `{flags}` to the command.",
-        )
     addresses = {node.address for node in from_store}
     rows = []
     for node in nodes:
@@ -120,15 +114,20 @@ def _confirm_addresses(
         else:
             source = "this host" if node.is_local else "etcd"
         rows.append((node.name, node.address, source))
-    screen = Screen(invocation.stderr)
-    draw(screen, table(("NODE", "ADDRESS", "SOURCE"), rows))
-    screen.line(
-        "Check that these addresses belong to your control-plane nodes. Addresses from the store can be modified by "
-        "anyone with write access to it."
-    )
-    prompter = Prompter(invocation.stdin, screen, subject="", cancellation=context.cancellation, retry_command="")
-    if prompter.choose("Connect to these nodes over SSH?", ("yes", "no")) == "no":
-        raise Cancelled(
-            "the node addresses were not confirmed, so nothing was changed",
-            next_step=f"To use other addresses, edit these flags and add them to the command: `{flags}`",
+
+    def show(screen: Screen) -> None:
+        draw(screen, table(("NODE", "ADDRESS", "SOURCE"), rows))
+        screen.line(
+            "Check that these addresses belong to your control-plane nodes. Addresses from the store can be modified "
+            "by anyone with write access to it."
         )
+
+    flags = ssh_node_flags(nodes)
+    confirm_stored_addresses(
+        invocation,
+        context.cancellation,
+        show=show,
+        question="Connect to these nodes over SSH?",
+        without_terminal=f"If these are your control-plane nodes, add `{flags}` to the command.",
+        if_declined=f"To use other addresses, edit these flags and add them to the command: `{flags}`",
+    )

@@ -9,12 +9,12 @@ import shlex
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
-from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
+from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.wiring.recovery import recovery_journal
 from etcd_dr.wiring.talos_machines import connect_for_recovery
 from etcd_dr.workflows.recovery.session import RecoverySession
@@ -71,21 +71,22 @@ def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session:
 
 
 def _confirm_addresses(invocation: Invocation, session: RecoverySession, plan: Plan) -> None:
-    if not invocation.stdin.isatty():
-        flags = " ".join(f"--ssh-node {shlex.quote(plan.addresses.get(name, name))}" for name in plan.new_machines)
-        if get_platform(plan.platform).has_machine_api:
-            flags = f"--nodes {shlex.quote(','.join(plan.new_machines))}"
-        raise UsageError(
-            "node addresses from the store must be confirmed, but standard input is not a terminal",
-            next_step=f"If these are your new machines, add `{flags}` to the command.",
-        )
-    screen = Screen(invocation.stderr)
     rows = [(name, address, "new" if name in plan.new_machines else "old") for name, address in plan.addresses.items()]
-    draw(screen, table(("NODE", "ADDRESS", "MACHINE"), rows))
-    screen.line(
-        f"These addresses come from the plan of recovery {plan.recovery_id} in the store. The new machines receive the "
-        "cluster's private keys."
+
+    def show(screen: Screen) -> None:
+        draw(screen, table(("NODE", "ADDRESS", "MACHINE"), rows))
+        screen.line(
+            f"These addresses come from the plan of recovery {plan.recovery_id} in the store. The new machines receive "
+            "the cluster's private keys."
+        )
+
+    flags = " ".join(f"--ssh-node {shlex.quote(plan.addresses.get(name, name))}" for name in plan.new_machines)
+    if get_platform(plan.platform).has_machine_api:
+        flags = f"--nodes {shlex.quote(','.join(plan.new_machines))}"
+    confirm_stored_addresses(
+        invocation,
+        session.context.cancellation,
+        show=show,
+        without_terminal=f"If these are your new machines, add `{flags}` to the command.",
+        if_declined="If you do not recognize the addresses, check who has write access to the store.",
     )
-    prompter = Prompter(invocation.stdin, screen, subject="", cancellation=session.context.cancellation)
-    if prompter.choose("Connect to these nodes?", ("yes", "no")) == "no":
-        raise Cancelled("the node addresses were not confirmed, so nothing was changed")

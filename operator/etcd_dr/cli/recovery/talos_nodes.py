@@ -7,11 +7,11 @@ from collections.abc import Sequence
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
-from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import TalosApplyConfig
-from etcd_dr.errors import Cancelled, UsageError
+from etcd_dr.errors import UsageError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.talos_machines import connect_for_recovery, given_names
 from etcd_dr.workflows.archive import Archive
@@ -28,22 +28,16 @@ def find_talos_nodes(invocation: Invocation, target: Target, archive: Archive | 
         return connected
     hosts = [node.removesuffix(":50000") for node in connected.require_talos().nodes]
     flag = f"--nodes {shlex.quote(','.join(hosts))}"
-    if not invocation.stdin.isatty():
-        raise UsageError(
-            "node addresses from the store must be confirmed, but standard input is not a terminal",
-            next_step=f"If these are your Talos control-plane nodes, add `{flag}` to the command.",
-        )
-    screen = Screen(invocation.stderr)
-    screen.line(
-        f"The store lists these Talos control-plane nodes: {', '.join(hosts)}. Anyone with write access to the store "
-        "can modify this list."
+    confirm_stored_addresses(
+        invocation,
+        context.cancellation,
+        show=lambda screen: screen.line(
+            f"The store lists these Talos control-plane nodes: {', '.join(hosts)}. Anyone with write access to the "
+            "store can modify this list."
+        ),
+        without_terminal=f"If these are your Talos control-plane nodes, add `{flag}` to the command.",
+        if_declined=f"To use other addresses, edit this flag and add it to the command: `{flag}`",
     )
-    prompter = Prompter(invocation.stdin, screen, subject="", cancellation=context.cancellation, retry_command="")
-    if prompter.choose("Connect to these nodes?", ("yes", "no")) == "no":
-        raise Cancelled(
-            "the node addresses were not confirmed, so nothing was changed",
-            next_step=f"To use other addresses, edit this flag and add it to the command: `{flag}`",
-        )
     return connected
 
 

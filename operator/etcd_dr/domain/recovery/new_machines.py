@@ -93,15 +93,15 @@ def _obstacle(assessment: Assessment, machine: MemberAssessment) -> str:
 def find_files_snapshot(restored: Snapshot, snapshots: Sequence[Snapshot]) -> Snapshot:
     """Return the snapshot whose companion files are used to restore `restored` on blank machines.
 
-    A snapshot can lack the cluster's keys, or the API server's manifest if that was moved away during an outage.
-    Another snapshot's files are verified against the restored data before they are used.
+    Snapshots that include the cluster's keys and the API server's manifest are preferred. The manifest is missing if it
+    was moved away during an outage. The files are verified against the restored data before they are used.
     """
 
-    def lacks(snapshot: Snapshot) -> tuple[bool, bool]:
+    def missing_parts(snapshot: Snapshot) -> tuple[bool, bool]:
         has_manifest = any(name.endswith(API_SERVER_MANIFEST) for name in _companion_names(snapshot))
         return bool(missing_identity_files(snapshot)), not has_manifest
 
-    return min([restored, *reversed(snapshots)], key=lacks)
+    return min([restored, *reversed(snapshots)], key=missing_parts)
 
 
 def missing_identity_files(snapshot: Snapshot) -> list[str]:

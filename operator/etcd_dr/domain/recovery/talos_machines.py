@@ -313,7 +313,7 @@ def follow_up_tasks(assessment: Assessment) -> Iterator[str]:
     hostnames |= {setup.config.settings.hostname for setup in plan_setups(assessment) if setup.config is not None}
     if old_names := [name for name in pair_machines(assessment).values() if name and name not in hostnames]:
         yield hint(
-            "Delete the Node objects of the lost machines, except those whose name a new machine has taken:",
+            "Delete the Node objects of the lost machines. Keep a Node if a new machine uses its name:",
             ShellCommand("kubectl get nodes -o wide"),
             ShellCommand(f"kubectl delete node {shlex.join(old_names)}"),
         )

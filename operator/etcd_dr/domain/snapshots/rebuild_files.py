@@ -195,8 +195,8 @@ def _find_encryption_config(pods: Mapping[str, StaticPod]) -> str | None:
 def select_rebuild_files(files: Iterable[CompanionFile]) -> RebuildFiles:
     """Select the files for a rebuild from a snapshot's companion files.
 
-    If the files come from several nodes, the node that agrees most with the others is chosen. A file that this node
-    lacks is taken from another node, but never from a node with a different identity.
+    If the files come from several nodes, the node that agrees most with the others is chosen. Missing files are
+    taken from other nodes, but never from a node with a different identity.
     """
     by_origin: dict[str, dict[str, CompanionFile]] = {}
     for file in sorted(files, key=lambda file: file.name):
