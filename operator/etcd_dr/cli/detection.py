@@ -201,7 +201,7 @@ def _report_discovery(invocation: DetectionInvocation, discovery: NodeDiscoveryR
     setup = next((node.setup for node in discovery.nodes if node.setup is not None and not node.setup.is_planned), None)
     if setup is None:
         return target
-    nodes = [node for node in discovery.nodes if not node.is_new]
+    nodes = [node for node in discovery.nodes if node.setup is None or not node.setup.is_planned]
     names = ", ".join(f"{node.name} (this host)" if node.is_local else node.name for node in nodes)
     line = f"detected etcd as {setup.description} on {format_count(len(nodes), 'node')}: {names}"
     invocation.note(escape_unprintable(f"{line}{_certificate_text(target.etcd)}"))

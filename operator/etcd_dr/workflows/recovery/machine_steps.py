@@ -37,6 +37,7 @@ from etcd_dr.workflows.recovery.member_steps import await_earlier_joins, remove_
 _SKIPPED_INIT_PHASES = "preflight,certs,kubeconfig,etcd,mark-control-plane,addon,show-join-command"
 _JOIN_CONFIG_FILE = "join.yaml"
 _ADMIN_KUBECONFIG = "--kubeconfig=/etc/kubernetes/admin.conf"
+_NODE_EXISTS = "already exists in the cluster"
 _TOKEN = re.compile(r"(?m)^([a-z0-9]{6})\.[a-z0-9]{16}$")
 
 
@@ -151,12 +152,28 @@ def join_control_plane(step: steps.JoinControlPlane, execution: RecoveryExecutio
     node.write_work_files(
         {_JOIN_CONFIG_FILE: config, DISCOVERY_FILE: discovery}, recovery_id=recovery_id, deadline=deadline
     )
-    run_kubeadm(execution, step.node, "join", f"--config={_JOIN_CONFIG_FILE}", "--skip-phases=preflight")
+    _run_join(step, execution)
 
     with suppress(NodeError):  # The token also expires by itself.
         node.delete_work_files([DISCOVERY_FILE], recovery_id=recovery_id, deadline=deadline)
         run_kubeadm(execution, setup.first_node, "token", "delete", token[1], _ADMIN_KUBECONFIG)
     return mark_node(step, execution)
+
+
+def _run_join(step: steps.JoinControlPlane, execution: RecoveryExecution) -> None:
+    """Run `kubeadm join`, and run it again if the machine's Node has reappeared.
+
+    After a reboot, the kubelet from an interrupted join can register the Node that was just deleted. A kubelet registers
+    only once, so a second attempt is enough.
+    """
+    arguments = ("join", f"--config={_JOIN_CONFIG_FILE}", "--skip-phases=preflight")
+    try:
+        run_kubeadm(execution, step.node, *arguments)
+    except NodeFault as error:
+        if _NODE_EXISTS not in error.message:
+            raise
+        _delete_own_node(step, execution)
+        run_kubeadm(execution, step.node, *arguments)
 
 
 def undo_join(step: steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
