@@ -57,7 +57,7 @@ from etcd_dr.adapters.etcd.relay import TlsRelay
 from etcd_dr.adapters.member_routing import resolve_endpoint, resolve_etcd_settings
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.text import join_host_port
-from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError
+from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError, MemberNotAsked, MemberTimeout
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock
 
@@ -562,15 +562,22 @@ class MemberConnection:
             and (cause := tunnel.failure or tunnel.slow_open_error(deadline.seconds))
         ):
             return cause
-        if is_connection_failure(error):
-            seconds = min(_MAX_DIAGNOSIS_SECONDS, self._dial_seconds, deadline.remaining_seconds)
-            seconds = max(_MIN_DIAGNOSIS_SECONDS, seconds)
-            cause = self._resolved_endpoint.failure or explain_connection(
-                self._resolved_endpoint, self._material, seconds=seconds, now=self._now()
-            )
-            if cause is not None:
-                return cause
+        if is_connection_failure(error) and (cause := self._diagnose_connection(deadline)):
+            return cause
         return translate(error, call=call, endpoint=self.endpoint, seconds=deadline.seconds)
+
+    def _diagnose_connection(self, deadline: RpcDeadline) -> EtcdError | None:
+        endpoint = self._resolved_endpoint
+        if failure := endpoint.failure:
+            return failure
+        slow_tunnel = endpoint.tunnel.slow_open_error(self._dial_seconds) if endpoint.tunnel is not None else None
+        seconds = min(_MAX_DIAGNOSIS_SECONDS, self._dial_seconds, deadline.remaining_seconds)
+        seconds = max(_MIN_DIAGNOSIS_SECONDS, seconds)
+        cause = explain_connection(endpoint, self._material, seconds=seconds, now=self._now())
+        # A slow tunnel also makes the test connection time out, which says nothing about the member.
+        if slow_tunnel is not None and (cause is None or isinstance(cause, MemberTimeout | MemberNotAsked)):
+            return slow_tunnel
+        return cause
 
     def closed_error(self, call: str) -> EtcdError:
         return EtcdError(

@@ -65,10 +65,9 @@ class PortForward:
             return None
         return MemberNotAsked(
             f"opening the port-forward through the Kubernetes API took {self._opened_at - self._requested_at:.1f} s "
-            "(the "
-            f"request timeout is {seconds:.3g} s)",
+            f"(the timeout is {seconds:.3g} s)",
             subject=self._url,
-            next_step="Increase the timeout, for example with --command-timeout 30s.",
+            next_step="Increase the timeout, for example with --dial-timeout 30s.",
         )
 
     def open(self, seconds: float) -> socket.socket:

@@ -10,8 +10,10 @@ import ssl
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from functools import partial
+from itertools import chain, repeat
 from pathlib import Path
 from threading import Thread
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,6 +22,7 @@ from websocket import ABNF, WebSocket, WebSocketException
 from builders.command_line import CommandLine
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
+from etcd_dr.adapters.kubernetes import port_forward
 from etcd_dr.adapters.kubernetes.members import StatefulSetMembers
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.member_probe import HttpMemberProbe
@@ -246,6 +249,22 @@ def test_member_state_is_unknown_if_etcd_does_not_listen_on_localhost(api: FakeA
     api.add_flags("--listen-client-urls=http://10.1.0.7:2379")
 
     assert_connection_fails(api, MemberNotAsked, match="localhost")
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_member_is_not_reported_as_hung_if_the_port_forward_opened_late(
+    api: FakeApiServer, monkeypatch: pytest.MonkeyPatch, scheme: str
+) -> None:
+    """The member had no time to respond, because opening the port-forward used up the dial timeout."""
+    api.pods["etcd-0"]["status"]["conditions"] = [{"type": "Ready", "status": "True"}]
+    times = chain([1.0], repeat(60.0))
+    monkeypatch.setattr(port_forward, "time", SimpleNamespace(monotonic=lambda: next(times)))
+    connector = GrpcEtcdConnector(api.etcd_section(dial_timeout="1s"), clock=SystemClock())
+
+    with socket.create_server(("127.0.0.1", 0)) as silent_member:
+        api.forwarded_ports["etcd-0"] = silent_member.getsockname()[1]
+        with pytest.raises(MemberNotAsked), closing(connector.connect(URL.replace("http", scheme))) as member:
+            member.status(deadline=3600)
 
 
 def enable_tls(api: FakeApiServer) -> TlsFiles:
