@@ -2,8 +2,8 @@
 
 All tests of a file run on one worker, so that they can share a cluster. Files that need Kubernetes form larger groups:
 
-- The `nodes` and `pods` groups each run one kubeadm cluster at a time. More clusters overload a small machine, and
-  `kubeadm join` then times out.
+- The `nodes` group runs one kubeadm cluster at a time. A second cluster overloads a small machine, so that
+  `kubeadm join` times out and pods take minutes to start.
 - The `api-server` group shares one API server, which uses about 11 CPU seconds to start.
 """
 
@@ -21,8 +21,7 @@ from xdist.scheduler import LoadFileScheduling
 
 # The scheduler receives only test IDs, so it finds the fixtures of a file in its source. The first match applies.
 _GROUP_PATTERNS = {
-    "pods": r"\bpods_(node|set)\b",
-    "nodes": r"\b(kubeadm_assets|kubeadm_cluster|make_site|protected_cluster|three_nodes|bench_kubeadm)\b",
+    "nodes": r"\b(kubeadm_(assets|cluster)|make_site|pods_(node|set)|protected_cluster|three_nodes|bench_kubeadm)\b",
     "api-server": r"kube_(apiserver|cluster|namespace|programs)|real\.(chart_namespace|helm_cluster|shop|lost_objects)",
 }
 _MODEL_GROUPS = 16

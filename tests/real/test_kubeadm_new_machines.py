@@ -1,6 +1,6 @@
 """One command replaces destroyed kubeadm machines with blank ones.
 
-CI runs each recovery method once, on a cluster that was installed by the README. The other cases are marked `matrix`.
+CI restores all machines of a cluster that was installed by the README. The other cases are marked `matrix`.
 """
 
 from __future__ import annotations
@@ -119,6 +119,7 @@ def test_restores_the_only_machine_at_its_old_address(
     site.wait_for_scheduled_snapshot(user)
 
 
+@pytest.mark.matrix
 def test_replaces_a_minority_and_then_a_majority_without_losing_data(
     make_site: Callable[..., ProductionSite], stock_program: Callable[[str], Path]
 ) -> None:

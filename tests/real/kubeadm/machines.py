@@ -50,8 +50,8 @@ for number in $(seq {_MAX_MACHINES}); do ip route add 10.244.$number.0/24 via 10
 """
 # $1 is the cgroup, followed by boot.sh and its arguments. A new cpuset has no CPUs or memory nodes until they are set.
 #
-# A cluster gets the default weight of 1024 CPU shares for each machine. A higher weight starves the other tests, because
-# Linux (autogroup scheduling) gives all pytest workers together only 1024 shares.
+# A cluster of any size gets 2048 CPU shares. Linux (autogroup scheduling) gives all pytest workers together 1024 shares,
+# so a third of the CPU time is always left for the other tests.
 _START_SCRIPT = """\
 set -eu
 group=$1
@@ -65,8 +65,7 @@ for hierarchy in /sys/fs/cgroup/*/; do
   done
   echo $$ > "$hierarchy$group/cgroup.procs"
 done
-cluster=/sys/fs/cgroup/cpu/${group%/*}
-echo $((1024 * $(ls -d "$cluster"/*/ | wc -l))) > "$cluster/cpu.shares"
+echo 2048 > "/sys/fs/cgroup/cpu/${group%/*}/cpu.shares"
 exec unshare --mount --net --pid --fork --uts --ipc --cgroup --kill-child sh "$@"
 """
 # Runs in the machine's network namespace. $1 is the machine's number.

@@ -35,7 +35,7 @@ from real.kubeadm.machines import Network, run_checked, wait_for
 from real.kubeadm.store import ExternalS3Server
 from real.peers.local_cluster import EtcdBinaries, to_base64
 from real.peers.s3_server import ADMIN
-from real.slow_machine import HIGH_LATENCY_THRESHOLDS, LONG_HEALTH_TIMEOUTS
+from real.slow_machine import HIGH_LATENCY_THRESHOLDS, LONG_ETCD_TIMEOUTS, LONG_HEALTH_TIMEOUTS
 from real.store_settings import key_files
 from tools.container_image import pack_programs
 from tools.kubeadm import KubeadmAssets
@@ -232,6 +232,7 @@ class EtcdStatefulSet:
     def configuration(self) -> dict[str, Any]:
         pods = {"statefulset": f"{self.namespace}/etcd", "keeper_image": UTILITY_IMAGE}
         cluster = {"name": "shop", "store": "s", "control_plane": {"platform": "pods", "pods": pods}}
+        cluster |= {"etcd": LONG_ETCD_TIMEOUTS | {"dial_timeout": "15s"}}  # a port-forward takes two API requests
         cluster |= {"health": LONG_HEALTH_TIMEOUTS | {"thresholds": HIGH_LATENCY_THRESHOLDS}}
         store = {"name": "s", "directory": {"path": str(self.directory / "store")}}
         (self.directory / "store").mkdir(exist_ok=True)
