@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.hints import hint_commands
+from real.kubeadm.machines import wait_for
 from real.kubeadm.production import ENCRYPTION_CONFIG, WORKER, ProductionSite
 from real.kubeadm.sites import CREDENTIALS, RELEASE, STORE_FLAG
 from real.kubeadm.user import Transcript, User
@@ -226,6 +227,8 @@ def run_advice_on_worker(site: ProductionSite, user: User, marker: str) -> None:
 @pytest.mark.matrix
 def test_changes_an_endpoint_that_was_the_address_of_the_lost_machine(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(SiteWithoutEndpoint, 1)
+    site.add_kube_proxy_addon()
+    old_pods = site.kube_proxy_pods_on_worker()
     user = site.save_snapshot()
     flags = site.replace_machines(["cp1"], {"cp1": 7, "cp2": 8})
     assert "--control-plane-endpoint HOST" in fail(user, f"restore {flags}")
@@ -236,8 +239,10 @@ def test_changes_an_endpoint_that_was_the_address_of_the_lost_machine(make_site:
     run_advice_on_worker(site, user, "endpoint has changed")
     site.assert_has_old_data()
     site.wait_until_the_worker_runs_a_pod()
-    cluster_info = site.get_json("-n", "kube-public", "configmap", "cluster-info")["data"]["kubeconfig"]
-    assert f"server: https://{site.cluster.load_balancer}:6443" in cluster_info
+    server = f"server: https://{site.cluster.load_balancer}:6443"
+    assert server in site.get_json("-n", "kube-public", "configmap", "cluster-info")["data"]["kubeconfig"]
+    assert server in site.get_json("-n", "kube-system", "configmap", "kube-proxy")["data"]["kubeconfig.conf"]
+    wait_for("a new kube-proxy pod", lambda: site.kube_proxy_pods_on_worker() - old_pods, seconds=300, every=1)
 
 
 class SiteWithFirstNodeAsEndpoint(ProductionSite):

@@ -124,6 +124,20 @@ class ProductionSite(KubeadmSite):
     def get_json(self, *args: str) -> dict[str, Any]:
         return self.cluster.get_json(*args, node=self.machines[0].name)
 
+    def add_kube_proxy_addon(self) -> None:
+        """Create kubeadm's ConfigMap and DaemonSet for kube-proxy. The pods only sleep, because there is no image."""
+        first = self.machines[0]
+        flags = (f"--kubernetes-version={self._kit.version}", f"--apiserver-advertise-address={first.address}")
+        first.run("kubeadm", "init", "phase", "addon", "kube-proxy", *flags)
+        containers = [{"name": "kube-proxy", "image": PAUSE_IMAGE}]
+        patch = {"spec": {"template": {"spec": {"containers": containers, "volumes": None}}}}
+        self.kubectl("-n", "kube-system", "patch", "daemonset/kube-proxy", "--type=merge", "-p", json.dumps(patch))
+        wait_for("kube-proxy on the worker", self.kube_proxy_pods_on_worker, seconds=300, every=1)
+
+    def kube_proxy_pods_on_worker(self) -> set[str]:
+        selectors = ("--selector=k8s-app=kube-proxy", f"--field-selector=spec.nodeName={WORKER},status.phase=Running")
+        return {pod["metadata"]["name"] for pod in self.get_json("-n", "kube-system", "pods", *selectors)["items"]}
+
     def install_with_frequent_backups(self, helm: Path) -> User:
         """Follow the README, then shorten only the schedule. Return a user on a workstation who has only the key."""
         self.install_by_the_readme(helm)
