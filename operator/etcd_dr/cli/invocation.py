@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 from etcd_dr.cli.output import (
     BATCH_SIZE,
     Document,
+    LongDocument,
     OutputFormat,
     PageElement,
     Screen,
@@ -130,20 +131,35 @@ class Invocation:
         return OutputFormat(self.options.output or OutputFormat.TABLE)
 
     def print_result(
-        self, document: Document | Callable[[], Document], page: PageElement | Callable[[], PageElement]
+        self,
+        document: Document | LongDocument | Callable[[], Document | LongDocument],
+        page: PageElement | Callable[[], PageElement],
     ) -> None:
-        """Print `document` if the output format is JSON or YAML, or `page` if the format is a table.
+        """Print the command's result: `document` as JSON or YAML, or `page` as text.
 
-        Either argument can be a function, which is called only if its format is selected. If `page` is a function that
-        prints the output itself, it must return None.
+        Derive both arguments from one value. If the document contains everything that the page shows, render the page
+        from the document. A `Page` is a generator, so it runs only if text is printed.
+
+        Pass a function as `document` if it is slow to import or build. Pass a function as `page` if it writes the
+        output itself, for example to a pager. A function is called only if its format is selected.
         """
-        if self.output is not OutputFormat.TABLE:
-            result = self._with_selection_warnings(document() if callable(document) else document)
-            self.screen.write(document_text(self.output, result, ascii_only=self.screen.ascii_only))
+        if self.output is OutputFormat.TABLE:
+            content = page() if callable(page) else page
+            if content is not None:
+                draw(self.screen, content)
             return
-        content = page() if callable(page) else page
-        if content is not None:
-            draw(self.screen, content)
+        result = document() if callable(document) else document
+        if isinstance(result, LongDocument):
+            items = map(document_fields, result.items)
+            self.print_long_document(result.document, result.key, items, batch_size=result.batch_size)
+        else:
+            result = self._with_selection_warnings(result)
+            self.screen.write(document_text(self.output, result, ascii_only=self.screen.ascii_only))
+
+    def print_text(self, *parts: PageElement) -> None:
+        """Print text that precedes the result, such as a plan. Nothing is printed if the output is JSON or YAML."""
+        if self.output is OutputFormat.TABLE:
+            draw(self.screen, *parts)
 
     def print_long_document(
         self, document: Document, key: str, items: Iterable[object], *, batch_size: int = BATCH_SIZE

@@ -171,6 +171,19 @@ def redirect_to_null(stream: TextIO) -> None:
 Document: TypeAlias = "JsonDocument | Mapping[str, object]"
 
 
+@dataclass(frozen=True, slots=True)
+class LongDocument:
+    """A document with one list that is too large to hold in memory.
+
+    `items` replaces the value of `key` in `document`, and is serialized `batch_size` items at a time.
+    """
+
+    document: Document
+    key: str
+    items: Iterable[Document]
+    batch_size: int = BATCH_SIZE
+
+
 class OutputFormat(StrEnum):
     TABLE = "table"
     JSON = "json"

@@ -11,7 +11,7 @@ import yaml
 
 from etcd_dr.adapters.context import EventLog
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.output import OutputFormat, document_text, stream_text
+from etcd_dr.cli.output import LongDocument, OutputFormat, document_text, stream_text
 from etcd_dr.cli.process import Process
 from etcd_dr.cli.program import run
 from etcd_dr.commands import GlobalOptions
@@ -49,9 +49,10 @@ def test_result_keeps_its_text(stream: io.TextIOWrapper, output: OutputFormat, t
 
 @every_format
 def test_long_result_keeps_its_text(stream: io.TextIOWrapper, output: OutputFormat) -> None:
-    items = ["plain", "é", TEXT]
+    items = [{"text": "plain"}, {"text": "é"}, {"text": TEXT}]
+    document = LongDocument({"items": [], "name": TEXT}, "items", items, batch_size=1)
 
-    invocation_on(stream, output).print_long_document({"items": [], "name": TEXT}, "items", items, batch_size=1)
+    invocation_on(stream, output).print_result(document, "")
 
     assert parse(output, written(stream)) == {"items": items, "name": TEXT}
 
