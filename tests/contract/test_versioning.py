@@ -9,7 +9,7 @@ import pytest
 
 from contract.buckets import Bucket, MockBucket, RealBucket
 from contract.recovery_lock import check_lock_changes_hands
-from etcd_dr.adapters.stores.s3 import S3ObjectStore
+from etcd_dr.adapters.stores.s3.store import S3ObjectStore
 from etcd_dr.errors import ObjectMissing, StoreError
 
 KEY = "v1/prod/data"

@@ -24,7 +24,7 @@ from datetime import UTC, datetime
 from itertools import count
 from typing import Literal
 
-from etcd_dr.adapters.stores import is_valid_key, validate_folder, validate_key, validate_prefix
+from etcd_dr.adapters.stores.object_keys import is_valid_key, validate_folder, validate_key, validate_prefix
 from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (

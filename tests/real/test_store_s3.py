@@ -19,7 +19,7 @@ import pytest
 from botocore.exceptions import ConnectionClosedError
 
 from etcd_dr.adapters.context import SystemClock, SystemTokens
-from etcd_dr.adapters.stores.s3 import S3ObjectStore
+from etcd_dr.adapters.stores.s3.store import S3ObjectStore
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.errors import ObjectExists, ObjectLocked, StoreDenied, StoreError, StoreMisconfigured, StoreUnreachable
 from etcd_dr.ports.context import Clock

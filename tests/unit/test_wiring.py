@@ -14,7 +14,7 @@ from etcd_dr.adapters.connections import read_tls_material
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.adapters.scratch import DirectoryScratch, MemoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
-from etcd_dr.adapters.stores.s3 import S3ObjectStore
+from etcd_dr.adapters.stores.s3.store import S3ObjectStore
 from etcd_dr.config.cluster import RetentionSection, ScheduleSection, SnapshotSection
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection

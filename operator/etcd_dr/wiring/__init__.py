@@ -48,7 +48,7 @@ def open_store(
             section.directory, prefix=section.prefix, clock=context.clock, tokens=context.tokens
         )
     elif section.s3 is not None:
-        from etcd_dr.adapters.stores.s3 import S3ObjectStore  # loads boto3
+        from etcd_dr.adapters.stores.s3.store import S3ObjectStore  # loads boto3
 
         store = S3ObjectStore(
             section.s3,
@@ -62,7 +62,7 @@ def open_store(
         )
     elif section.azure is not None:
         with requires_extra("azure", store=section.name):
-            from etcd_dr.adapters.stores.azure import AzureObjectStore
+            from etcd_dr.adapters.stores.azure.store import AzureObjectStore
 
         store = AzureObjectStore(
             section.azure, prefix=section.prefix, context=context, allow_empty_segments=allow_empty_segments

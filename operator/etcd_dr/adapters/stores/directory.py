@@ -26,7 +26,13 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_folder, validate_key, validate_prefix
+from etcd_dr.adapters.stores.object_keys import (
+    is_valid_key,
+    is_valid_segment,
+    validate_folder,
+    validate_key,
+    validate_prefix,
+)
 from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME
 from etcd_dr.domain.layout import format_compact_time, parse_compact_time
 from etcd_dr.domain.text import format_count

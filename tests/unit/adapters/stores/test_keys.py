@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.adapters.stores import MAX_KEY_BYTES, MAX_SEGMENT_BYTES, is_valid_key, is_valid_segment
+from etcd_dr.adapters.stores.object_keys import MAX_KEY_BYTES, MAX_SEGMENT_BYTES, is_valid_key, is_valid_segment
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 
 SPECIAL_CHARACTER_TEXT = st.text(alphabet="./\\~ a\0\n\u202e\udc80é", max_size=12)

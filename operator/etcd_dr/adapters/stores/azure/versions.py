@@ -7,7 +7,7 @@ from itertools import groupby
 
 from azure.storage.blob import BlobProperties
 
-from etcd_dr.adapters.stores import is_valid_key
+from etcd_dr.adapters.stores.object_keys import is_valid_key
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 
 

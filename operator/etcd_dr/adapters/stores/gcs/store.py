@@ -17,7 +17,6 @@ from google.auth.credentials import AnonymousCredentials
 from google.cloud.storage import Blob, Bucket
 from google.cloud.storage.exceptions import DataCorruption
 
-from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_folder, validate_key, validate_prefix
 from etcd_dr.adapters.stores.ca_bundle import read_ca_bundle
 from etcd_dr.adapters.stores.errors import object_exists_error, object_too_large_error, soft_deleted_error
 from etcd_dr.adapters.stores.gcs.client import GcsClient, GcsRequestOptions
@@ -29,6 +28,13 @@ from etcd_dr.adapters.stores.gcs.resumable import GcsUploadSession
 from etcd_dr.adapters.stores.gcs.retention import LockedBlob, advise_on_locking, describe_locking
 from etcd_dr.adapters.stores.gcs.upload import GcsUpload, GcsUploadPipe
 from etcd_dr.adapters.stores.gcs.versions import parse_hidden_objects
+from etcd_dr.adapters.stores.object_keys import (
+    is_valid_key,
+    is_valid_segment,
+    validate_folder,
+    validate_key,
+    validate_prefix,
+)
 from etcd_dr.adapters.stores.previous_versions import upload_previous_version
 from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME, probe_guarantees, probe_key
 from etcd_dr.config.stores import GcsSection

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from google.cloud.storage import Blob
 
-from etcd_dr.adapters.stores import is_valid_key
+from etcd_dr.adapters.stores.object_keys import is_valid_key
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 
 

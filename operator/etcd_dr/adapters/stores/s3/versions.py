@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
-from etcd_dr.adapters.stores import is_valid_key
+from etcd_dr.adapters.stores.object_keys import is_valid_key
 from etcd_dr.adapters.stores.s3.bucket import S3Response
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 

@@ -18,8 +18,8 @@ from email.utils import parsedate_to_datetime
 from enum import Enum
 from typing import Any
 
-from etcd_dr.adapters.stores import validate_key
 from etcd_dr.adapters.stores.errors import object_exists_error
+from etcd_dr.adapters.stores.object_keys import validate_key
 from etcd_dr.adapters.stores.probe import probe_key
 from etcd_dr.adapters.stores.s3.bucket import (
     UNSUPPORTED_STATUSES,

@@ -13,8 +13,8 @@ from botocore.stub import ANY, Stubber
 from botocore.utils import parse_timestamp
 from urllib3.exceptions import ReadTimeoutError
 
-from etcd_dr.adapters.stores.s3 import S3ObjectStore
 from etcd_dr.adapters.stores.s3.client import parse_time
+from etcd_dr.adapters.stores.s3.store import S3ObjectStore
 from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreMisconfigured
 from fakes.clock import START_TIME
 from real.store_settings import ServedBucket
