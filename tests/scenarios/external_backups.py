@@ -24,6 +24,7 @@ from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
+from etcd_dr.operator.backup_monitoring import ExternalBackupJob
 from etcd_dr.operator.controller import ClusterController, initial_cluster_state
 from etcd_dr.operator.leadership import SoleLeadership
 from etcd_dr.operator.metrics import OperatorMetrics
@@ -129,7 +130,8 @@ class ExternalBackupMonitor:
             leadership=leadership,
             tools=lambda stop: replace(self._tools(), context=env.context.with_cancellation(stop)),
         )
-        self.controller = ClusterController(scope, files)
+        self.controller = ClusterController(scope)
+        self._job = ExternalBackupJob(scope, self.controller.runs)
 
     def add_file(self, name: str, body: bytes | None = None, *, hours_ago: int = 0) -> None:
         """Write a file as the other tool. The default body is a snapshot whose revision grows with its time."""
@@ -144,7 +146,7 @@ class ExternalBackupMonitor:
     def scan(self, *, minutes_later: float = 0) -> None:
         """Run the scan and the health check that the operator runs every five minutes."""
         self.clock.advance(minutes_later * 60)
-        self.controller.scan_external_backups()
+        self._job.run()
         self.controller.refresh()
         self.controller.check_health()
 

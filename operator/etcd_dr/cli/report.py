@@ -28,8 +28,7 @@ from etcd_dr.domain.readiness.report_rules import build_monthly_report
 from etcd_dr.domain.signatures import ALLOWED_SIGNERS_NAME, principal
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.web.monthly_report import render_report
-from etcd_dr.workflows.readiness.report import read_month, write_report
-from etcd_dr.workflows.readiness.settings import report_settings
+from etcd_dr.workflows.readiness.report import read_month, report_settings, write_report
 
 
 @dataclass(frozen=True, slots=True)

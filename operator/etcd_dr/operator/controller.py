@@ -25,11 +25,11 @@ from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import StoreError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.operator.backup_monitoring import ExternalBackupJob
 from etcd_dr.operator.changes import ChangeRecording
 from etcd_dr.operator.copies import StoreCopier
 from etcd_dr.operator.copy_loops import CopyLoops
 from etcd_dr.operator.defragmentation import DefragmentationJob
-from etcd_dr.operator.external_backups import ExternalBackupJob
 from etcd_dr.operator.mass_deletion import MassDeletionDetector
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.scope import ClusterScope
@@ -49,7 +49,6 @@ from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.wiring.upgrades import inspect_member_nodes
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.compare import ChangeDigests
-from etcd_dr.workflows.external_backups.store import ExternalBackupFiles
 from etcd_dr.workflows.readiness.settings import (
     drill_schedule,
     objectives_of,
@@ -72,26 +71,24 @@ class ClusterController:
     Errors in scheduled jobs are logged. Errors in on-demand calls are raised to the caller.
     """
 
-    def __init__(
-        self, scope: ClusterScope, files: ExternalBackupFiles | None = None, *, etcd: GrpcEtcdConnector | None = None
-    ) -> None:
-        self._scope = scope
-        self._runs = SnapshotRunner(scope)
-        self._deletion_detector = MassDeletionDetector(scope, runs=self._runs)
-        self._runs.before_retention = self._deletion_detector.check_before_retention
-        self.check_schedule = self._runs.check_schedule
+    def __init__(self, scope: ClusterScope, *, etcd: GrpcEtcdConnector | None = None) -> None:
+        self.scope = scope
+        self.runs = SnapshotRunner(scope)
+        self._deletion_detector = MassDeletionDetector(scope, runs=self.runs)
+        self.runs.before_retention = self._deletion_detector.check_before_retention
+        self.check_schedule = self.runs.check_schedule
         self.store_check = StoreCheck(scope)
         self.check_key_count = self._deletion_detector.check
         self.defragment = DefragmentationJob(scope).run if scope.defragmentation_ports is not None else None
-        self.scan_external_backups = ExternalBackupJob(scope, files, self._runs).run
+        self.scan_external_backups = ExternalBackupJob(scope, self.runs).run
         self._upgrade_readiness = UpgradeReadinessJob(scope)
         self.read_nodes = self._upgrade_readiness.read_nodes if scope.read_nodes is not None else None
-        self.recording = ChangeRecording(scope, self._runs, connector=etcd, feeds=etcd) if etcd is not None else None
-        self.copiers = [StoreCopier(scope, *pair) for pair in self._runs.pruners.items() if scope.has_copies]
+        self.recording = ChangeRecording(scope, self.runs, connector=etcd, feeds=etcd) if etcd is not None else None
+        self.copiers = [StoreCopier(scope, *pair) for pair in self.runs.pruners.items() if scope.has_copies]
         self.copy_loops = CopyLoops(scope, self.copiers)
 
     def check_health(self) -> None:
-        scope = self._scope
+        scope = self.scope
         scope.update(health_check_started_at=scope.context.clock.monotonic())
         with scope.job("health"):
             try:
@@ -104,15 +101,15 @@ class ClusterController:
 
     def refresh(self) -> None:
         self.copy_loops.refresh()
-        if self._scope.is_main_bypassed:  # waiting for the main store would delay the next read of the copies
+        if self.scope.is_main_bypassed:  # waiting for the main store would delay the next read of the copies
             return
-        with self._scope.job("catalogue"):
-            self._scope.read_catalog()
-            self._runs.update_next_run()
+        with self.scope.job("catalogue"):
+            self.scope.read_catalog()
+            self.runs.update_next_run()
 
     def save_now(self, term: Term, occasion: SnapshotRunOrigin, *, pin_reason: str | None = None) -> Snapshot:
-        scope = self._scope
-        snapshot = self._runs.take_on_demand(term, occasion)
+        scope = self.scope
+        snapshot = self.runs.take_on_demand(term, occasion)
         if pin_reason is not None:
             pin = Pin(at=scope.now(), by=occasion.by, reason=pin_reason)
             try:
@@ -129,18 +126,18 @@ class ClusterController:
         return snapshot
 
     def drill_now(self, term: Term, occasion: SnapshotRunOrigin, *, selector: str) -> DrillOutcome:
-        outcome = self._runs.drill_on_demand(term, occasion, selector=selector)
+        outcome = self.runs.drill_on_demand(term, occasion, selector=selector)
         self.refresh()
         return outcome
 
     def find_by_label(self, key: str, value: str) -> Snapshot | None:
         # Include unsigned snapshots, because this operator may have no signing key.
-        snapshots = self._scope.read_combined_catalog().all_snapshots
+        snapshots = self.scope.read_combined_catalog().all_snapshots
         return next((snapshot for snapshot in reversed(snapshots) if snapshot.summary.labels.get(key) == value), None)
 
     def reverify(self) -> None:
         """Verify the store. If there are copies, this only notifies each store's own thread."""
-        scope = self._scope
+        scope = self.scope
         for copier in self.copiers:
             copier.is_verification_due = True
         with scope.term() as term:
@@ -148,17 +145,17 @@ class ClusterController:
                 StoreVerifier(scope, scope.main).run(term.cancellation)
 
     def drill(self) -> None:
-        schedule = drill_schedule(self._scope.target, cluster=self._scope.cluster)
+        schedule = drill_schedule(self.scope.target, cluster=self.scope.cluster)
         if schedule is None:
             return
-        with self._scope.term() as term:
+        with self.scope.term() as term:
             if term is None:
                 return
-            with self._scope.job("drill"):
-                self._runs.drill_if_due(schedule, term)
+            with self.scope.job("drill"):
+                self.runs.drill_if_due(schedule, term)
 
     def sweep(self) -> None:
-        scope = self._scope
+        scope = self.scope
         with scope.term() as term:
             if term is None:
                 return
@@ -167,7 +164,7 @@ class ClusterController:
                 self.refresh()
             # A failed sweep would be reported for hours after the outage has ended.
             if not scope.has_copies or scope.main in scope.readable_stores:
-                self._runs.pruners[scope.main].sweep()
+                self.runs.pruners[scope.main].sweep()
 
 
 def make_controllers(
@@ -197,14 +194,12 @@ def make_controllers(
         archive, *copies = open_stores(name, target)
         arbiter = None
         counter = None
-        files = None
         digests = None
         etcd = None
         if target.watch is not None:
             external_store = with_external_backups(archive.store, target, context)
             archive = replace(archive, store=external_store)
-            files = external_store.files
-            stack.callback(files.close)
+            stack.callback(external_store.files.close)
         if leases and leases.enabled:
             arbiter = SlotArbiter(archive, now=steady_seconds)
         if mass_deletion_thresholds(target) is not None:
@@ -238,7 +233,7 @@ def make_controllers(
             if target.upkeep.defragment == "when-needed"
             else None,
         )
-        return ClusterController(scope, files, etcd=etcd)
+        return ClusterController(scope, etcd=etcd)
 
     return {
         cluster.name: make_controller(

@@ -15,17 +15,20 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TypeVar
 
+from etcd_dr.config.target import Target
 from etcd_dr.domain.copies.catalog import combine_catalogs
 from etcd_dr.domain.layout import format_compact_time
-from etcd_dr.domain.readiness.report import REPORT_SIGNATURE_NAMESPACE, Month, MonthFacts
+from etcd_dr.domain.readiness.report import REPORT_SIGNATURE_NAMESPACE, Month, MonthFacts, ReportSettings
 from etcd_dr.domain.readiness.report_rules import was_verified
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog, CheckedRemoval, StoreCatalog, UnreadableEntry
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel, VerificationName
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Failure, FileExists, ManifestInvalid, ObjectMissing
 from etcd_dr.ports.files import FileSink, atomic_file
 from etcd_dr.ports.object_store import StoreEntry
@@ -35,6 +38,7 @@ from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.clusters import try_read_marker
 from etcd_dr.workflows.external_backups.store import read_ledger
 from etcd_dr.workflows.fallback import read_all_stores
+from etcd_dr.workflows.readiness.settings import ClusterStoreState, objectives_of, recording_settings, removal_policy
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.folders import SnapshotFolder
 from etcd_dr.workflows.snapshots.removal import ListedRemoval, list_removal_records, read_removal_records
@@ -44,6 +48,22 @@ _EARLIER_DRILLS = 3
 
 
 EntryT = TypeVar("EntryT")
+
+
+def report_settings(target: Target, facts: MonthFacts, *, is_configured: bool) -> ReportSettings:
+    """Return the settings for a monthly report.
+
+    If the configuration does not describe this cluster (`is_configured` is false), its retention policy is unknown, and
+    only the newest snapshot is assumed to be kept.
+    """
+    thresholds = Thresholds().with_overrides(target.health.thresholds)
+    interval = ClusterStoreState(target, facts.now, facts.catalog, facts.external_backups).interval
+    return ReportSettings(
+        objectives=objectives_of(target),
+        policy=removal_policy(target) if is_configured else RetentionPolicy(keep_last=1),
+        changes=recording_settings(target),
+        max_snapshot_age=interval * thresholds.snapshot_stale_warning_intervals if interval else timedelta(days=1),
+    )
 
 
 def read_month(archive: Archive, month: Month) -> MonthFacts:

@@ -14,23 +14,22 @@ from etcd_dr.operator.snapshots import TAKEN_BY, SnapshotRunner
 from etcd_dr.ports.context import raise_if_cancelled
 from etcd_dr.wiring.toolset import make_scan_request
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest, scan_backups
-from etcd_dr.workflows.external_backups.store import ExternalBackupFiles
+from etcd_dr.workflows.external_backups.store import ExternalBackupStore
 from etcd_dr.workflows.readiness.settings import drill_schedule
 
 _FILES_PER_BATCH = 5
 
 
 class ExternalBackupJob:
-    """Scans the backups that an external tool writes. The job does nothing if `files` is None.
+    """Scans the backups that an external tool writes. The job does nothing for any other cluster.
 
     Files are read in batches, newest first. The catalog is reloaded after each batch, so results appear while older
     files are still being read.
     """
 
-    def __init__(self, scope: ClusterScope, files: ExternalBackupFiles | None, runs: SnapshotRunner) -> None:
+    def __init__(self, scope: ClusterScope, runs: SnapshotRunner) -> None:
         self._scope = scope
         self._runs = runs
-        self._files = files
         self._scan_lock = Lock()
 
     def run(self) -> None:
@@ -40,9 +39,9 @@ class ExternalBackupJob:
 
     def _scan(self) -> None:
         scope = self._scope
-        files = self._files
+        store = scope.archive.store
         section = self._scope.target.watch
-        if files is None or section is None:
+        if section is None or not isinstance(store, ExternalBackupStore):
             return
         has_new_files = False
         with scope.term() as term:
@@ -53,7 +52,7 @@ class ExternalBackupJob:
                 while has_more_files:
                     raise_if_cancelled(term.cancellation)
                     options = self._build_options(section)
-                    outcome = scan_backups(options, files, dependencies=scope.tools(term.cancellation))
+                    outcome = scan_backups(options, store.files, dependencies=scope.tools(term.cancellation))
                     has_more_files = outcome.has_backlog
                     scope.read_catalog()
                     has_new_files = has_new_files or outcome.read > 0
