@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.nodes.expectations import RebuildProblem
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
@@ -51,6 +52,10 @@ class RebuildAnswer(StrEnum):
     UNKNOWN = "unknown"
     NO = "no"
 
+    @classmethod
+    def of(cls, severity: Severity) -> RebuildAnswer:
+        return {Severity.CRITICAL: cls.NO, Severity.UNKNOWN: cls.UNKNOWN}.get(severity, cls.YES)
+
 
 @dataclass(frozen=True, slots=True)
 class RebuildReason:
@@ -60,6 +65,10 @@ class RebuildReason:
     answer: RebuildAnswer
     summary: str
     next_step: str = ""
+
+    @property
+    def severity(self) -> Severity:
+        return Severity.CRITICAL if self.answer is RebuildAnswer.NO else Severity.UNKNOWN
 
 
 @dataclass(frozen=True, slots=True)

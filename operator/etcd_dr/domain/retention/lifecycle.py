@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from math import ceil
 
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.layout import DATA_NAME, MANIFEST_NAME, ClusterLayout
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.text import escape_unprintable, format_count, format_size
@@ -83,6 +84,10 @@ class LifecycleProblem:
     rule_id: str | None = None
     is_fixable: bool = True
     """False if the provider does not let etcd-dr read the rules, whatever its permissions."""
+
+    @property
+    def severity(self) -> Severity:
+        return Severity.WARNING if self.is_fixable else Severity.INFO
 
 
 def retained_snapshots(

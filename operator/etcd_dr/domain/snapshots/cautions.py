@@ -27,6 +27,10 @@ class Caution:
     kind: CautionKind
     message: str
 
+    @property
+    def summary(self) -> str:
+        return self.message
+
 
 def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Caution]:
     """Return warnings about snapshots that probably should not be restored, keyed by snapshot ID.
