@@ -16,7 +16,6 @@ from etcd_dr.domain.changes.recording import ChangeLogStatus, RecordingSettings,
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger, estimate_backup_interval
 from etcd_dr.domain.members.urls import is_loopback
 from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, ScheduleForecast, evaluate_objectives
-from etcd_dr.domain.readiness.report import MonthFacts, ReportSettings
 from etcd_dr.domain.readiness.verdict import ReadinessSettings
 from etcd_dr.domain.retention.lifecycle import LifecycleProblem
 from etcd_dr.domain.retention.policy import RetentionPolicy
@@ -228,19 +227,3 @@ def removal_policy(target: Target) -> RetentionPolicy:
     The policy for external backups is unknown, so assume that only the newest backup is kept.
     """
     return _UNKNOWN_POLICY if target.watch is not None else target.retention.policy
-
-
-def report_settings(target: Target, facts: MonthFacts, *, is_configured: bool) -> ReportSettings:
-    """Return the settings for a monthly report.
-
-    If the configuration does not describe this cluster (`is_configured` is false), its retention policy is unknown, and
-    only the newest snapshot is assumed to be kept.
-    """
-    thresholds = Thresholds().with_overrides(target.health.thresholds)
-    interval = ClusterStoreState(target, facts.now, facts.catalog, facts.external_backups).interval
-    return ReportSettings(
-        objectives=objectives_of(target),
-        policy=removal_policy(target) if is_configured else _UNKNOWN_POLICY,
-        changes=recording_settings(target),
-        max_snapshot_age=interval * thresholds.snapshot_stale_warning_intervals if interval else timedelta(days=1),
-    )
