@@ -35,7 +35,10 @@ from etcd_dr.config.durations import parse_duration
 from etcd_dr.config.fields import Section
 from etcd_dr.config.helm_values import CREDENTIAL_ASSIGNMENTS, DEFAULT_SECRET_KEYS
 from etcd_dr.config.model import Config, LeaseSection, NotificationSection, PageSection
-from etcd_dr.config.stores import AzureSection, GcsSection, S3Section, StoreSection
+from etcd_dr.config.stores.azure import AzureSection
+from etcd_dr.config.stores.gcs import GcsSection
+from etcd_dr.config.stores.s3 import S3Section
+from etcd_dr.config.stores.section import StoreSection
 from tools.chart_schema import FOREIGN_VALUE_NAMES, find_section_type, sections_with_defaults
 
 CHECKS = Path(__file__).resolve().parents[1] / "charts" / "etcd-dr" / "files" / "checks.yaml"

@@ -35,12 +35,13 @@ from bench.live_etcd import serve_snapshot
 from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds
 from etcd_dr import boltdb
-from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recipients, read_identity_files
+from etcd_dr.adapters.codec.age import parse_recipients, read_identity_files
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock, SystemTokens
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
-from etcd_dr.config.stores import DirectorySection
+from etcd_dr.config.stores.directory import DirectorySection
 from etcd_dr.domain.changes.payload import PayloadWriter
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.layout import ClusterLayout

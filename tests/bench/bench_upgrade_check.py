@@ -25,8 +25,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms import open_nodes
 from etcd_dr.adapters.platforms.member_files import read_member_records
+from etcd_dr.adapters.platforms.selection import open_nodes
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.ports.control_plane import Node
 from real.peers.control_planes import RunningControlPlane, systemd_plane

@@ -12,8 +12,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from bench.etcd_files import BENCH_DIRECTORY
-from etcd_dr.adapters.local_cluster import LocalMemberSettings
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
+from etcd_dr.adapters.local_cluster.cluster import LocalMemberSettings
 from etcd_dr.adapters.programs import free_ports
 from real.peers.local_cluster import EtcdBinaries, EtcdProcess
 

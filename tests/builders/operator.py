@@ -12,7 +12,7 @@ from builders.environment import FakeEnvironment
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import LocalScratchDirectories
 from etcd_dr.config.cluster import DrillSection, ObjectivesSection, RetentionSection, ScheduleSection
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationOrigin
 from etcd_dr.operator.controller import ClusterController, initial_cluster_state

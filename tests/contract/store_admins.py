@@ -17,10 +17,10 @@ from urllib.parse import quote
 
 import pytest
 
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.errors import StoreDenied
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.wiring import open_store
+from etcd_dr.wiring.stores import open_store
 from fakes.cloud_objects import SimulatedCloud
 from fakes.object_store import FakeObjectStore
 from fakes.simulated_azure import SimulatedAzure

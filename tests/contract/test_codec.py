@@ -10,7 +10,8 @@ from pathlib import Path
 import pyrage
 import pytest
 
-from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recipients, read_identity_files
+from etcd_dr.adapters.codec.age import parse_recipients, read_identity_files
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import DecryptionFailed, IdentityMissing, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.ports.codec import Decoder, Encoder

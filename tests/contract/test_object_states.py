@@ -14,7 +14,7 @@ import pytest
 
 from contract.store_admins import ADMINS, LOCKED_UNTIL, STATE_METHODS, StoreAdmin, on_stores_with
 from etcd_dr.config.cluster import ChangesSection, RetentionSection
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.lifecycle import EXPIRES, UNKNOWN
 from etcd_dr.domain.snapshots.archived import ARCHIVED

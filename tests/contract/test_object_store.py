@@ -23,10 +23,11 @@ import pytest
 from contract.recovery_lock import check_lock_changes_hands, check_one_contender_wins
 from etcd_dr.adapters.context import SystemClock, SystemTokens
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
-from etcd_dr.config.stores import DirectorySection, StoreSection
+from etcd_dr.config.stores.directory import DirectorySection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.errors import ObjectExists, ObjectMissing, StoreError
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.wiring import open_store
+from etcd_dr.wiring.stores import open_store
 from fakes.object_store import FakeObjectStore
 from real.peers.cloud_fixtures import CloudBucket
 from real.peers.mock_s3 import rejects_checksum_headers

@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from etcd_dr.config.model import TrustSection
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.ports.signatures import Signatures
-from etcd_dr.wiring import open_store
+from etcd_dr.wiring.stores import open_store
 from fakes.context import fake_context
 
 

@@ -21,7 +21,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from builders.environment import FakeEnvironment
-from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 from etcd_dr.domain.changes.change_log import MAX_PAYLOAD_BYTES, Segment, SegmentName, SegmentRecord
 from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload

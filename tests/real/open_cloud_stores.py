@@ -16,9 +16,9 @@ from google_crc32c import implementation as crc32c_implementation
 
 from etcd_dr.adapters.context import CancellationSwitch, NoEvents, SystemClock, SystemTokens
 from etcd_dr.cli.progress import NoProgress
-from etcd_dr.config.stores import parse_store_url
+from etcd_dr.config.stores.argument import parse_store_url
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring import open_store
+from etcd_dr.wiring.stores import open_store
 
 
 def write_service_account(path: Path) -> None:

@@ -19,7 +19,8 @@ from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
-from etcd_dr.config.stores import DirectorySection, S3Section
+from etcd_dr.config.stores.directory import DirectorySection
+from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.selection import select_restore_point
 from etcd_dr.domain.database import HashKv

@@ -25,7 +25,7 @@ from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.platforms.local import open_local
 from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
-from etcd_dr.config.stores import DirectorySection
+from etcd_dr.config.stores.directory import DirectorySection
 from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, UserDeclaration

@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pyrage
 
-from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recipients, read_identity_files
+from etcd_dr.adapters.codec.age import parse_recipients, read_identity_files
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock, SystemTokens
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
-from etcd_dr.config.stores import DirectorySection
+from etcd_dr.config.stores.directory import DirectorySection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits

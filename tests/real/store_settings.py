@@ -10,7 +10,7 @@ from typing import Any
 
 from etcd_dr.adapters.context import SystemClock, SystemTokens
 from etcd_dr.adapters.stores.s3.store import S3ObjectStore
-from etcd_dr.config.stores import S3Section
+from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.ports.context import Clock, Context
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from fakes.clock import CountingTokens, FakeClock

@@ -51,7 +51,7 @@ from pathlib import Path
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
-from etcd_dr.adapters.local_cluster import LocalCluster, ephemeral_member_flags
+from etcd_dr.adapters.local_cluster.cluster import LocalCluster, ephemeral_member_flags
 from etcd_dr.config.connections import EtcdSection
 
 with socket.socket() as any_socket:

@@ -15,7 +15,7 @@ from etcd_dr.config.layers import resolve_all
 from etcd_dr.config.load import load_config, parse_config
 from etcd_dr.config.model import Config
 from etcd_dr.config.store_location import location_of
-from etcd_dr.config.stores import parse_store_url
+from etcd_dr.config.stores.argument import parse_store_url
 from real.helm_chart import CHART, EXAMPLES, Chart, RenderedChart
 
 AZURE = EXAMPLES["azure"]

@@ -19,7 +19,7 @@ from etcd_dr.adapters import fetcher
 from etcd_dr.config.model import EncryptionSection, ToolsSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.ports.object_store import Download
-from etcd_dr.wiring import open_store
+from etcd_dr.wiring.stores import open_store
 from etcd_dr.wiring.toolset import make_decoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log

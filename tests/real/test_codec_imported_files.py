@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from builders.environment import FakeEnvironment
-from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, FileFormat, FileKind, detect_file_kind
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, read_identity_files, read_recipients_files
+from etcd_dr.adapters.codec.age import read_identity_files, read_recipients_files
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import SnapshotDamaged
 from fakes.etcd_database import EtcdDatabase

@@ -78,7 +78,7 @@ def test_startup_failure_includes_the_log_tail_and_path(fresh_cluster: FreshClus
 OWNER = """
 import sys, time
 from pathlib import Path
-from etcd_dr.adapters.local_cluster import LocalCluster
+from etcd_dr.adapters.local_cluster.cluster import LocalCluster
 with LocalCluster(Path(sys.argv[1]), etcd=Path(sys.argv[2]), flags=(), names=["m1"]) as cluster:
     print(cluster.members[0].pid, flush=True)
     while True:  # signal.pause() would miss a signal that arrives just before it blocks.

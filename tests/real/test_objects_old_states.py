@@ -25,7 +25,7 @@ from etcd_dr.domain.objects.selector import ObjectSelector, parse_names
 from etcd_dr.domain.yaml_text import dump_yaml
 from etcd_dr.errors import ApiDenied, ResourceMissing
 from etcd_dr.ports.kubernetes import KubernetesObject
-from etcd_dr.wiring import load_value_decryptor
+from etcd_dr.wiring.clients import load_value_decryptor
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions
 from fakes.objects import document, owner_reference
 from real.lost_objects import kube_command_line, open_admin_api, outcomes, run_restore

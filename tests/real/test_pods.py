@@ -22,9 +22,9 @@ import pytest
 import yaml
 
 from cloud_environment import NO_CLOUD_ACCESS
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.wiring import open_store
+from etcd_dr.wiring.stores import open_store
 from real.helm_chart import CHART, PODS
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.emulators import azure_container_for, gcs_bucket_for

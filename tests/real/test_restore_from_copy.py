@@ -14,9 +14,9 @@ import pyrage
 import pytest
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.recovery.journal import RecoveryLock
-from etcd_dr.wiring import layout_of, open_store
+from etcd_dr.wiring.stores import layout_of, open_store
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalog import read_catalog

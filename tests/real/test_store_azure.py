@@ -19,7 +19,7 @@ from azure.storage.blob import BlobClient, ContentSettings, generate_container_s
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.stores.azure.store import AzureObjectStore
-from etcd_dr.config.stores import AzureSection
+from etcd_dr.config.stores.azure import AzureSection
 from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreMisconfigured
 from fakes.blob_service import HttpWithHead
 from fakes.context import fake_context

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.stores.gcs import GcsObjectStore, client
-from etcd_dr.config.stores import GcsSection
+from etcd_dr.config.stores.gcs import GcsSection
 from etcd_dr.errors import Cancelled, ObjectExists, ObjectMissing, StoreError, StoreMisconfigured, StoreUnreachable
 from etcd_dr.ports.object_store import StoreEntry
 from fakes.context import fake_context
@@ -236,7 +236,7 @@ import logging, sys
 sys.path = {sys.path!r}
 logging.basicConfig()
 from etcd_dr.adapters.stores.gcs import GcsObjectStore
-from etcd_dr.config.stores import GcsSection
+from etcd_dr.config.stores.gcs import GcsSection
 from fakes.context import fake_context
 store = GcsObjectStore(GcsSection(**{json.dumps(settings)}), prefix="", context=fake_context())
 logging.getLogger("google.auth._default").warning("No project ID could be determined")

@@ -20,11 +20,11 @@ from botocore.exceptions import ConnectionClosedError
 
 from etcd_dr.adapters.context import SystemClock, SystemTokens
 from etcd_dr.adapters.stores.s3.store import S3ObjectStore
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.errors import ObjectExists, ObjectLocked, StoreDenied, StoreError, StoreMisconfigured, StoreUnreachable
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.wiring import open_store
+from etcd_dr.wiring.stores import open_store
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.etcd_section import create_authority

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from etcd_dr.adapters.local_cluster import LocalMemberSettings
+from etcd_dr.adapters.local_cluster.cluster import LocalMemberSettings
 from etcd_dr.domain.etcd_version import without_etcd_variables
 from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.removed_settings import EtcdSettingSource

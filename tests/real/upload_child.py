@@ -16,8 +16,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from etcd_dr.adapters.context import CancellationSwitch, NoEvents, SystemClock, SystemTokens
-from etcd_dr.config.stores import StoreSection
-from etcd_dr.wiring import open_store
+from etcd_dr.config.stores.section import StoreSection
+from etcd_dr.wiring.stores import open_store
 
 MIB = 1024 * 1024
 _CHUNK = 64 * 1024

@@ -14,9 +14,9 @@ from pyrage import x25519
 from builders.command_line import CommandLine, CommandResult
 from builders.environment import FakeEnvironment
 from etcd_dr.config.model import CompressionSection, EncryptionSection
-from etcd_dr.config.stores import parse_store_url
+from etcd_dr.config.stores.argument import parse_store_url
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.wiring import open_store
+from etcd_dr.wiring.stores import open_store
 from etcd_dr.wiring.toolset import make_encoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalog import read_catalog

@@ -14,9 +14,10 @@ from typing import NoReturn
 
 from builders.command_line import CommandLine, CommandResult
 from builders.environment import FakeEnvironment
-from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
+from etcd_dr.adapters.codec.age import read_identity_files
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder
 from etcd_dr.config.cluster import ObjectivesSection, WatchSection
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
 from etcd_dr.domain.findings import Severity

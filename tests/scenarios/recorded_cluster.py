@@ -8,7 +8,7 @@ from typing import Any
 
 from builders.command_line import CommandLine, CommandResult
 from builders.environment import FakeEnvironment
-from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.domain.changes.change_log import RestorePoint, Segment
 from etcd_dr.domain.changes.selection import select_restore_point

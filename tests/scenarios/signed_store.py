@@ -10,12 +10,12 @@ from pathlib import Path
 
 from builders.command_line import CommandLine, CommandResult
 from etcd_dr.config.model import TrustSection
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.signatures import SignedRecord
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.wiring import open_store
+from etcd_dr.wiring.stores import open_store
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.context import fake_context

@@ -19,7 +19,8 @@ from zstandard import compress as zstd
 
 from builders.environment import FakeEnvironment
 from etcd_dr import errors
-from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
+from etcd_dr.adapters.codec.age import read_identity_files
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.external_backups.file_kind import FileFormat, InspectedFile
 from etcd_dr.domain.snapshots.manifest import TopologyMember

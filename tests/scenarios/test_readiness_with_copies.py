@@ -9,7 +9,7 @@ import yaml
 
 from builders.command_line import CommandLine
 from etcd_dr.config.export import describe_store_credentials
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
 

@@ -17,7 +17,8 @@ import pytest
 
 from builders.recovery import RecoveryHarness
 from etcd_dr.adapters import fetcher
-from etcd_dr.adapters.codec import AgeIdentity, EnvelopeDecoder, EnvelopeEncoder, parse_recipients
+from etcd_dr.adapters.codec.age import AgeIdentity, parse_recipients
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.platforms.data_directory import DataDirectory
 from etcd_dr.adapters.platforms.fetch_job import FetchingPod, check_job_pod

@@ -18,12 +18,12 @@ from etcd_dr.adapters.stores.s3.store import S3ObjectStore
 from etcd_dr.config.cluster import RetentionSection, ScheduleSection, SnapshotSection
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.errors import ConfigError
-from etcd_dr.wiring import layout_of, open_store
 from etcd_dr.wiring.members import connect_etcd, make_scratch
+from etcd_dr.wiring.stores import layout_of, open_store
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_encoder, snapshot_limits
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
@@ -34,8 +34,8 @@ from fakes.etcd_section import create_authority, etcd_section
 RECIPIENT = "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2"
 OPEN_DIRECTORY_STORE = """
 from types import SimpleNamespace
-from etcd_dr.config.stores import parse_store_url
-from etcd_dr.wiring import open_store
+from etcd_dr.config.stores.argument import parse_store_url
+from etcd_dr.wiring.stores import open_store
 parts = dict.fromkeys(('clock', 'tokens', 'events', 'cancellation', 'fail_fast'))
 open_store(parse_store_url('/nowhere'), SimpleNamespace(**parts), None)
 """

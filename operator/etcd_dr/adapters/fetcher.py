@@ -62,7 +62,8 @@ def serialize_order(download: Download) -> str:
 
 
 def fetch(order: dict[str, Any], directory: Path) -> None:
-    from etcd_dr.adapters.codec import EnvelopeDecoder, file_key  # noqa: PLC0415 - loads cryptography
+    from etcd_dr.adapters.codec import file_key  # noqa: PLC0415 - loads cryptography
+    from etcd_dr.adapters.codec.envelope import EnvelopeDecoder  # noqa: PLC0415 - loads cryptography
 
     if order.get("format") != FORMAT:
         raise UnsupportedFormat(

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.config import RESERVED_VARIABLES
+from etcd_dr.config.variables import RESERVED_VARIABLES
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.errors import StoreError, StoreFull
 from etcd_dr.hints import hint
@@ -148,8 +148,8 @@ def open_cluster(
     A store can contain several clusters. If the user did not specify a cluster and `by_members` is set, the cluster is
     identified by querying the etcd endpoints. Raises UsageError if the cluster is still ambiguous.
     """
-    from etcd_dr.wiring import layout_of
     from etcd_dr.wiring.copies import with_copies
+    from etcd_dr.wiring.stores import layout_of
 
     workflow_context = context or invocation.context()
     with (
@@ -192,8 +192,8 @@ def _with_shared_availability(invocation: Invocation, archive: Archive) -> Archi
 
 @contextmanager
 def open_selected_store(target: Target, context: Context) -> Iterator[tuple[Target, ObjectStore]]:
-    from etcd_dr.wiring import open_store, open_target_store
     from etcd_dr.wiring.copies import open_or_defer
+    from etcd_dr.wiring.stores import open_store, open_target_store
 
     if target.copies:  # The copies must remain usable if the main store's credentials are lost.
         with closing(open_or_defer(target.stores[0], context, target.trust)) as store:

@@ -23,8 +23,8 @@ from etcd_dr.cli.progress import NoProgress
 from etcd_dr.cli.snapshots.formatting import verification_cell
 from etcd_dr.commands import WatchCommand
 from etcd_dr.config.cluster import WatchSection
-from etcd_dr.config.stores import is_directory, parse_store_url, resolve_store
-from etcd_dr.config.stores.directory import exists
+from etcd_dr.config.stores.argument import parse_store_url, resolve_store
+from etcd_dr.config.stores.directory import exists, is_directory
 from etcd_dr.config.target import Target
 from etcd_dr.documents.external_backups import (
     ExternalBackupFileDocument,
@@ -45,7 +45,7 @@ from etcd_dr.domain.text import escape_unprintable, format_count, format_duratio
 from etcd_dr.errors import EtcdDrError, ToolFailed, ToolMissing, UsageError
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.ports.context import Progress
-from etcd_dr.wiring import layout_of, open_store, with_external_backups
+from etcd_dr.wiring.stores import layout_of, open_store, with_external_backups
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_scan_request
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.scan import BackupScanOutcome, BackupScanRequest, scan_backups

@@ -31,7 +31,7 @@ from etcd_dr.cli.output import (
 from etcd_dr.cli.process import STOP_WORDS, Process, read_user_input
 from etcd_dr.cli.progress import NoProgress, StoreFallbackPrinter, StoreRetryPrinter, create_progress
 from etcd_dr.commands import GlobalOptions
-from etcd_dr.config import RESERVED_VARIABLES
+from etcd_dr.config.variables import RESERVED_VARIABLES
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, UsageError
 from etcd_dr.hint_completion import HintCompleter

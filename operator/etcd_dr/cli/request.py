@@ -19,7 +19,7 @@ from etcd_dr.errors import Busy, HistoryExpired, ProofFailed, RequestFailed, Res
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.operator import RequestApi
-from etcd_dr.wiring import open_request_api
+from etcd_dr.wiring.clients import open_request_api
 
 _WATCH_TIMEOUT_SECONDS = 30
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from etcd_dr.config.helm_values import CREDENTIAL_ASSIGNMENTS, ChartSecrets, StoreSecret
-from etcd_dr.config.stores import StoreSection
 from etcd_dr.config.stores.bucket import BucketSection
 from etcd_dr.config.stores.directory import exists
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.errors import StoreMisconfigured
 from etcd_dr.hints import ShellCommand, hint
 

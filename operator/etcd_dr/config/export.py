@@ -8,8 +8,8 @@ from pathlib import Path
 from pydantic import BaseModel
 
 from etcd_dr.config.model import Config
-from etcd_dr.config.stores import StoreSection
 from etcd_dr.config.stores.bucket import BucketSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import ClusterStore, Target
 from etcd_dr.domain.signatures import Signer
 from etcd_dr.domain.yaml_text import dump_yaml

@@ -30,7 +30,6 @@ from typing import Any, TypeVar
 
 from pydantic import BaseModel, ValidationError
 
-from etcd_dr.config import PODS_VARIABLES
 from etcd_dr.config.chart_credentials import missing_credentials_error
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.connections import (
@@ -48,8 +47,10 @@ from etcd_dr.config.helm_values import ChartSecrets
 from etcd_dr.config.model import Config, EncryptionSection, TrustSection
 from etcd_dr.config.node_flags import parse_nodes
 from etcd_dr.config.store_location import location_of
-from etcd_dr.config.stores import COMMAND_LINE_STORE_NAME, StoreSection, resolve_store
+from etcd_dr.config.stores.argument import resolve_store
+from etcd_dr.config.stores.section import COMMAND_LINE_STORE_NAME, StoreSection
 from etcd_dr.config.target import ClusterStore, SrvDiscovery, Target
+from etcd_dr.config.variables import PODS_VARIABLES
 from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.nodes.discovery import node_name
 from etcd_dr.domain.signatures import Signer

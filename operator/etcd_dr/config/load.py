@@ -18,11 +18,11 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from etcd_dr.config import RESERVED_VARIABLES
 from etcd_dr.config.fields import CONFIG_DIRECTORY, EnvironmentString
 from etcd_dr.config.helm_values import CHART_SECRETS, find_chart_values, read_chart_values
 from etcd_dr.config.model import Config
 from etcd_dr.config.suggestions import explain_config_errors
+from etcd_dr.config.variables import RESERVED_VARIABLES
 from etcd_dr.config.yaml_reader import MisleadingYaml, read_yaml
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import ConfigError

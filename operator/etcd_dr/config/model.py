@@ -22,7 +22,7 @@ from etcd_dr.config.durations import Duration, PositiveDuration, format_config_d
 from etcd_dr.config.fields import ClusterName, CorrectableValue, FilePath, ListenAddress, Section, Text
 from etcd_dr.config.helm_values import CHART_SECRETS, ChartSecrets
 from etcd_dr.config.store_location import location_of
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.signatures import Signer
 
 NAMESPACE_PATTERN = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"

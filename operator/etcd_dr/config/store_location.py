@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
-from etcd_dr.config.stores import StoreSection
 from etcd_dr.config.stores.bucket import BucketSection
+from etcd_dr.config.stores.section import StoreSection
 
 
 class StoreLocation(NamedTuple):

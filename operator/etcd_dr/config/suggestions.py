@@ -22,8 +22,9 @@ from pydantic import BaseModel, ValidationError
 
 from etcd_dr.config.fields import CONFIG_DIRECTORY, CorrectableValue, EnvironmentString, accepted_types
 from etcd_dr.config.model import Config
-from etcd_dr.config.stores import StoreSection, parse_store_url
+from etcd_dr.config.stores.argument import parse_store_url
 from etcd_dr.config.stores.bucket import BucketSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.validation_messages import MISSING, NOT_A_MAPPING, UNKNOWN_KEY, describe_validation_errors
 

@@ -32,7 +32,7 @@ from etcd_dr.config.cluster import (
 from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, NodeSection, SshSection, TalosSection
 from etcd_dr.config.helm_values import ChartSecrets
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection, TrustSection
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
 from etcd_dr.domain.nodes.discovery import NodeSetup
 from etcd_dr.domain.nodes.distributions import DistributionServer, server_from_path, server_from_unit

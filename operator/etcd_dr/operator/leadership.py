@@ -38,7 +38,7 @@ from etcd_dr.operator.logs import log_failure
 from etcd_dr.operator.standby import StatusExchange
 from etcd_dr.ports.context import Cancellation, Context
 from etcd_dr.ports.operator import Leadership, LeadershipMode, LeadershipStatus, Leases, Term
-from etcd_dr.wiring import open_leases
+from etcd_dr.wiring.clients import open_leases
 
 
 @dataclass(eq=False, kw_only=True)

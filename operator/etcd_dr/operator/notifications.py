@@ -34,7 +34,7 @@ from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.context import Context, EventSink
 from etcd_dr.ports.operator import Leadership, LeadershipMode, Notifier
-from etcd_dr.wiring import open_notifier
+from etcd_dr.wiring.clients import open_notifier
 
 _MAX_QUEUE_LENGTH = 100
 _MAX_WAIT_SECONDS = 60.0

@@ -44,8 +44,8 @@ from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.operator.store_check import CHECK_INTERVAL, describe_problem, find_snapshot_problem
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Leadership
-from etcd_dr.wiring import make_signatures
 from etcd_dr.wiring.members import mass_deletion_thresholds
+from etcd_dr.wiring.stores import make_signatures
 from etcd_dr.wiring.toolset import make_encoder
 from etcd_dr.workflows.readiness.settings import drill_schedule
 

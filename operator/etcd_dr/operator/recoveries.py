@@ -71,11 +71,11 @@ from etcd_dr.operator.jobs import BackgroundLoop
 from etcd_dr.operator.logs import error_fields, log_failure, wrap_error
 from etcd_dr.operator.requests import RequestDependencies, RequestWatch
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring import layout_of, open_target_store
 from etcd_dr.wiring.copies import open_or_defer, with_copies
 from etcd_dr.wiring.members import open_control_plane
 from etcd_dr.wiring.recovery import recoveries_dir
 from etcd_dr.wiring.session import ConfiguredSessionDependencies, parse_plan_choice
+from etcd_dr.wiring.stores import layout_of, open_target_store
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.run import (
     RecoveryOutcome,

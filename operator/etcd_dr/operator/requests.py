@@ -63,7 +63,7 @@ from etcd_dr.operator.snapshots import SnapshotRunOrigin
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Leadership, RequestApi, RequestChanges, Term
-from etcd_dr.wiring import open_request_api
+from etcd_dr.wiring.clients import open_request_api
 
 _RECONCILE_INTERVAL_SECONDS = 5.0
 _WATCH_SECONDS = 60

@@ -14,7 +14,7 @@ from etcd_dr.config.target import ClusterStore, Target
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.wiring import layout_of, make_signatures, open_store
+from etcd_dr.wiring.stores import layout_of, make_signatures, open_store
 from etcd_dr.workflows.archive import Archive
 
 

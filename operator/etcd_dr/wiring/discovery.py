@@ -14,9 +14,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
-from etcd_dr.adapters.platforms import open_nodes
 from etcd_dr.adapters.platforms.client_certificate import ClientTls, read_client_tls
 from etcd_dr.adapters.platforms.detection import detect_setup
+from etcd_dr.adapters.platforms.selection import open_nodes
 from etcd_dr.adapters.platforms.shell import NodeSession, Shell, SshShell
 from etcd_dr.adapters.platforms.ssh_tunnel import SshTunnel, allows_forwarding, try_direct_connection
 from etcd_dr.adapters.platforms.this_host import is_container, open_shell

@@ -256,7 +256,7 @@ def with_kubeadm_files(target: Target) -> Target:
 
 def open_control_plane(target: Target, context: Context) -> ControlPlane:
     """Return a `ControlPlane` that provides access to the cluster's nodes. The caller must close it."""
-    from etcd_dr.adapters.platforms import open_nodes
+    from etcd_dr.adapters.platforms.selection import open_nodes
 
     section = target.require_control_plane()
     if section.active_pods is None:
@@ -342,7 +342,7 @@ def inspect_hosts(
     target: Target, context: Context, *, nodes: Sequence[str], deadline: float, snapshot_facts: SnapshotFacts | None
 ) -> HostsObservation:
     """Inspect the given nodes over ssh, or all nodes if `nodes` is empty. An unknown node raises UsageError."""
-    from etcd_dr.adapters.platforms import open_nodes
+    from etcd_dr.adapters.platforms.selection import open_nodes
     from etcd_dr.workflows.nodes.examine import examine_hosts, select_nodes
 
     require_statefulset(target)

@@ -36,11 +36,11 @@ from etcd_dr.wiring.members import (
     open_control_plane,
     talos_nodes,
 )
-from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.dependencies import ensure_configured
 
 if TYPE_CHECKING:
-    from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
+    from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
     from etcd_dr.adapters.platforms.shell import Shell
     from etcd_dr.ports.control_plane import TalosFleet
     from etcd_dr.ports.keys import KeyClient
@@ -208,7 +208,8 @@ def make_encoder(
 
     If `tools` is given, also check the external programs required by the configured encryption recipients.
     """
-    from etcd_dr.adapters.codec import EnvelopeEncoder, parse_recipients, read_recipients_files
+    from etcd_dr.adapters.codec.age import parse_recipients, read_recipients_files
+    from etcd_dr.adapters.codec.envelope import EnvelopeEncoder
 
     recipients = (
         (*parse_recipients(encryption.recipients), *read_recipients_files(encryption.recipients_files))
@@ -224,7 +225,8 @@ def make_encoder(
 
 
 def make_decoder(encryption: EncryptionSection, *, tools: ToolsSection) -> EnvelopeDecoder:
-    from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
+    from etcd_dr.adapters.codec.age import read_identity_files
+    from etcd_dr.adapters.codec.envelope import EnvelopeDecoder
 
     return EnvelopeDecoder(read_identity_files(encryption.identity_files), tools=tools.directories)
 

@@ -5,10 +5,3 @@ A workflow takes its dependencies as arguments and returns its results. It plans
 Workflows do not print, read the system clock or the environment, or catch bare `Exception`. They may import the ports,
 the domain, the configuration and the database reader, but not the adapters.
 """
-
-
-def ensure_configured(*_dependencies: object) -> None:
-    """Initialize lazy dependencies, so that configuration errors are raised early.
-
-    The function body is intentionally empty. Evaluating the arguments initializes the dependencies.
-    """

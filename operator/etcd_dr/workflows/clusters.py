@@ -35,7 +35,7 @@ from etcd_dr.workflows.archive import Archive, LoadedRecord
 
 # `snapshot list --store DIR` must not load the configuration models or the member and node models.
 if TYPE_CHECKING:
-    from etcd_dr.config.stores import StoreSection
+    from etcd_dr.config.stores.section import StoreSection
     from etcd_dr.config.target import Target
     from etcd_dr.ports.etcd import EtcdConnector
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 
 if TYPE_CHECKING:
     from real.peers.azurite import Azurite

@@ -23,10 +23,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from etcd_dr.adapters import local_cluster
 from etcd_dr.adapters.etcd_programs import InstalledPrograms, tool_directories_from_environment
-from etcd_dr.adapters.local_cluster import LocalMemberSettings
+from etcd_dr.adapters.local_cluster import cluster as local_cluster
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
+from etcd_dr.adapters.local_cluster.cluster import LocalMemberSettings
 from etcd_dr.adapters.member_probe import translate_http_errors
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable, ToolMissing

@@ -8,8 +8,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Self
 
-from etcd_dr.adapters.local_cluster import free_ports
-from etcd_dr.adapters.programs import log_tail, start_child
+from etcd_dr.adapters.programs import free_ports, log_tail, start_child
 
 
 class ServerStartError(Exception):

@@ -8,7 +8,8 @@ import weakref
 
 import pyrage
 
-from etcd_dr.adapters.codec import EnvelopeEncoder, parse_recipients
+from etcd_dr.adapters.codec.age import parse_recipients
+from etcd_dr.adapters.codec.envelope import EnvelopeEncoder
 
 
 def test_encryption_releases_its_output_without_a_garbage_collection() -> None:

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from etcd_dr.config.stores import parse_store_url
+from etcd_dr.config.stores.argument import parse_store_url
 
 
 @pytest.mark.parametrize(

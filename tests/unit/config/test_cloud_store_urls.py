@@ -5,7 +5,7 @@ import json
 import pytest
 
 from builders.command_line import CommandLine
-from etcd_dr.config.stores import parse_store_url
+from etcd_dr.config.stores.argument import parse_store_url
 
 
 def check_config(directory, store):

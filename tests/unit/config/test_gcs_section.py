@@ -4,7 +4,8 @@ import re
 
 import pytest
 
-from etcd_dr.config.stores import GcsSection, parse_store_url
+from etcd_dr.config.stores.argument import parse_store_url
+from etcd_dr.config.stores.gcs import GcsSection
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
-from etcd_dr.config.stores import DirectorySection, S3Section, StoreSection, parse_store_url, resolve_store
+from etcd_dr.config.stores.argument import parse_store_url, resolve_store
+from etcd_dr.config.stores.directory import DirectorySection
+from etcd_dr.config.stores.s3 import S3Section
+from etcd_dr.config.stores.section import StoreSection
 
 OFFSITE = StoreSection.model_validate({"name": "offsite", "s3": {"bucket": "backups", "endpoint": "https://minio"}})
 SETTINGS = {"endpoint": "https://s3.example:9000", "region": "eu-1", "path_style": True, "ca_file": "/pki/ca.crt"}

@@ -17,7 +17,8 @@ from etcd_dr.config.cluster import ClusterSection, RetentionSection, ScheduleSec
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.durations import parse_duration, parse_long_duration
 from etcd_dr.config.model import NotificationSection, PageSection, ProxySection
-from etcd_dr.config.stores import S3Section, StoreSection
+from etcd_dr.config.stores.s3 import S3Section
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.errors import RecipientInvalid
 from tools.chart_checks import CHECKS
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from etcd_dr.config.connections import EtcdSection
-from etcd_dr.config.stores import StoreSection, resolve_store
+from etcd_dr.config.stores.argument import resolve_store
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.layout import ClusterLayout

@@ -21,8 +21,8 @@ from pathlib import Path
 import yaml
 
 from etcd_dr.adapters.etcd_programs import choose_program
-from etcd_dr.adapters.local_cluster import EtcdProcess, LocalMemberSettings, ephemeral_member_flags
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
+from etcd_dr.adapters.local_cluster.cluster import EtcdProcess, LocalMemberSettings, ephemeral_member_flags
 from etcd_dr.adapters.programs import free_ports, start_child
 from etcd_dr.adapters.scratch import SCRATCH_FULL_HINT
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH

@@ -51,7 +51,7 @@ from etcd_dr.ports.object_store import OnOmitted, PresignedUrl, StoreEntry, Stor
 from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
 
 if TYPE_CHECKING:  # `snapshot list --store DIR` avoids loading the configuration models
-    from etcd_dr.config.stores import DirectorySection
+    from etcd_dr.config.stores.directory import DirectorySection
 
 
 class _ErrnoMapping(NamedTuple):

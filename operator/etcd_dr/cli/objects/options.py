@@ -26,7 +26,7 @@ from etcd_dr.errors import ConfigError, EtcdDrError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Context
 from etcd_dr.ports.kubernetes import ObjectServer
-from etcd_dr.wiring import load_value_decryptor, open_object_server
+from etcd_dr.wiring.clients import load_value_decryptor, open_object_server
 from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.keys.windows import (

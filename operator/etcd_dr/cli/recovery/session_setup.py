@@ -31,11 +31,11 @@ from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.wiring import layout_of
 from etcd_dr.wiring.copies import open_archives, with_copies
 from etcd_dr.wiring.members import open_control_plane
 from etcd_dr.wiring.recovery import is_driven_by_talos
 from etcd_dr.wiring.session import ConfiguredSessionDependencies
+from etcd_dr.wiring.stores import layout_of
 from etcd_dr.wiring.talos_machines import connect_for_recovery
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification

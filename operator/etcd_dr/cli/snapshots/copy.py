@@ -17,13 +17,14 @@ from etcd_dr.cli.snapshots.selection import resolve_snapshot
 from etcd_dr.cli.snapshots.stores import find_cluster_destination, is_same_store, open_stores, store_label
 from etcd_dr.commands import SnapshotCopyCommand
 from etcd_dr.config.chart_credentials import missing_credentials_error
-from etcd_dr.config.stores import StoreSection, resolve_store
+from etcd_dr.config.stores.argument import resolve_store
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.documents.copy_commands import SnapshotCopyDocument
 from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.domain.text import format_count, format_duration
 from etcd_dr.errors import Cancelled, SnapshotNotFound, SnapshotNotVouched, StoreMisconfigured, UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.wiring import layout_of, open_store
+from etcd_dr.wiring.stores import layout_of, open_store
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyProblem
 from etcd_dr.workflows.copies.sync import StoreSync, sync_store

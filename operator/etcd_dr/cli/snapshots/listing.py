@@ -261,8 +261,8 @@ def _find_nearby_clusters(invocation: Invocation, access: ClusterAccess) -> Iter
     """
     # Imported here, so that listing a directory that has snapshots does not load the configuration models.
     from etcd_dr.config.layers import STORE_VARIABLE
-    from etcd_dr.config.stores import DirectorySection, is_directory
-    from etcd_dr.wiring import open_store
+    from etcd_dr.config.stores.directory import DirectorySection, is_directory
+    from etcd_dr.wiring.stores import open_store
 
     section = access.target.require_store()
     location = invocation.options.store or invocation.environment.get(STORE_VARIABLE, "")

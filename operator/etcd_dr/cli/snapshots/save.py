@@ -38,7 +38,7 @@ from etcd_dr.cli.snapshots.stores import warn_of_failure
 from etcd_dr.commands import SnapshotSaveCommand
 from etcd_dr.config.cluster import CompanionsSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection
-from etcd_dr.config.stores import parse_store_url
+from etcd_dr.config.stores.argument import parse_store_url
 from etcd_dr.documents.records import VerificationDocument
 from etcd_dr.documents.snapshot_commands import (
     DatabaseCopyDocument,
@@ -64,8 +64,8 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring import layout_of, open_store
 from etcd_dr.wiring.members import with_kubeadm_files, with_machine_configs
+from etcd_dr.wiring.stores import layout_of, open_store
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.copies.sync import StoreSync

@@ -13,7 +13,7 @@ from etcd_dr.cli.error_reporting import exit_status_for_code
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.config.layers import resolve_all
 from etcd_dr.config.store_location import location_of
-from etcd_dr.config.stores import COMMAND_LINE_STORE_NAME, StoreSection
+from etcd_dr.config.stores.section import COMMAND_LINE_STORE_NAME, StoreSection
 from etcd_dr.config.target import ClusterStore, Target
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import Catalog, StoreCatalog

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from urllib.parse import urlsplit
 
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import ChangeLogStatus, RecordingSettings, change_log_status

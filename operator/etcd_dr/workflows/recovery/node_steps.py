@@ -22,8 +22,8 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, NodeError, NodeFault, RecoveryError, SnapshotNotFound
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import FetchingNode, Node
-from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.companions import read_companions
+from etcd_dr.workflows.dependencies import ensure_configured
 from etcd_dr.workflows.recovery.data_directories import built_directory, check_restore_tool, install_from_store
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.snapshots.catalog import read_catalog

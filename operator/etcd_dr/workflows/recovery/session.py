@@ -53,9 +53,9 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import EtcdPrograms, find_restore_tools
-from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import choose_replacement_files, find_missing_companions, read_companions
+from etcd_dr.workflows.dependencies import ensure_configured
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest, ExternalBackupDependencies, scan_until_verified
 from etcd_dr.workflows.external_backups.store import ExternalBackupStore
 from etcd_dr.workflows.journal.lock import read_lock

@@ -37,8 +37,8 @@ from etcd_dr.domain.usage import StoredUsage
 from etcd_dr.errors import Busy, Cancelled, ManifestInvalid, ObjectMissing, StoreError, StoreFull
 from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.context import Context
-from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.archive import Archive, read_unreferenced_snapshots, record_newest_snapshot
+from etcd_dr.workflows.dependencies import ensure_configured
 
 
 class StoreCheckDependencies(Protocol):

@@ -56,9 +56,9 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause, Phase
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.files import GatheredFiles
-from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.companions import CompanionRequest, gather_companions, store_companions
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
+from etcd_dr.workflows.dependencies import ensure_configured
 from etcd_dr.workflows.health.observe_members import LiveCluster, observe_members
 from etcd_dr.workflows.snapshots.attempt import (
     NO_HOOKS,

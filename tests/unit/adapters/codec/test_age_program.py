@@ -14,7 +14,8 @@ import pyrage
 import pytest
 
 from builders.command_line import CommandLine
-from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recipients, read_identity_files
+from etcd_dr.adapters.codec.age import parse_recipients, read_identity_files
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import EtcdDrError, ToolFailed, ToolMissing
 from real.peers.age_plugin import PluginKey, bech32, install

@@ -17,7 +17,8 @@ import pyrage
 import pytest
 import zstandard
 
-from etcd_dr.adapters.codec import AgeIdentity, EnvelopeDecoder, EnvelopeEncoder, parse_recipients
+from etcd_dr.adapters.codec.age import AgeIdentity, parse_recipients
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import DecryptionFailed, SnapshotDamaged, UnsupportedFormat
 

@@ -7,7 +7,9 @@ import pyrage
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from etcd_dr.adapters.codec import AgeIdentity, EnvelopeDecoder, file_key
+from etcd_dr.adapters.codec import file_key
+from etcd_dr.adapters.codec.age import AgeIdentity
+from etcd_dr.adapters.codec.envelope import EnvelopeDecoder
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import SnapshotDamaged
 

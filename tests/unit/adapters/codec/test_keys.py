@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
-from etcd_dr.adapters.codec import parse_recipients, read_identity_files, read_recipients_files
+from etcd_dr.adapters.codec.age import parse_recipients, read_identity_files, read_recipients_files
 from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys

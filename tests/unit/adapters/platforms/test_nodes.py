@@ -11,10 +11,10 @@ from typing import Any, get_args
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms import open_nodes
 from etcd_dr.adapters.platforms.inspection import NodeProbe
 from etcd_dr.adapters.platforms.local import local_node
 from etcd_dr.adapters.platforms.node import ShellNode
+from etcd_dr.adapters.platforms.selection import open_nodes
 from etcd_dr.adapters.platforms.shell import AfterMarkerWriter, LocalShell, NodeSession
 from etcd_dr.adapters.platforms.static_pod import StaticPodService
 from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSection, StaticPodSection

@@ -18,7 +18,7 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
 from etcd_dr.adapters.stores.azure import retries
 from etcd_dr.adapters.stores.azure.store import AzureObjectStore
-from etcd_dr.config.stores import AzureSection
+from etcd_dr.config.stores.azure import AzureSection
 from etcd_dr.errors import (
     Cancelled,
     ObjectExists,

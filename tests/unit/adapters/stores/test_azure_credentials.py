@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.stores.azure.credentials import AccountAccess, select_access
-from etcd_dr.config.stores import AzureSection
+from etcd_dr.config.stores.azure import AzureSection
 from etcd_dr.errors import ConfigError
 from fakes.events import RecordingEvents
 

@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 
 from etcd_dr.adapters.stores.gcs import GcsObjectStore, client
-from etcd_dr.config.stores import GcsSection
+from etcd_dr.config.stores.gcs import GcsSection
 from etcd_dr.errors import (
     Cancelled,
     ConfigError,

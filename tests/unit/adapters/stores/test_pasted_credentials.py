@@ -7,7 +7,8 @@ import pytest
 from etcd_dr.adapters.stores.azure.credentials import AccountAccess, select_access
 from etcd_dr.adapters.stores.credential_files import read_single_value
 from etcd_dr.adapters.stores.s3.credentials import FileCredentials
-from etcd_dr.config.stores import AzureSection, S3Section
+from etcd_dr.config.stores.azure import AzureSection
+from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.errors import ConfigError
 from fakes.events import RecordingEvents
 

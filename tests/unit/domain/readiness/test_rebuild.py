@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import yaml
 
-from etcd_dr.config.stores import StoreSection
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem

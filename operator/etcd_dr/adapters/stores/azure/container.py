@@ -24,7 +24,7 @@ from etcd_dr.adapters.stores.azure.retries import BlobRetryPolicy
 from etcd_dr.adapters.stores.ca_bundle import read_ca_bundle
 from etcd_dr.adapters.stores.errors import object_exists_error
 from etcd_dr.adapters.stores.http_transport import StoreHttpAdapter
-from etcd_dr.config.stores import AzureSection
+from etcd_dr.config.stores.azure import AzureSection
 from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, StoreDenied, StoreError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import PresignedUrl, StoreEntry

@@ -16,7 +16,7 @@ from etcd_dr.adapters.connection_diagnosis import classify_tls_error
 from etcd_dr.adapters.stores.azure.commands import REHYDRATE_COMMAND, REHYDRATE_TEXT, format_blob_options
 from etcd_dr.adapters.stores.azure.credentials import SECRET_VARIABLES, AccountAccess
 from etcd_dr.adapters.stores.errors import object_exists_error, object_replaced_error
-from etcd_dr.config.stores import AzureSection
+from etcd_dr.config.stores.azure import AzureSection
 from etcd_dr.errors import ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreMisconfigured, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from azure.storage.blob import ContainerProperties, ImmutabilityPolicy
 
-from etcd_dr.config.stores import AzureSection
+from etcd_dr.config.stores.azure import AzureSection
 
 
 def lock_options(section: AzureSection, now: datetime) -> dict[str, Any]:

@@ -9,7 +9,7 @@ from azure.core.exceptions import AzureError, HttpResponseError, ServiceRequestE
 from azure.storage.blob import ExponentialRetry
 
 from etcd_dr.adapters.stores.azure.failures import describe_cause, is_permanent
-from etcd_dr.config.stores import AzureSection
+from etcd_dr.config.stores.azure import AzureSection
 from etcd_dr.errors import Cancelled, StoreUnreachable
 from etcd_dr.ports.context import Context
 

@@ -28,7 +28,7 @@ from requests import Session
 from etcd_dr.adapters.stores.gcs.credentials import EMULATOR_VARIABLE, select_credentials
 from etcd_dr.adapters.stores.gcs.failures import LIBRARY_ERRORS, is_connect_error, missing_bucket_error, translate_error
 from etcd_dr.adapters.stores.http_transport import StoreHttpAdapter
-from etcd_dr.config.stores import GcsSection
+from etcd_dr.config.stores.gcs import GcsSection
 from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.ports.context import Context
 

@@ -27,7 +27,7 @@ from etcd_dr.adapters.stores.credential_files import (
     should_use_files,
     strip_stray_characters,
 )
-from etcd_dr.config.stores import GcsSection
+from etcd_dr.config.stores.gcs import GcsSection
 from etcd_dr.errors import ConfigError, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import EventSink

@@ -7,7 +7,7 @@ from typing import Any
 
 from google.cloud.storage import Blob, Bucket
 
-from etcd_dr.config.stores import GcsSection
+from etcd_dr.config.stores.gcs import GcsSection
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, hint
 

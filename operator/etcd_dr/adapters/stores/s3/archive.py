@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Mapping
 from typing import Any
 
-from etcd_dr.config.stores import S3Section
+from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.hints import ShellCommand, hint
 

@@ -40,7 +40,7 @@ from etcd_dr.adapters.stores.errors import object_replaced_error
 from etcd_dr.adapters.stores.s3.client import build_client, is_region_inherited, open_session
 from etcd_dr.adapters.stores.s3.credentials import uses_credential_files
 from etcd_dr.adapters.stores.s3.failures import CONNECT_ERROR_NAMES, LIBRARY_ERRORS, translate_error
-from etcd_dr.config.stores import S3Section
+from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import (
     ConfigError,

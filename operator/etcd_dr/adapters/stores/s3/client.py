@@ -28,7 +28,7 @@ from etcd_dr import __version__
 from etcd_dr.adapters.stores.ca_bundle import validate_ca_bundle
 from etcd_dr.adapters.stores.s3.credentials import FileCredentials, uses_credential_files
 from etcd_dr.adapters.stores.s3.transport import configure_transport
-from etcd_dr.config.stores import S3Section
+from etcd_dr.config.stores.s3 import S3Section
 
 DEFAULT_SIGNING_REGION = "us-east-1"
 """The region used to sign requests to a custom endpoint if no region is configured.

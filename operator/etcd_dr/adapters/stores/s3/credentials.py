@@ -17,7 +17,7 @@ from etcd_dr.adapters.stores.credential_files import (
     should_use_files,
     strip_stray_characters,
 )
-from etcd_dr.config.stores import S3Section
+from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.errors import ConfigError
 
 _ACCESS_NAMES = ("aws_access_key_id", "access_key_id", "accesskey", "access_key")

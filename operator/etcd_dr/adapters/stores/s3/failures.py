@@ -27,7 +27,7 @@ from botocore.exceptions import (
 from botocore.parsers import ResponseParserError
 from urllib3.exceptions import HTTPError
 
-from etcd_dr.config.stores import S3Section
+from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
     ObjectExists,

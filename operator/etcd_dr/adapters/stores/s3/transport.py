@@ -24,7 +24,7 @@ from botocore.awsrequest import (
 from botocore.httpsession import ProxyConfiguration
 
 from etcd_dr.adapters.proxies import proxy_for
-from etcd_dr.config.stores import S3Section
+from etcd_dr.config.stores.s3 import S3Section
 
 
 class IdleTimeoutConnection(http.client.HTTPConnection):

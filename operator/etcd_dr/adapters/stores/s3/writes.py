@@ -29,7 +29,7 @@ from etcd_dr.adapters.stores.s3.bucket import (
     checksum_parameters,
     entry_from_head,
 )
-from etcd_dr.config.stores import S3Section
+from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.errors import (
     ObjectExists,
     ObjectLocked,

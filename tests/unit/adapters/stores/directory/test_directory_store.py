@@ -14,7 +14,7 @@ import pytest
 
 from etcd_dr.adapters.context import SystemClock, SystemTokens
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore, DirectoryUpload, FileTree
-from etcd_dr.config.stores import DirectorySection
+from etcd_dr.config.stores.directory import DirectorySection
 from etcd_dr.errors import (
     ObjectExists,
     ObjectMissing,

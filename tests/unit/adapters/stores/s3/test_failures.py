@@ -22,7 +22,7 @@ from etcd_dr.adapters.stores.s3.failures import (
     S3ErrorMapping,
     find_exception_mapping,
 )
-from etcd_dr.config.stores import S3Section
+from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.errors import (
     ObjectExists,
     ObjectLocked,

@@ -10,9 +10,10 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.stores.s3.bucket import RetryPolicy
-from etcd_dr.config.stores import S3Section, StoreSection
+from etcd_dr.config.stores.s3 import S3Section
+from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.errors import Cancelled, StoreDenied, StoreUnreachable
-from etcd_dr.wiring import open_store
+from etcd_dr.wiring.stores import open_store
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.events import RecordingEvents

@@ -14,7 +14,7 @@ from etcd_dr.adapters.stores.s3.bucket import S3Bucket
 from etcd_dr.adapters.stores.s3.client import open_session
 from etcd_dr.adapters.stores.s3.credentials import FileCredentials, uses_credential_files
 from etcd_dr.adapters.stores.s3.store import S3ObjectStore
-from etcd_dr.config.stores import S3Section
+from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.errors import ConfigError, StoreMisconfigured
 from etcd_dr.hints import hint_commands
 from fakes.clock import START_TIME, CountingTokens, FakeClock

@@ -1,0 +1,24 @@
+"""Selects the module of the configured platform."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from etcd_dr.config.connections import ControlPlaneSection
+from etcd_dr.ports.context import Cancellation
+
+if TYPE_CHECKING:  # these modules load the yaml and kubernetes libraries
+    from etcd_dr.adapters.platforms.node import NodeGroup
+    from etcd_dr.adapters.platforms.pods import StatefulSetControlPlane
+
+
+def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup | StatefulSetControlPlane:
+    """Return the configured nodes without connecting to them. The caller must close the result.
+
+    The platform module is imported on demand, because the kubernetes library takes about a second to load and ssh nodes
+    do not need it.
+    """
+    module = import_module(f"{__package__}.{section.platform.replace('-', '_')}")
+    control_plane: NodeGroup | StatefulSetControlPlane = module.open_nodes(section, cancellation)
+    return control_plane

@@ -1,0 +1,101 @@
+"""Builds the stores and their signatures. Construction makes no network requests."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from etcd_dr.adapters.stores.extras import requires_extra
+from etcd_dr.config.stores.section import StoreSection
+from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.ports.context import Context, EventSink
+from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
+
+if TYPE_CHECKING:
+    from etcd_dr.config.model import TrustSection
+    from etcd_dr.config.target import Target
+    from etcd_dr.workflows.external_backups.store import ExternalBackupStore
+
+
+def open_store(
+    section: StoreSection, context: Context, trust: TrustSection | None, *, allow_empty_segments: bool = False
+) -> ObjectStore:
+    """Open a store that signs and verifies records according to `trust`. The caller must close it.
+
+    Set `allow_empty_segments` to read object keys that contain `//`, which other backup tools can write. Raises
+    ConfigError if the CA bundle, credentials, SSE-C key or trusted signers cannot be loaded.
+    """
+    store: ObjectStore
+    if section.directory is not None:
+        from etcd_dr.adapters.stores.directory import DirectoryObjectStore
+
+        store = DirectoryObjectStore(
+            section.directory, prefix=section.prefix, clock=context.clock, tokens=context.tokens
+        )
+    elif section.s3 is not None:
+        from etcd_dr.adapters.stores.s3.store import S3ObjectStore  # loads boto3
+
+        store = S3ObjectStore(
+            section.s3,
+            prefix=section.prefix,
+            clock=context.clock,
+            tokens=context.tokens,
+            events=context.events,
+            cancellation=context.cancellation,
+            fail_fast=context.fail_fast,
+            allow_empty_segments=allow_empty_segments,
+        )
+    elif section.azure is not None:
+        with requires_extra("azure", store=section.name):
+            from etcd_dr.adapters.stores.azure.store import AzureObjectStore
+
+        store = AzureObjectStore(
+            section.azure, prefix=section.prefix, context=context, allow_empty_segments=allow_empty_segments
+        )
+    elif section.gcs is not None:
+        with requires_extra("gcs", store=section.name):
+            from etcd_dr.adapters.stores.gcs import GcsObjectStore
+
+        store = GcsObjectStore(
+            section.gcs, prefix=section.prefix, context=context, allow_empty_segments=allow_empty_segments
+        )
+    else:
+        raise AssertionError(f"no adapter for store type {section.kind}")
+    store.signatures = make_signatures(trust, context.events)
+    return store
+
+
+def open_target_store(target: Target, context: Context) -> ObjectStore:
+    """Open the target's store, including any external backups. The caller must close it."""
+    store = open_store(target.require_store(), context, target.trust)
+    return store if target.watched_store is None else with_external_backups(store, target, context)
+
+
+def with_external_backups(store: ObjectStore, target: Target, context: Context) -> ExternalBackupStore:
+    """Wrap an open store so that it also provides the target's external backups.
+
+    Closing the returned store also closes `store`.
+    """
+    from etcd_dr.workflows.external_backups.store import ExternalBackupFiles, ExternalBackupStore
+
+    section = target.watched_store
+    if section is None:
+        raise AssertionError("the cluster configuration has no `watch` section")
+    may_grow = section.directory is not None
+    files = ExternalBackupFiles(
+        open_store(section, context, None, allow_empty_segments=True), prefix=section.prefix, may_grow=may_grow
+    )
+    return ExternalBackupStore(store, files, layout_of(target.require_store(), target.name or ""))
+
+
+def make_signatures(trust: TrustSection | None, events: EventSink) -> Signatures:
+    """Create the signer and verifier for stored records. The private key is read on first use."""
+    if trust is None or (trust.signing_key is None and not trust.has_signers):
+        return NO_SIGNATURES
+    from etcd_dr.adapters.signatures import SshSignatures
+
+    return SshSignatures(trust, events)
+
+
+def layout_of(section: StoreSection, cluster: str) -> ClusterLayout:
+    return ClusterLayout(prefix=section.prefix, cluster=cluster)
