@@ -21,7 +21,7 @@ from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryUpload
 from etcd_dr.cli.cluster_access import open_cluster
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.keys.undo_store import UndoStore, open_undo_store
+from etcd_dr.cli.keys.undo_access import open_undo_store
 from etcd_dr.cli.process import Process
 from etcd_dr.commands import GlobalOptions
 from etcd_dr.domain.changes.change_log import SegmentName
@@ -47,6 +47,7 @@ from etcd_dr.workflows.keys.past import PastRange
 from etcd_dr.workflows.keys.plan import KeyRestorePlan, open_restore_plan
 from etcd_dr.workflows.keys.table import open_key_table
 from etcd_dr.workflows.keys.undo_save import SavedUndo
+from etcd_dr.workflows.keys.undo_store import UndoStore
 from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from fakes.clock import FakeClock
 from fakes.context import fake_context

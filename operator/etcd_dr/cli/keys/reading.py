@@ -7,7 +7,7 @@ from dataclasses import replace
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.formatting import keys_command, with_query
 from etcd_dr.cli.keys.sources import KeySources
-from etcd_dr.cli.keys.undo_store import open_undo_store
+from etcd_dr.cli.keys.undo_access import open_undo_store
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.commands import KeySourceOptions
 from etcd_dr.domain.keys.ranges import KeyRange

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.keys.undo_store import open_undo_store
+from etcd_dr.cli.keys.undo_access import open_undo_store
 from etcd_dr.cli.keys.writing import open_key_writer
 from etcd_dr.cli.output import Page, hint_block, table
 from etcd_dr.commands import KeysUndoCommand

@@ -13,7 +13,7 @@ from etcd_dr.cli.keys.plan_checks import check_quota, check_resumed_source, chec
 from etcd_dr.cli.keys.plan_output import describe_writes, plan_page
 from etcd_dr.cli.keys.restore_json import print_restore_document
 from etcd_dr.cli.keys.result_output import find_problems, result_page
-from etcd_dr.cli.keys.undo_store import UndoStore, open_undo_store
+from etcd_dr.cli.keys.undo_access import open_undo_store
 from etcd_dr.cli.output import OutputFormat, Screen, draw, hint_block
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.commands import KeyWriteOptions
@@ -30,6 +30,7 @@ from etcd_dr.workflows.keys.kubernetes_guard import check_rollback_plan
 from etcd_dr.workflows.keys.plan import KeyRestorePlan
 from etcd_dr.workflows.keys.restore import KeyRestorePorts, KeyRestoreReport, PlannedKeyRestore, run_key_restore
 from etcd_dr.workflows.keys.undo_save import SavedUndo
+from etcd_dr.workflows.keys.undo_store import UndoStore
 
 _QUOTA_CHECK_MIN_BYTES = 1 << 20
 """A smaller plan is comparable to one ordinary request, and is not delayed by querying every member."""
@@ -70,7 +71,7 @@ class KeyWriter:
 
     @cached_property
     def _cluster(self) -> str:
-        return self.undo_store.cluster_name
+        return self.undo_store.cluster_name or self.invocation.target().effective_name
 
     def show_plan(self, restore: PlannedKeyRestore) -> None:
         """Print the plan. With JSON or YAML output, it is printed to standard error, and only if a prompt follows."""

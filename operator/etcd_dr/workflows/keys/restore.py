@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Protocol
 
 from etcd_dr.domain.keys.query import PastQuery
 from etcd_dr.domain.keys.undo_jobs import UndoJob
@@ -25,6 +24,7 @@ from etcd_dr.workflows.keys.kubernetes_guard import wait_for_quiet_prefix
 from etcd_dr.workflows.keys.past import PastRange
 from etcd_dr.workflows.keys.plan import KeyRestorePlan
 from etcd_dr.workflows.keys.undo_save import SavedUndo
+from etcd_dr.workflows.keys.undo_store import UndoStore
 from etcd_dr.workflows.keys.verify import KeyVerification, verify_restore
 
 
@@ -47,30 +47,12 @@ class PlannedKeyRestore:
     query: PastQuery | None = None
 
 
-class UndoRecorder(Protocol):
-    """Stores undo records. If a plan requires a record that cannot be saved, `check` and `save` raise an error."""
-
-    def check(self, plan: KeyRestorePlan) -> None: ...
-
-    def save(
-        self,
-        plan: KeyRestorePlan,
-        *,
-        request: str,
-        pinned: PastQuery | None,
-        resumes: UndoJob | None,
-        undoes: UndoJob | None,
-    ) -> SavedUndo | None: ...
-
-    def finish(self, saved: SavedUndo | None, plan: KeyRestorePlan, result: KeyApplyResult) -> None: ...
-
-
 @dataclass(frozen=True, slots=True)
 class KeyRestorePorts:
     """The dependencies of a restore. `confirm` raises an error if the user does not accept the plan."""
 
     client: KeyClient
-    recorder: UndoRecorder
+    undo_store: UndoStore
     pause: Pause
     context: Context
     confirm: Callable[[], object]
@@ -94,7 +76,7 @@ def run_key_restore(
     """Run a plan. Errors are raised until the first write, and are returned in the report after that."""
     plan = restore.plan
     if plan.write_count:
-        ports.recorder.check(plan)
+        ports.undo_store.check(plan)
         ports.confirm()
         if quiet_period is not None:
             wait_for_quiet_prefix(
@@ -108,18 +90,18 @@ def run_key_restore(
             )
 
     # A plan without writes can also need a record, which marks an earlier job as finished or undone.
-    saved = ports.recorder.save(
+    saved = ports.undo_store.save(
         plan, request=restore.request, pinned=restore.past.pinned, resumes=restore.resumes, undoes=restore.undoes
     )
     if not plan.write_count:
         result = KeyApplyResult(0, limits)
-        ports.recorder.finish(saved, plan, result)
+        ports.undo_store.finish(saved, plan, result)
         return KeyRestoreReport(result, saved if restore.resumes else None)
 
     if saved is not None:
         ports.announce_undo(saved)
     result = apply_plan(plan, ports.client, limits, ports.context)
-    ports.recorder.finish(saved, plan, result)
+    ports.undo_store.finish(saved, plan, result)
     if result.error is not None:
         return KeyRestoreReport(result, saved, error=result.error)
     try:

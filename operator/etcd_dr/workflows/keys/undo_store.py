@@ -6,16 +6,13 @@ so an unusable store does not stop it.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Protocol
 
-from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.identity_files import known_keys
-from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
-from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.process import whoami
+from etcd_dr.config.model import EncryptionSection
 from etcd_dr.domain.keys.query import PastQuery
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo import describe_request
@@ -34,9 +31,11 @@ from etcd_dr.errors import (
     UsageError,
 )
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context
+from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.ports.keys import KeyClient
-from etcd_dr.wiring.toolset import ConfiguredToolset
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.copies.undo import distribute_undo_job
 from etcd_dr.workflows.keys.apply import KeyApplyResult
 from etcd_dr.workflows.keys.past import PastRange
@@ -61,29 +60,68 @@ class UndoPlan:
     resumes: UndoJob | None
 
 
-@contextmanager
-def open_undo_store(invocation: Invocation, context: Context, client: KeyClient | None = None) -> Iterator[UndoStore]:
-    """Open the undo records. The stores are opened on first use. Listing the jobs does not require `client`."""
-    with ExitStack() as stack:
-        yield UndoStore(invocation, context, client, stack)
+class UndoTools(Protocol):
+    @property
+    def encoder(self) -> Encoder: ...
+
+    @property
+    def decoder(self) -> Decoder: ...
+
+    @property
+    def scratch(self) -> ScratchSpace: ...
+
+
+class UndoDependencies(Protocol):
+    """The store and the keys. `archive`, `encryption` and `keys` raise an error if the store cannot be opened."""
+
+    @property
+    def has_store(self) -> bool: ...
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def uncancellable_context(self) -> Context: ...
+
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def encryption(self) -> EncryptionSection: ...
+
+    @property
+    def keys(self) -> AvailableKeys: ...
+
+    def make_tools(self, encryption: EncryptionSection) -> UndoTools: ...
 
 
 class UndoStore:
-    def __init__(self, invocation: Invocation, context: Context, client: KeyClient | None, stack: ExitStack) -> None:
-        self._invocation = invocation
-        self._context = context
+    """A cluster's undo records. `user` is recorded as the author of new records."""
+
+    def __init__(
+        self,
+        dependencies: UndoDependencies,
+        client: KeyClient | None,
+        *,
+        user: str,
+        warn: Callable[[str], object],
+        note: Callable[[str], object],
+    ) -> None:
+        self._dependencies = dependencies
         self._optional_client = client
-        self._stack = stack
+        self._user = user
+        self._warn = warn
+        self._note = note
         self._can_save = True
         self._incomplete_stores: set[str] = set()
 
     @property
-    def cluster_name(self) -> str:
-        """The cluster's name in the store, or its configured name if no store can be used."""
-        if self._has_store and self._can_save:
+    def cluster_name(self) -> str | None:
+        """The cluster's name in the store, or None if no store can be used."""
+        if self._dependencies.has_store and self._can_save:
             with suppress(StoreError, ConfigError, UsageError):
-                return self._access.cluster
-        return self._invocation.target().effective_name
+                return self._archive.cluster
+        return None
 
     def list_jobs(self) -> tuple[UndoJob, ...]:
         """Return the jobs, newest first, and warn about unreadable records."""
@@ -96,9 +134,9 @@ class UndoStore:
         record = job.runs[0].record
         recipients = recipients_of(record.stages)
         # An identity that uses a plugin or a passphrase could prompt once for each job.
-        if not recipients or recipients & self._keys.recipients:
+        if not recipients or recipients & self._dependencies.keys.recipients:
             with suppress(SnapshotDamaged, UnsupportedFormat, DecryptionFailed):
-                return decode_key_range(record, self._toolset.decoder)
+                return decode_key_range(record, self._tools.decoder)
         return None
 
     def find_resumable(self, request: str, key_range: KeyRange) -> UndoJob | None:
@@ -106,7 +144,7 @@ class UndoStore:
         if not self._readable_jobs:
             return None
         status = self._client.status(key_range)
-        now = self._context.clock.now()
+        now = self._dependencies.context.clock.now()
         job = find_unfinished_job(
             self._readable_jobs, request, cluster_id=status.cluster_id, revision=status.revision, now=now
         )
@@ -122,15 +160,15 @@ class UndoStore:
         """Return the revisions of etcd-dr's own deletions. A file or snapshot in `from_` may have another history."""
         if from_ not in (None, "now") or not self._readable_jobs:
             return ()
-        return find_own_deletions(self._access.archive, self._readable_jobs, self._client, key_range)
+        return find_own_deletions(self._archive, self._readable_jobs, self._client, key_range)
 
     @contextmanager
     def open_plan(self, undo_id: str, *, overwrite: bool, trust_unsigned: Collection[str] = ()) -> Iterator[UndoPlan]:
         job = self._catalog.select(undo_id, trust_unsigned=trust_unsigned)
         self._warn_of_unknown_runs(job)
-        scratch = self._toolset.scratch
+        scratch = self._tools.scratch
         with open_revert_plan(
-            self._access.archive, job, self._client, overwrite=overwrite, decoder=self._toolset.decoder, scratch=scratch
+            self._archive, job, self._client, overwrite=overwrite, decoder=self._tools.decoder, scratch=scratch
         ) as revert:
             plan = revert.plan
             if revert.uncertain_count:
@@ -167,10 +205,10 @@ class UndoStore:
             return
         with self._require_record_if_destructive(plan):
             self._require_store()
-            recipients = recipients_of(self._toolset.encoder.stages)
-            check_undo_store(self._access.archive, plan.cluster_id)
-            if recipients and not recipients & self._keys.recipients:
-                self._invocation.note(
+            recipients = recipients_of(self._tools.encoder.stages)
+            check_undo_store(self._archive, plan.cluster_id)
+            if recipients and not recipients & self._dependencies.keys.recipients:
+                self._note(
                     "note: the undo record is encrypted. To undo this change, you will need the age identity "
                     f"(private key) for {' or '.join(sorted(recipients))}."
                 )
@@ -196,15 +234,15 @@ class UndoStore:
         saved = None
         with self._require_record_if_destructive(plan):
             self._require_store()
-            archive = self._access.archive
-            origin = UndoOrigin(request, whoami(), pinned, resumes, undoes)
-            saved = save_undo(archive, plan, origin, encoder=self._toolset.encoder)
-            self._copy_to_all_stores(saved, self._context)
+            archive = self._archive
+            origin = UndoOrigin(request, self._user, pinned, resumes, undoes)
+            saved = save_undo(archive, plan, origin, encoder=self._tools.encoder)
+            self._copy_to_all_stores(saved, self._dependencies.context)
         return saved
 
     def _copy_to_all_stores(self, saved: SavedUndo, context: Context) -> None:
         """Copy the job's records. A store that fails causes one warning, because any one store is sufficient."""
-        archive = self._access.archive.with_context(context)
+        archive = self._archive.with_context(context)
         if not archive.copies:
             return
         try:
@@ -213,15 +251,14 @@ class UndoStore:
             errors = {store.name: error for store in archive.per_store if store.name != saved.archive.name}
         for store in sorted(errors.keys() - self._incomplete_stores):
             self._incomplete_stores.add(store)
-            self._warn(
-                f"cannot copy undo record {saved.id} to {store}: {errors[store].message}. After you fix the store, run:",
-                ShellCommand(f"etcd-dr snapshot copy --to {store}"),
-            )
+            problem = f"cannot copy undo record {saved.id} to {store}: {errors[store].message}."
+            command = ShellCommand(f"etcd-dr snapshot copy --to {store}")
+            self._warn(hint(f"{problem} After you fix the store, run:", command))
 
     def command(self, saved: SavedUndo) -> ShellCommand:
         """Return the command that reverts the job."""
         command = f"etcd-dr keys undo {saved.id}"
-        if recipients_of(saved.record.stages) and not self._access.target.encryption.identity_files:
+        if recipients_of(saved.record.stages) and not self._dependencies.encryption.identity_files:
             command += " --identity FILE"
         if not self._signs_trusted_records:
             command += f" --trust-unsigned {saved.id}"
@@ -232,15 +269,15 @@ class UndoStore:
         if saved is None:
             return
         try:
-            save_outcome(self._access.archive, saved, plan, result, self._client)
+            save_outcome(self._archive, saved, plan, result, self._client)
         except EtcdDrError as error:
-            self._warn(
+            problem = (
                 f"cannot add the result to undo record {saved.id}: {error.message}. The change can still be undone, "
-                "but it is listed as unfinished.",
-                error.next_step,
+                "but it is listed as unfinished."
             )
+            self._warn(hint(problem, error.next_step))
         else:
-            self._copy_to_all_stores(saved, self._context.with_cancellation(CancellationSwitch()))
+            self._copy_to_all_stores(saved, self._dependencies.uncancellable_context)
 
     @contextmanager
     def _require_record_if_destructive(self, plan: KeyRestorePlan) -> Iterator[None]:
@@ -255,21 +292,18 @@ class UndoStore:
                 raise
             self._can_save = False
             message = f"no undo record is saved, so `keys undo` cannot revert this run: {error.message}."
-            if self._has_store:
-                self._warn(message, "No existing key is changed.")
+            if self._dependencies.has_store:
+                self._warn(hint(message, "No existing key is changed."))
             else:
-                self._invocation.note(f"note: {message}")
+                self._note(f"note: {message}")
 
     def _require_store(self) -> None:
-        if not self._has_store:
+        if not self._dependencies.has_store:
             raise ConfigError(
                 "no store is configured",
                 next_step="Specify the cluster's store, or an empty directory with --store DIRECTORY. Also specify "
                 "--recipient PUBLIC-KEY to encrypt the saved values, or --no-encryption.",
             )
-
-    def _warn(self, *sentences: str | ShellCommand) -> None:
-        self._invocation.warn(self._invocation.hints.complete(hint(*sentences)))
 
     @property
     def _client(self) -> KeyClient:
@@ -278,49 +312,40 @@ class UndoStore:
         return self._optional_client
 
     @property
-    def _has_store(self) -> bool:
-        return self._invocation.target().store is not None
+    def _archive(self) -> Archive:
+        return self._dependencies.archive
 
     @property
     def _signs_trusted_records(self) -> bool:
-        signatures = self._access.store.signatures
+        signatures = self._archive.store.signatures
         return not signatures.are_required or signatures.trusts(signatures.public_key) is not None
 
     @cached_property
-    def _access(self) -> ClusterAccess:
-        by_members = self._optional_client is not None
-        return self._stack.enter_context(
-            open_cluster(self._invocation, self._context, by_members=by_members, all_stores=True)
-        )
+    def _tools(self) -> UndoTools:
+        return self._dependencies.make_tools(self._choose_encryption())
 
-    @cached_property
-    def _toolset(self) -> ConfiguredToolset:
-        target = self._access.target
-        encryption = target.encryption
-        if encryption.enabled and not (encryption.recipients or encryption.recipients_files):
-            # As in a recovery, a user who specifies only an identity encrypts to that identity.
-            update: dict[str, object] = {"recipients": derive_recipients(self._keys, None)}
-            if not encryption.identity_files and can_skip_encryption(
-                encryption, read_catalog(self._access.archive, newest=1, with_hidden=False)
-            ):
-                self._warn("the stored snapshots are unencrypted, so the undo record is also unencrypted.")
-                update = {"enabled": False}
-            target = target.replace(encryption=encryption.model_copy(update=update))
-        return ConfiguredToolset(target, self._context)
-
-    @cached_property
-    def _keys(self) -> AvailableKeys:
-        return known_keys(self._access.target.encryption)
+    def _choose_encryption(self) -> EncryptionSection:
+        encryption = self._dependencies.encryption
+        if not encryption.enabled or encryption.recipients or encryption.recipients_files:
+            return encryption
+        # As in a recovery, a user who specifies only an identity encrypts to that identity.
+        recipients = derive_recipients(self._dependencies.keys, None)
+        if not encryption.identity_files and can_skip_encryption(
+            encryption, read_catalog(self._archive, newest=1, with_hidden=False)
+        ):
+            self._warn("the stored snapshots are unencrypted, so the undo record is also unencrypted.")
+            return encryption.model_copy(update={"enabled": False})
+        return encryption.model_copy(update={"recipients": recipients})
 
     @cached_property
     def _catalog(self) -> UndoCatalog:
-        return read_undo_catalog(self._access.archive)
+        return read_undo_catalog(self._archive)
 
     @cached_property
     def _readable_jobs(self) -> tuple[UndoJob, ...]:
         """The jobs, or an empty tuple if no store can be read."""
         try:
-            return self._catalog.jobs if self._has_store else ()
+            return self._catalog.jobs if self._dependencies.has_store else ()
         except Cancelled:
             raise
         except EtcdDrError as error:
