@@ -17,7 +17,7 @@ from concurrent import futures
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from threading import Event, Thread
+from threading import Event
 from typing import TYPE_CHECKING, Any
 
 from apscheduler.executors.pool import ThreadPoolExecutor
@@ -25,11 +25,13 @@ from apscheduler.triggers.date import DateTrigger
 
 from etcd_dr import __version__
 from etcd_dr.adapters.context import SystemClock, configure_allocator
+from etcd_dr.concurrency import DaemonThreadPool, start_task
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.layers import resolve_all
 from etcd_dr.config.model import Config, PageSection
 from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.errors import ConfigError, Failure
+from etcd_dr.operator.backup_monitoring import ExternalBackupJob
 from etcd_dr.operator.controller import ClusterController, initial_cluster_state, make_controllers
 from etcd_dr.operator.http_server import HttpProbeResponse, HttpServer, build_app
 from etcd_dr.operator.leadership import leadership_lines, make_leadership
@@ -150,7 +152,7 @@ class OperatorProcess:
             leadership=self.leadership,
             stack=self._stack,
         )
-        self._store_check_pool = futures.ThreadPoolExecutor(_STORE_CHECK_WORKERS, thread_name_prefix="store-check")
+        self._store_check_pool = DaemonThreadPool(_STORE_CHECK_WORKERS)
         for name, controller in self.controllers.items():
             controller.store_check.on_repaired = partial(self._resume_after_repair, name)
         self._recordings = [
@@ -214,17 +216,15 @@ class OperatorProcess:
         self._context.events.emit("operator.stopping", reason=cancellation.reason, grace_seconds=grace)
         for recording in self._recordings:
             recording.request_stop()
-        finished = Event()
-        waiter = Thread(target=self._stop_work, args=(finished,), name="stop", daemon=True)
-        waiter.start()
+        stopping = start_task(self._stop_work)
         deadline = time.monotonic() + grace
-        waiter.join(timeout=grace)
+        futures.wait([stopping], timeout=grace)
         deadline = min(deadline, time.monotonic() + _LAST_COPY_SECONDS)
         for controller in self.controllers.values():
             controller.copy_loops.join(deadline=deadline)  # the next leader completes any unfinished copy
         self._notifications.stop()
         self._http.stop()
-        is_clean = finished.is_set()
+        is_clean = stopping.done() and stopping.exception() is None
         self.leadership.stop(is_clean=is_clean)  # last, so that no work overlaps with the next leader's
         self._context.events.emit("operator.stopped", level="info" if is_clean else "error", is_clean=is_clean)
         return is_clean
@@ -285,7 +285,7 @@ class OperatorProcess:
                 lines += describe_problem(cluster, failure)
         return HttpProbeResponse(is_ok, tuple(lines))
 
-    def _stop_work(self, finished: Event) -> None:
+    def _stop_work(self) -> None:
         try:
             for requests in self._requests:
                 requests.stop()
@@ -296,7 +296,6 @@ class OperatorProcess:
                 controller.copy_loops.request_stop()
             self._scheduler.stop()
             self._store_check_pool.shutdown(cancel_futures=True)
-        finished.set()
 
     def _add_jobs(self, controller: ClusterController, cluster: ClusterSection) -> None:
         name = cluster.name
@@ -326,7 +325,7 @@ class OperatorProcess:
                 "watch",
                 "watching",
                 cluster.watch.interval,
-                controller.scan_external_backups,
+                ExternalBackupJob(controller.scope, controller.runs).run,
                 max_instances=_MAX_JOB_INSTANCES,
             )
         elif cluster.schedule is not None:
