@@ -10,7 +10,7 @@ from pathlib import Path
 from builders.recovery import RecoveryHarness
 from etcd_dr.adapters.local_copies import find_local_copies
 from etcd_dr.cli.output import Screen, draw
-from etcd_dr.cli.recovery.local_copies import copies_page
+from etcd_dr.cli.recovery.result_pages import local_copies_page
 
 
 def test_safety_copy_is_listed_with_its_size(recovery: RecoveryHarness, tmp_path: Path) -> None:
@@ -27,7 +27,7 @@ def test_recovery_that_leaves_no_copy_lists_nothing(recovery: RecoveryHarness, t
 
     copies = find_local_copies(tmp_path / "state" / "recoveries")
 
-    assert list(copies_page(copies)) == []
+    assert list(local_copies_page(copies)) == []
 
 
 def test_printed_commands_delete_the_copies_of_all_recoveries_and_keep_the_reports(tmp_path: Path) -> None:
@@ -37,7 +37,7 @@ def test_printed_commands_delete_the_copies_of_all_recoveries_and_keep_the_repor
         (recoveries / name).parent.mkdir(parents=True, exist_ok=True)
         (recoveries / name).write_bytes(bytes(size_bytes))
     copies = find_local_copies(recoveries)
-    draw(Screen(output := io.StringIO(), columns=40), copies_page(copies))
+    draw(Screen(output := io.StringIO(), columns=40), local_copies_page(copies))
 
     for line in output.getvalue().splitlines():
         if line.startswith("  rm "):

@@ -13,7 +13,7 @@ from dataclasses import replace
 from etcd_dr.cli.cluster_access import open_cluster, suggest_copies
 from etcd_dr.cli.health import SnapshotFactsReader
 from etcd_dr.cli.invocation import Invocation, confirm
-from etcd_dr.cli.output import OutputFormat, Page, Table, draw, hint_cell, key_value_table, table
+from etcd_dr.cli.output import Page, Table, hint_cell, key_value_table, table
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.commands import MembersDefragmentCommand
 from etcd_dr.documents.defragmentation import (
@@ -23,12 +23,10 @@ from etcd_dr.documents.defragmentation import (
     PlannedDefragmentationDocument,
     SpaceAlarmDocument,
 )
-from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.health.findings.rule import comma_separated
 from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
-from etcd_dr.domain.maintenance.alarm import SpaceAlarm
-from etcd_dr.domain.maintenance.plan import DefragmentationBlocker, DefragmentationPlan, PlannedDefragmentation
-from etcd_dr.domain.text import escape_unprintable, format_count, format_size
+from etcd_dr.domain.maintenance.plan import DefragmentationPlan, PlannedDefragmentation
+from etcd_dr.domain.text import format_count, format_size
 from etcd_dr.errors import Busy, Cancelled, EtcdError
 from etcd_dr.wiring.copies import open_archives
 from etcd_dr.wiring.maintenance import maintenance_ports
@@ -43,10 +41,6 @@ def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int
     target = invocation.target()
     context = invocation.context(with_events=False)
     check_members(target, context)
-
-    def show(result: Defragmentation) -> None:
-        if invocation.output is OutputFormat.TABLE:
-            invocation.screen.line(escape_unprintable(result.summary))
 
     with ExitStack() as stack:
         archive = None
@@ -69,8 +63,8 @@ def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int
         with suggest_copies(target):
             plan = defragmenter.plan()
         blocker = plan.blocker
-        if invocation.output is OutputFormat.TABLE and plan.members:
-            draw(invocation.screen, _plan_table(plan), "")
+        if plan.members:
+            invocation.print_text(_plan_table(plan), "")
         if blocker is None and plan.due and plan.free_bytes is None:
             invocation.note(
                 "note: cannot check the free disk space. Each member needs free space of at least the size shown in "
@@ -87,7 +81,9 @@ def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int
                     target, context.with_cancellation(cancellation), archive, snapshot_facts
                 )
                 try:
-                    blocker = defragmenter.defragment_all(show)
+                    blocker = defragmenter.defragment_all(
+                        lambda result: invocation.print_text((result.summary, "whole"))
+                    )
                 except Cancelled as error:
                     finished = comma_separated(result.member for result in defragmenter.done) or "none"
                     error.next_step = f"Members that were already defragmented: {finished}."
@@ -98,18 +94,17 @@ def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int
     alarm = defragmenter.alarm
     if alarm is not None:
         alarm = replace(alarm, next_step=invocation.hints.complete(alarm.next_step))
-    freed_bytes = sum(result.freed_bytes or 0 for result in defragmenter.done)
 
     document = DefragmentationRunDocument(
         cluster=cluster,
         dry_run=options.dry_run,
         plan=[PlannedDefragmentationDocument.of(planned) for planned in plan.members],
         defragmented=[DefragmentationDocument.of(result) for result in defragmenter.done],
-        freed_bytes=freed_bytes,
+        freed_bytes=sum(result.freed_bytes or 0 for result in defragmenter.done),
         obstacle=None if blocker is None else DefragmentationBlockerDocument.of(blocker),
         alarm=None if alarm is None else SpaceAlarmDocument.of(alarm),
     )
-    invocation.print_result(document, lambda: _summary_page(defragmenter, plan, blocker, alarm, freed_bytes))
+    invocation.print_result(document, _summary_page(document))
     if blocker is None:
         can_proceed = options.dry_run and bool(plan.due)
         return 0 if alarm is None or can_proceed else _WRITES_BLOCKED_EXIT_STATUS
@@ -135,19 +130,15 @@ def _describe_action(planned: PlannedDefragmentation) -> str:
     return "defragment last (leader)" if planned.is_leader else "defragment"
 
 
-def _summary_page(
-    defragmenter: Defragmenter,
-    plan: DefragmentationPlan,
-    blocker: DefragmentationBlocker | None,
-    alarm: SpaceAlarm | None,
-    freed_bytes: int,
-) -> Page:
-    if blocker is not None:
-        label = "stopped" if defragmenter.done else "blocked"
+def _summary_page(run: DefragmentationRunDocument) -> Page:
+    if (blocker := run.obstacle) is not None:
+        label = "stopped" if run.defragmented else "blocked"
         yield key_value_table([((label, "bad"), blocker.summary), ("next", hint_cell(blocker.next_step))])
-    elif defragmenter.done:
-        yield f"freed {format_size(freed_bytes)} on {format_count(len(defragmenter.done), 'member')}", "good"
+    elif run.defragmented:
+        yield f"freed {format_size(run.freed_bytes)} on {format_count(len(run.defragmented), 'member')}", "good"
+    elif all(planned.skipped for planned in run.plan):
+        yield "no member needs defragmentation"
     else:
-        yield "dry run: all checks passed and nothing was changed" if plan.due else "no member needs defragmentation"
-    if alarm is not None:
+        yield "dry run: all checks passed and nothing was changed"
+    if (alarm := run.alarm) is not None:
         yield key_value_table([(("alarm", "bad"), alarm.summary), ("next", hint_cell(alarm.next_step))])

@@ -31,12 +31,13 @@ def version(invocation: Invocation) -> None:
         platform=platform.platform(),
         libraries=_library_versions(),
     )
-    invocation.print_result(document, lambda: invocation.screen.write(_format_versions(document)))
+    invocation.print_result(document, _version_page(document))
 
 
-def _format_versions(document: VersionDocument) -> str:
-    libraries = ", ".join(f"{name} {version}" for name, version in document.libraries.items())
-    return f"etcd-dr {document.version}\nPython {document.python} on {document.platform}\n{libraries}\n"
+def _version_page(document: VersionDocument) -> Page:
+    yield f"etcd-dr {document.version}", "whole"
+    yield f"Python {document.python} on {document.platform}", "whole"
+    yield ", ".join(f"{name} {version}" for name, version in document.libraries.items()), "whole"
 
 
 def _library_versions() -> dict[str, str]:
@@ -71,7 +72,7 @@ def docs(invocation: Invocation, options: DocsCommand) -> None:
 
     manual = Manual.installed()
     if not options.words:
-        invocation.print_result(_index_document(manual.pages), lambda: _table_of_contents(manual))
+        invocation.print_result(_index_document(manual.pages), _table_of_contents(manual))
         return
 
     query = " ".join(options.words)

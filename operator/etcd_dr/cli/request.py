@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -15,13 +14,10 @@ from etcd_dr.commands import RequestDrillCommand, RequestSnapshotCommand
 from etcd_dr.config.model import NAMESPACE_PATTERN
 from etcd_dr.documents.operator import OperatorRequestDocument
 from etcd_dr.domain.operator.requests import DrillRequestResult, RequestKind, RequestPhase, RequestResource, RequestSpec
-from etcd_dr.errors import Busy, HistoryExpired, ProofFailed, RequestFailed, ResourceMissing, UsageError
+from etcd_dr.errors import Busy, ProofFailed, RequestFailed, UsageError
 from etcd_dr.hints import ShellCommand, hint, hint_parts
-from etcd_dr.ports.context import Clock
-from etcd_dr.ports.operator import RequestApi
 from etcd_dr.wiring.clients import open_request_api
-
-_WATCH_TIMEOUT_SECONDS = 30
+from etcd_dr.workflows.operator_requests import await_request
 
 
 def snapshot(invocation: Invocation, options: RequestSnapshotCommand) -> int:
@@ -88,72 +84,13 @@ def _submit_request(
             ),
         )
     document = OperatorRequestDocument.of(latest)
-    invocation.print_result(document, lambda: _request_page(document))
+    invocation.print_result(document, _request_page(document))
 
     kubectl = ["kubectl"]
     for flag, value in (("--kubeconfig", kubeconfig), ("--context", kube_context), ("--namespace", namespace)):
         if value:
             kubectl += [flag, value]
     return _exit_status(latest, waited=timeout > 0, kubectl=shlex.join(kubectl))
-
-
-def await_request(
-    request: RequestResource,
-    *,
-    api: RequestApi,
-    clock: Clock,
-    seconds: float,
-    on_change: Callable[[RequestResource], object],
-) -> RequestResource:
-    """Wait up to `seconds` for the request to finish, and return its latest state.
-
-    `on_change` is called for each update. Raises ResourceMissing if the request is deleted, and KubernetesError if an
-    API call fails.
-    """
-    deadline = clock.monotonic() + seconds
-    while not _is_finished(request) and (remaining := deadline - clock.monotonic()) > 0:
-        try:
-            request = _watch(
-                request, api=api, seconds=max(1, min(_WATCH_TIMEOUT_SECONDS, round(remaining))), on_change=on_change
-            )
-        except HistoryExpired:
-            current = api.get(request)
-            if current.uid != request.uid:
-                raise _deleted_error(request) from None
-            request = current
-    return request
-
-
-def _watch(
-    request: RequestResource, *, api: RequestApi, seconds: int, on_change: Callable[[RequestResource], object]
-) -> RequestResource:
-    with api.watch(request.kind, since=request.version, seconds=seconds) as watch:
-        for change in watch.changes:
-            if change.request is None or change.request.uid != request.uid:
-                continue
-            if change.is_deleted:
-                raise _deleted_error(request)
-            request = change.request
-            on_change(request)
-            if _is_finished(request):
-                break
-    return request
-
-
-def _is_finished(request: RequestResource) -> bool:
-    return request.phase is not None and request.phase.is_final
-
-
-def _deleted_error(request: RequestResource) -> ResourceMissing:
-    return ResourceMissing(
-        "the request was deleted before it finished",
-        subject=f"{request.kind} {request.name}",
-        next_step=hint(
-            "If the request had already started, the operator will still complete it and save the result in the "
-            "store. To check for the result, run:",
-            ShellCommand("etcd-dr snapshot list"),
-        ),
-    )
 
 
 def _exit_status(request: RequestResource, *, waited: bool, kubectl: str) -> int:

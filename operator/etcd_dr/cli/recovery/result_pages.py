@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from threading import Lock
 
+from etcd_dr.adapters.local_copies import LocalCopy
 from etcd_dr.cli.output import (
     STATUS_STYLES,
     Cell,
@@ -36,7 +38,14 @@ from etcd_dr.domain.recovery.problems import problem_summary
 from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.steps import AwaitJoined, AwaitMembersStep, TalosAwaitReady
-from etcd_dr.domain.text import escape_unprintable, format_count, format_duration, format_timestamp, singular_or_plural
+from etcd_dr.domain.text import (
+    escape_unprintable,
+    format_count,
+    format_duration,
+    format_size,
+    format_timestamp,
+    singular_or_plural,
+)
 from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
@@ -122,6 +131,22 @@ def past_recovery_page(outcome: RecoveryOutcome, current: CurrentClusterState | 
         hint("To see its steps, run:", ShellCommand(f"etcd-dr recover status {plan.recovery_id}")), label=""
     )
     yield warning_blocks(outcome.warnings, style="doubtful")
+
+
+def local_copies_page(copies: Sequence[LocalCopy]) -> Page:
+    """List the unencrypted copies of etcd's data that remain on this machine at the end of a recovery."""
+    if not copies:
+        return
+    total = format_size(sum(copy.size_bytes for copy in copies))
+    yield ["", (f"Unencrypted copies of etcd's data remain on this machine ({total}):", "doubtful")]
+    for copy in copies:
+        yield f"  {format_size(copy.size_bytes):>8}  {copy.path}", "whole"
+    yield (
+        "These copies contain every key and value, including any Secrets. They may be the only copies of the old data."
+    )
+    yield "When you no longer need that data, delete them:"
+    for directory in dict.fromkeys(copy.directory for copy in copies):
+        yield f"  rm -r -- {shlex.quote(str(directory))}", "whole"
 
 
 def current_status_lines(cluster: str, current: CurrentClusterState | None) -> Page:

@@ -16,7 +16,6 @@ from etcd_dr.adapters.local_copies import LocalCopy, find_local_copies
 from etcd_dr.cli.invocation import Invocation, confirm
 from etcd_dr.cli.output import OutputFormat, Page, PageElement, Screen, hint_block
 from etcd_dr.cli.process import whoami
-from etcd_dr.cli.recovery.local_copies import copies_page, copy_document
 from etcd_dr.cli.recovery.pages import (
     assessment_page,
     assessment_sentences,
@@ -30,6 +29,7 @@ from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.result_pages import (
     RecoveryProgressPrinter,
     current_status_lines,
+    local_copies_page,
     outcome_page,
     past_recovery_page,
     status_page,
@@ -52,6 +52,7 @@ from etcd_dr.documents.recovery import (
     RecoveryOutcomeDocument,
     RecoveryStatusDocument,
     ReleasedLockDocument,
+    UnencryptedCopyDocument,
 )
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import CurrentClusterState
@@ -383,7 +384,7 @@ def status(invocation: Invocation, options: RecoverStatusCommand) -> int:
             recovery_id = session.resolve_recovery_id(options.recovery) or options.recovery
             recovery = read_recovery(recovery_id, journal, archive=archive)
             invocation.print_result(
-                RecoveryStatusDocument.of(recovery), lambda: _complete_hints(invocation, status_page(recovery, now=now))
+                RecoveryStatusDocument.of(recovery), _complete_hints(invocation, status_page(recovery, now=now))
             )
             return 0
         recoveries = read_recoveries(journal, archive=archive)
@@ -404,7 +405,7 @@ def status(invocation: Invocation, options: RecoverStatusCommand) -> int:
             now=CurrentQuorumDocument.of(current) if current is not None else None,
             recoveries=[RecoveryStatusDocument.of(recovery) for recovery in recoveries],
         )
-        invocation.print_result(document, lambda: _complete_hints(invocation, page()))
+        invocation.print_result(document, _complete_hints(invocation, page()))
         return NoUsableMember.exit_status if current is not None and current.is_down else 0
 
 
@@ -418,7 +419,8 @@ def _print_past_recovery(invocation: Invocation, session: RecoverySession, outco
     copies = find_local_copies(recoveries_dir(session.state_dir, session.cluster))
     document = _outcome_document(outcome, copies, current)
     invocation.print_result(
-        document, [_complete_hints(invocation, past_recovery_page(outcome, current, now=now)), copies_page(copies)]
+        document,
+        [_complete_hints(invocation, past_recovery_page(outcome, current, now=now)), local_copies_page(copies)],
     )
     return 0 if current is None or current.is_healthy else NoUsableMember.exit_status
 
@@ -429,7 +431,7 @@ def _print_outcome(invocation: Invocation, session: RecoverySession, outcome: Re
     page = outcome_page(
         outcome, report_path=str(recoveries / outcome.plan.recovery_id / "report.md"), paste=invocation.hints
     )
-    invocation.print_result(_outcome_document(outcome, copies), [page, copies_page(copies)])
+    invocation.print_result(_outcome_document(outcome, copies), [page, local_copies_page(copies)])
 
 
 def _outcome_document(
@@ -445,7 +447,10 @@ def _outcome_document(
         journal_lag=outcome.lag,
         now=CurrentQuorumDocument.of(current) if current is not None else None,
         report=outcome.report,
-        unencrypted_copies=[copy_document(copy) for copy in copies],
+        unencrypted_copies=[
+            UnencryptedCopyDocument(path=str(copy.path), size_bytes=copy.size_bytes, recovery_id=copy.recovery_id)
+            for copy in copies
+        ],
     )
 
 

@@ -51,6 +51,7 @@ from etcd_dr.workflows.snapshots.removal import (
     check_deletable,
     delete_broken,
     delete_snapshot,
+    measure_folder_bytes,
 )
 
 _PRESENCE_PHRASES = {
@@ -99,7 +100,7 @@ def delete(invocation: Invocation, options: SnapshotDeleteCommand) -> None:
         other_stores=_other_store_documents(others, snapshot.id),
     )
     text = _describe_deletion(archive, snapshot.id, freed_bytes, dry_run=options.dry_run)
-    invocation.print_result(document, [text, _other_stores_page(invocation, others, snapshot.id)])
+    invocation.print_result(document, [text, _other_stores_page(invocation, document.other_stores, snapshot.id)])
 
 
 @contextmanager
@@ -148,15 +149,14 @@ def _other_store_documents(others: Sequence[StoreCatalog], snapshot_id: Snapshot
     return tuple(StoreResultDocument.of(store.name, _presence(store, snapshot_id), store.failure) for store in others)
 
 
-def _other_stores_page(invocation: Invocation, others: Sequence[StoreCatalog], snapshot_id: SnapshotId) -> Page:
-    for store in others:
-        presence = _presence(store, snapshot_id)
-        if presence == "absent":
-            yield f"{store.name} does not hold the snapshot"
+def _other_stores_page(invocation: Invocation, others: Sequence[StoreResultDocument], snapshot_id: SnapshotId) -> Page:
+    for other in others:
+        if other.result == "absent":
+            yield f"{other.store} does not hold the snapshot"
             continue
         text = hint(
-            f"{store.name} {_PRESENCE_PHRASES[presence]}. To delete it there too, run:",
-            ShellCommand(f"etcd-dr snapshot delete --store {store.name} {snapshot_id}"),
+            f"{other.store} {_PRESENCE_PHRASES[other.result]}. To delete it there too, run:",
+            ShellCommand(f"etcd-dr snapshot delete --store {other.store} {snapshot_id}"),
         )
         yield hint_block(invocation.hints.complete(text), label="")
 
@@ -206,7 +206,8 @@ def _acknowledge_missing(
         other_stores=_other_store_documents(others, snapshot_id),
     )
     invocation.print_result(
-        document, [text + from_store(access.archive), _other_stores_page(invocation, others, snapshot_id)]
+        document,
+        [text + from_store(access.archive), _other_stores_page(invocation, document.other_stores, snapshot_id)],
     )
 
 
@@ -240,7 +241,7 @@ def _delete_broken(
         fault = check_broken(access.archive, snapshot_id, force=options.force)
     _check_other_pins(other_pins, snapshot_id, force=options.force)
     _suggest_repair(invocation, others, snapshot_id)
-    freed_bytes = sum(stored.size_bytes for stored in access.store.list(access.layout.folder(snapshot_id)))
+    freed_bytes = measure_folder_bytes(access.archive, snapshot_id)
     if not options.dry_run:
         description = f"Snapshot {snapshot_id} has an unreadable manifest ({fault})."
         confirm(
@@ -260,5 +261,6 @@ def _delete_broken(
     )
     text = _describe_deletion(access.archive, snapshot_id, freed_bytes, dry_run=options.dry_run)
     invocation.print_result(
-        document, [f"{text}: {escape_unprintable(fault)}", _other_stores_page(invocation, others, snapshot_id)]
+        document,
+        [f"{text}: {escape_unprintable(fault)}", _other_stores_page(invocation, document.other_stores, snapshot_id)],
     )

@@ -21,6 +21,7 @@ from etcd_dr.documents.verification import DrillCheckDocument, DrillListDocument
 from etcd_dr.domain.changes.selection import DrillRestorePoint
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.readiness.rebuild import RebuildStatus, evaluate_rebuild, without_usable_snapshot
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
     RECOVERY_PHASES,
@@ -123,7 +124,7 @@ def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
                 "this step"
             )
 
-    invocation.print_result(lambda: _drill_run_document(outcome, differences, rebuild), page)
+    invocation.print_result(_drill_run_document(outcome, differences, rebuild), page())
     return status
 
 
@@ -187,28 +188,19 @@ def _describe_rto(record: DrillRecord) -> str:
 def list_drills(invocation: Invocation) -> None:
     with open_cluster(invocation, all_stores=True) as access:
         catalog = read_catalog(access.archive)
-    drills = catalog.drills
+    drills = tuple(ListedDrillDocument.of(snapshot, verification) for snapshot, verification in catalog.drills)
+    invocation.print_result(DrillListDocument(cluster=catalog.cluster, drills=drills), _list_page(invocation, catalog))
 
-    def page() -> Page:
-        if drills:
-            yield drill_table(drills)
-        else:
-            yield hint_block(
-                invocation.hints.complete(
-                    hint(
-                        f"no drill has been run for cluster {catalog.cluster} yet. To run a drill on the newest "
-                        "snapshot:",
-                        ShellCommand("etcd-dr drill run"),
-                    )
-                ),
-                label="",
-            )
 
-    def document() -> DrillListDocument:
-        listed = tuple(ListedDrillDocument.of(snapshot, verification) for snapshot, verification in drills)
-        return DrillListDocument(cluster=catalog.cluster, drills=listed)
-
-    invocation.print_result(document, page)
+def _list_page(invocation: Invocation, catalog: Catalog) -> Page:
+    if catalog.drills:
+        yield drill_table(catalog.drills)
+        return
+    advice = hint(
+        f"no drill has been run for cluster {catalog.cluster} yet. To run a drill on the newest snapshot:",
+        ShellCommand("etcd-dr drill run"),
+    )
+    yield hint_block(invocation.hints.complete(advice), label="")
 
 
 def drill_table(drills: Sequence[SnapshotDrill]) -> Table:

@@ -5,9 +5,10 @@ Only `unpin` prompts for confirmation, because `pin` cannot cause data loss.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.output import Page
 from etcd_dr.cli.process import whoami
 from etcd_dr.cli.snapshots.selection import parse_choice, resolve_snapshot
 from etcd_dr.cli.snapshots.stores import (
@@ -29,17 +30,15 @@ from etcd_dr.documents.retention import (
     SnapshotUnpinDocument,
 )
 from etcd_dr.documents.snapshots import SnapshotDocument
-from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import escape_unprintable
-from etcd_dr.errors import Failure, SnapshotNotFound, StoreError
+from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.copies.unpin import unpin_everywhere
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.removal import (
+    pin_in_stores,
     pin_snapshot,
     unpin_snapshot,
 )
@@ -55,7 +54,7 @@ def pin(invocation: Invocation, options: SnapshotPinCommand) -> int:
         holders = [location.store for location in _with_all_stores(snapshot, catalog).locations]
         if archive.copies and not options.dry_run:
             stores = [store for store in archive.per_store if store.name in holders]
-            failures |= _pin_in_stores(stores, snapshot.id, new_pin)
+            failures |= pin_in_stores(stores, snapshot.id, new_pin)
         elif not options.dry_run:
             pin_snapshot(archive, snapshot.id, new_pin)
 
@@ -66,10 +65,7 @@ def pin(invocation: Invocation, options: SnapshotPinCommand) -> int:
         dry_run=options.dry_run,
         stores=_store_documents(results, failures),
     )
-    text = f"{snapshot.id} pinned by {escape_unprintable(new_pin.by)}"
-    if holders:
-        text += f" in {', '.join(name for name in holders if name not in failures)}"
-    invocation.print_result(document, f"dry run: {text}" if options.dry_run else text)
+    invocation.print_result(document, _pin_page(document))
     for name, failure in failures.items():
         advice = (
             f"Until the pin reaches {name}, the snapshot is protected there only by the pin in the other stores. "
@@ -79,17 +75,11 @@ def pin(invocation: Invocation, options: SnapshotPinCommand) -> int:
     return failure_status(failures.values())
 
 
-def _pin_in_stores(archives: Sequence[Archive], snapshot_id: SnapshotId, new_pin: Pin) -> dict[str, Failure]:
-    """Pin the snapshot in each store, and return the failures. Raises the error if no store accepts the pin."""
-    failures: dict[str, Failure] = {}
-    for archive in archives:
-        try:
-            pin_snapshot(archive, snapshot_id, new_pin, supersedes_locked=True)
-        except (StoreError, SnapshotNotFound) as error:
-            failures[archive.name] = Failure.of(error)
-            if len(failures) == len(archives):
-                raise
-    return failures
+def _pin_page(result: SnapshotPinDocument) -> Page:
+    text = f"{result.snapshot.id} pinned by {result.pin.by}"
+    if pinned := [store.store for store in result.stores if store.result == "pinned"]:
+        text += f" in {', '.join(pinned)}"
+    yield f"dry run: {text}" if result.dry_run else text
 
 
 def unpin(invocation: Invocation, options: SnapshotUnpinCommand) -> int:

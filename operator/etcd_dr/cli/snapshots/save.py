@@ -24,7 +24,7 @@ from pathlib import Path
 
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.output import Cell, OutputFormat, Page, draw, hint_block, key_value_table
+from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.snapshots.copying import (
     copies_page,
@@ -107,7 +107,7 @@ class _SaveDestination:
 
 @dataclass(frozen=True, slots=True)
 class _SaveResult:
-    document: Callable[[], SnapshotSaveDocument | DisasterCopyDocument]
+    document: SnapshotSaveDocument | DisasterCopyDocument
     page: Page
     exit_status: int = 0
 
@@ -135,8 +135,7 @@ def _save_and_copy(
     invocation: Invocation, access: ClusterAccess, save_to: Callable[[_SaveDestination], _SaveResult], *, no_copy: bool
 ) -> int:
     result, syncs = _save_to_first_usable_store(invocation, access, save_to)
-    if invocation.output is OutputFormat.TABLE:
-        draw(invocation.screen, result.page)
+    invocation.print_text(result.page)
     for sync in syncs:
         catch_up = hint(
             f"the snapshot is not in {sync.store}. After you fix that store, copy the snapshot there:",
@@ -145,9 +144,8 @@ def _save_and_copy(
         invocation.warn(invocation.hints.complete(catch_up))
     if not no_copy:
         syncs += copy_between_stores(invocation, access, unusable=[sync.store for sync in syncs])
-    invocation.print_result(
-        lambda: result.document().model_copy(update={"stores": tuple(map(copy_document, syncs))}), copies_page(syncs)
-    )
+    document = result.document.model_copy(update={"stores": tuple(map(copy_document, syncs))})
+    invocation.print_result(document, copies_page(syncs))
     raise_if_copying_was_cancelled(syncs)
     return result.exit_status
 
@@ -196,7 +194,7 @@ def _save_snapshot(
     }
     lines = [f"skipped {member.observed.label}: {member.reason}" for member in outcome.choice.rejected]
     return _SaveResult(
-        lambda: _save_document(outcome, url),
+        _save_document(outcome, url),
         _result_page(invocation, outcome.snapshot, rows, lines, outcome.warnings),
         ProofFailed.exit_status if outcome.failed_verifications else 0,
     )
@@ -268,7 +266,7 @@ def _save_disaster_copy(
     for copy in best.copies:
         description = f"revision {copy.status.current_revision}, {format_size(copy.size_bytes)}" if copy.status else "-"
         lines.append(f"copy from {copy.address}: {copy.problem or description}")
-    return _SaveResult(lambda: document, _result_page(invocation, outcome.snapshot, rows, lines, outcome.warnings))
+    return _SaveResult(document, _result_page(invocation, outcome.snapshot, rows, lines, outcome.warnings))
 
 
 def _result_page(

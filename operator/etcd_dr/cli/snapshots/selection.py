@@ -29,7 +29,7 @@ from etcd_dr.domain.snapshots.selection import (
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import StoreError, UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.changes.read import read_change_log_if_present
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 
@@ -76,18 +76,11 @@ def resolve_restore_point(
 
     The change log is read only if the selector specifies a time or a revision.
     """
-    if not isinstance(selector, AtTime | AtRevision) or (log := _read_log_if_present(access)) is None:
+    if not isinstance(selector, AtTime | AtRevision) or (log := read_change_log_if_present(access.archive)) is None:
         return RestorePoint.of(resolve_snapshot(invocation, catalog, selector, uses_content=uses_content))
     selection = select_restore_point(catalog, log, selector, uses_content=uses_content, now=access.context.clock.now())
     _report_selection(invocation, catalog, selection, uses_content=uses_content)
     return selection.restore_point
-
-
-def _read_log_if_present(access: ClusterAccess) -> ChangeLog | None:
-    if access.archive.copies:
-        log = read_change_log(access.archive)
-        return log if log.spans else None
-    return read_change_log(access.archive) if any(access.store.list_folders(access.layout.changes)) else None
 
 
 def default_selector(
@@ -107,7 +100,7 @@ def find_change_log(invocation: Invocation, access: ClusterAccess) -> ChangeLog 
     snapshots only.
     """
     try:
-        return _read_log_if_present(access)
+        return read_change_log_if_present(access.archive)
     except StoreError as error:
         invocation.warn(f"cannot read the change log, so only snapshots are shown: {error}")
         return None

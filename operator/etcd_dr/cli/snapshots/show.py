@@ -137,7 +137,7 @@ def show(invocation: Invocation, options: SnapshotShowCommand) -> None:
         moment=_restore_point_document(restore_point),
         usage=UsageTableDocument.of(usage) if usage is not None else None,
     )
-    invocation.print_result(document, page)
+    invocation.print_result(document, page())
 
 
 def _snapshot_rows(snapshot: Snapshot, now: datetime) -> Iterator[tuple[str, Cell]]:

@@ -8,7 +8,7 @@ from datetime import datetime
 
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster, suggest_copies
 from etcd_dr.cli.invocation import Invocation, confirm
-from etcd_dr.cli.output import Cell, Page, draw, table
+from etcd_dr.cli.output import Cell, Page, table
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.snapshots.copying import (
     copies_page,
@@ -80,8 +80,8 @@ def sign(invocation: Invocation, options: SnapshotSignCommand) -> int:
             if options.yes and not options.dry_run and not examined[-1].problem:
                 attest_snapshot(examined[-1], by=by, archive=access.archive)
         intact = [result for result in examined if not result.problem]
-        if invocation.output.value == "table" and (examined or removed):
-            draw(invocation.screen, _review_page(examined, removed, now=now))
+        if examined or removed:
+            invocation.print_text(_review_page(examined, removed, now=now))
         if (intact or removed) and not options.dry_run:
             confirm(invocation, _confirmation_text(len(intact), len(removed)), cluster=access.cluster, yes=options.yes)
             if not options.yes:  # With --yes, each snapshot was signed right after it was examined.
@@ -103,17 +103,9 @@ def sign(invocation: Invocation, options: SnapshotSignCommand) -> int:
         removed=tuple(record.id for record in removed),
         stores=tuple(map(copy_document, syncs)),
     )
-
-    def page() -> Page:
-        for snapshot in signed_before:
-            yield (
-                f"{snapshot.id} is already signed"
-                + (f" by {snapshot.signature.signer}" if snapshot.signature.signer else "")
-            )
-        yield _format_summary(len(intact), len(examined) - len(intact), len(removed), dry_run=options.dry_run)
-        yield from copies_page(syncs)
-
-    invocation.print_result(document, page)
+    invocation.print_result(
+        document, [*map(_describe_signed, signed_before), _format_summary(document), copies_page(syncs)]
+    )
     return ProofFailed.exit_status if len(intact) < len(examined) else 0
 
 
@@ -209,12 +201,20 @@ def _review_row(examined: SigningCandidate, age: str) -> tuple[Cell, ...]:
     return manifest.id, age, manifest.database.revision, manifest.database.live_keys, manifest.taken_by, signer, result
 
 
-def _format_summary(intact: int, damaged: int, removed: int, *, dry_run: bool) -> str:
+def _describe_signed(snapshot: Snapshot) -> str:
+    signer = snapshot.signature.signer
+    return f"{snapshot.id} is already signed" + (f" by {signer}" if signer else "")
+
+
+def _format_summary(result: SnapshotSignDocument) -> str:
+    damaged = sum(snapshot.problem is not None for snapshot in result.snapshots)
+    intact = len(result.snapshots) - damaged
+    removed = len(result.removed)
     if not intact and not damaged and not removed:
         return "nothing to sign"
 
     def verb(number: int) -> str:
-        return "would be" if dry_run else singular_or_plural(number, "was", "were")
+        return "would be" if result.dry_run else singular_or_plural(number, "was", "were")
 
     parts = [f"{format_count(intact, 'snapshot')} {verb(intact)} signed"]
     if damaged:

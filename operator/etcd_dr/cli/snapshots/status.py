@@ -61,7 +61,7 @@ def status(invocation: Invocation, options: SnapshotStatusCommand) -> int:
 
 
 def print_file_status(invocation: Invocation, inspected: InspectedFile) -> None:
-    invocation.print_result(lambda: file_status_document(inspected), lambda: status_page(inspected))
+    invocation.print_result(lambda: file_status_document(inspected), status_page(inspected))
 
 
 def _examine_plain(path: Path) -> InspectedFile | None:

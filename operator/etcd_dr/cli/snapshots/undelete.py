@@ -27,21 +27,11 @@ def undelete_snapshots(invocation: Invocation, options: SnapshotUndeleteCommand)
         open_cluster(invocation, invocation.context(cancellation, with_events=False)) as access,
         suggest_copies(access.target),
     ):
-        if access.target.copies:  # The store's errors are then deferred, so an unusable store would look unversioned.
-            any(access.store.list_folders(access.layout.root))
-        plan = prepare_undelete(access.archive)
+        plan = prepare_undelete(access.archive, check_access=bool(access.target.copies))
         if plan is not None and plan.objects and not options.dry_run:
             undelete(access.archive, plan)
         url = access.store.url(access.layout.root)
         now = access.context.clock.now()
-
-    def page() -> Page:
-        if plan is None:
-            yield f"nothing to restore: {url} keeps no object versions"
-        elif not plan.objects:
-            yield f"nothing to restore: no snapshot in {url} is hidden"
-        else:
-            yield from _plan_page(invocation, plan, now=now, dry_run=options.dry_run)
 
     document = SnapshotUndeleteDocument(
         cluster=access.cluster,
@@ -50,12 +40,20 @@ def undelete_snapshots(invocation: Invocation, options: SnapshotUndeleteCommand)
         snapshots=tuple(map(HiddenSnapshotDocument.of, reversed(plan.snapshots))) if plan else (),
         objects=sorted(hidden.key for hidden in plan.objects) if plan else [],
     )
-    invocation.print_result(document, page)
+    invocation.print_result(document, _undelete_page(invocation, plan, url=url, now=now, dry_run=options.dry_run))
     if flags := " or ".join(f"--store {copy.name}" for copy in access.target.copies):
         invocation.note(f"only the main store was checked. To check a copy, add {flags}.")
 
 
-def _plan_page(invocation: Invocation, plan: UndeletePlan, *, now: datetime, dry_run: bool) -> Page:
+def _undelete_page(
+    invocation: Invocation, plan: UndeletePlan | None, *, url: str, now: datetime, dry_run: bool
+) -> Page:
+    if plan is None:
+        yield f"nothing to restore: {url} keeps no object versions"
+        return
+    if not plan.objects:
+        yield f"nothing to restore: no snapshot in {url} is hidden"
+        return
     if plan.snapshots:
         rows = (
             (

@@ -69,6 +69,13 @@ def read_change_log(archive: Archive) -> ChangeLog:
     return ChangeLog.of(list_changes(archive))
 
 
+def read_change_log_if_present(archive: Archive) -> ChangeLog | None:
+    if archive.copies:
+        log = read_change_log(archive)
+        return log if log.spans else None
+    return read_change_log(archive) if any(archive.store.list_folders(archive.layout.changes)) else None
+
+
 def read_resumable_log(archive: Archive) -> ChangeLog:
     """Read the change log, omitting any revision ranges that end at a future time.
 

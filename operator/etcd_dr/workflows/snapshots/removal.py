@@ -22,7 +22,7 @@ Each deletion is documented in a removal record (`RemovedSnapshot`), which is st
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -36,6 +36,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
     EtcdDrError,
+    Failure,
     ManifestInvalid,
     ManifestVersionUnknown,
     ObjectLocked,
@@ -73,6 +74,19 @@ def pin_snapshot(archive: Archive, snapshot_id: SnapshotId, pin: Pin, *, superse
         remove_pin(archive, snapshot_id, supersedes_locked=supersedes_locked)
         raise
     archive.emit("snapshot.pinned", snapshot_id=str(snapshot_id), reason=pin.reason)
+
+
+def pin_in_stores(archives: Sequence[Archive], snapshot_id: SnapshotId, pin: Pin) -> dict[str, Failure]:
+    """Pin the snapshot in each store, and return the failures. Raises the error if no store accepts the pin."""
+    failures: dict[str, Failure] = {}
+    for archive in archives:
+        try:
+            pin_snapshot(archive, snapshot_id, pin, supersedes_locked=True)
+        except (StoreError, SnapshotNotFound) as error:
+            failures[archive.name] = Failure.of(error)
+            if len(failures) == len(archives):
+                raise
+    return failures
 
 
 def unpin_snapshot(archive: Archive, snapshot_id: SnapshotId) -> bool:
@@ -197,6 +211,11 @@ def check_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool) -> s
             next_step="To delete the remaining objects despite the pin, add --force.",
         )
     return problem
+
+
+def measure_folder_bytes(archive: Archive, snapshot_id: SnapshotId) -> int:
+    """Return the total size of a snapshot's objects, without reading its manifest."""
+    return sum(stored.size_bytes for stored in archive.store.list(archive.layout.folder(snapshot_id)))
 
 
 def _find_manifest_problem(archive: Archive, snapshot_id: SnapshotId) -> str:

@@ -19,12 +19,15 @@ _PARALLEL_REQUESTS = 4
 _ERROR_TYPES: dict[str, type[StoreError]] = {StoreDenied.code: StoreDenied, StoreUnreachable.code: StoreUnreachable}
 
 
-def prepare_undelete(archive: Archive) -> UndeletePlan | None:
+def prepare_undelete(archive: Archive, *, check_access: bool = False) -> UndeletePlan | None:
     """Return a plan for restoring deleted objects, or None if the store is not versioned.
 
-    Raises StoreError if the object versions cannot be listed.
+    Set `check_access` if the cluster has copies. The store's errors are then deferred until its first request, so an
+    unusable store would look unversioned. Raises StoreError if the object versions cannot be listed.
     """
     bucket = archive.store
+    if check_access:
+        any(bucket.list_folders(archive.layout.root))
     url = bucket.url(archive.layout.root)
     if not isinstance(bucket, BucketStore) or bucket.is_versioned() is False:
         return None
