@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
 from posixpath import dirname
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.retention.undelete import UndeletePlan, plan_undelete
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.domain.text import format_count
@@ -62,9 +62,9 @@ def undelete(archive: Archive, plan: UndeletePlan) -> None:
         except StoreError as error:
             errors_by_folder.setdefault(dirname(hidden.key), error)
 
-    with ThreadPoolExecutor(_PARALLEL_REQUESTS, thread_name_prefix="undelete") as pool:
-        for batch in plan.batches:
-            list(pool.map(restore, [hidden for hidden in batch if dirname(hidden.key) not in errors_by_folder]))
+    for batch in plan.batches:
+        remaining = [hidden for hidden in batch if dirname(hidden.key) not in errors_by_folder]
+        run_all(restore, remaining, limit=_PARALLEL_REQUESTS)
     if errors_by_folder:
         error = errors_by_folder[max(errors_by_folder)]
         error.next_step = hint(error.next_step, "Then run this command again. The unaffected snapshots were restored.")
