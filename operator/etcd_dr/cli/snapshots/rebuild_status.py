@@ -17,7 +17,7 @@ def rebuild_reasons(invocation: Invocation, status: RebuildStatus) -> Page:
     for reason in status.reasons:
         yield [
             "",
-            key_value_table([(("REBUILD", _STYLES[reason.answer]), reason.summary)]),
+            key_value_table([(("REBUILD", _STYLES[RebuildAnswer.of(reason.severity)]), reason.summary)]),
             f"  code: {reason.code}",
             hint_block(invocation.hints.complete(reason.next_step), label="  next: "),
         ]

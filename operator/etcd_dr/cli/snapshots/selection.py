@@ -66,7 +66,7 @@ def _report_selection(
         report = invocation.warn_about_selection if selection.is_warning else invocation.note
         report(invocation.hints.complete(note))
     if uses_content and (caution := catalog.cautions.get(snapshot.summary.id)):
-        invocation.warn(caution.message)
+        invocation.warn(caution.summary)
 
 
 def resolve_restore_point(

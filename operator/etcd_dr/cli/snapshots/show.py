@@ -87,7 +87,7 @@ def show(invocation: Invocation, options: SnapshotShowCommand) -> None:
 
     def page() -> Page:
         if caution is not None:
-            yield (f"warning: {caution.message}", "doubtful")
+            yield (f"warning: {caution.summary}", "doubtful")
         yield key_value_table(
             [
                 *_restore_point_rows(restore_point),
