@@ -12,7 +12,8 @@ from pathlib import Path
 
 from etcd_dr.adapters.scratch import MemoryScratch
 from etcd_dr.ports.etcd import KeyHistory
-from etcd_dr.workflows.keys.data_directory import find_data_directory, open_data_directory
+from etcd_dr.workflows.keys.data_directory import find_data_directory
+from etcd_dr.workflows.keys.wal_history.opening import open_data_directory
 from fakes.bolt_file import BoltFile
 from fakes.context import fake_context
 from fakes.etcd_history import EtcdHistory

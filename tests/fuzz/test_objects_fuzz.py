@@ -26,7 +26,7 @@ from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 from etcd_dr.domain.changes.change_log import MAX_PAYLOAD_BYTES, Segment, SegmentName, SegmentRecord
 from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.keys.wal_replay import KeyStates, replay_wal
+from etcd_dr.domain.keys.wal_history import KeyStates, replay_wal
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.object_keys import ANY_PREFIX
 from etcd_dr.domain.objects.stored import read_object

@@ -12,7 +12,7 @@ import pytest
 
 from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.workflows.keys.wal_history import WalHistory, open_wal
+from etcd_dr.workflows.keys.wal_history.versions import WalHistory, open_wal
 from fakes.data_directory import open_key_history
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import EtcdGateway, LocalCluster, to_base64

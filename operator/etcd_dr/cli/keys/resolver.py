@@ -31,6 +31,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import connect_etcd, make_scratch
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.keys.data_directory import find_data_directory, is_data_directory
 from etcd_dr.workflows.keys.databases import (
     OpenDatabase,
     open_examined,
@@ -43,17 +44,6 @@ if TYPE_CHECKING:
     from etcd_dr.workflows.keys.logged import LoggedKeys  # Loads numpy.
 
 
-def is_data_directory(path: str) -> bool:
-    """Return whether `path` is an etcd data directory.
-
-    If the path is inaccessible, return True, so that the caller tries to open it and reports the underlying error.
-    """
-    try:
-        return any(Path(path, part).is_dir() for part in ("member", "snap", "wal"))
-    except OSError:
-        return True
-
-
 def _open_member_data(
     invocation: Invocation, path: Path, context: Context
 ) -> AbstractContextManager[OpenDatabase] | None:
@@ -64,12 +54,12 @@ def _open_member_data(
     with suppress(OSError):
         if path.name != "db" and path.is_file():
             return None
-    from etcd_dr.workflows.keys.data_directory import find_data_directory, open_data_directory  # Loads numpy.
-
     wal = invocation.environment.get("ETCD_WAL_DIR")
     data_dir = find_data_directory(path, wal=Path(wal) if wal else None)
     if data_dir is None:
         return None
+
+    from etcd_dr.workflows.keys.wal_history.opening import open_data_directory  # Slow to import.
 
     return open_data_directory(
         data_dir,

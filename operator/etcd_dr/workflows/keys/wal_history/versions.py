@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import os
-import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -17,7 +16,7 @@ from pathlib import Path
 from etcd_dr.boltdb.peek import FileVersions
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.domain.keys.wal_replay import (
+from etcd_dr.domain.keys.wal_history import (
     UNKNOWN,
     KeyChange,
     KeyStates,
@@ -33,8 +32,8 @@ from etcd_dr.domain.wal_requests import WalDelete, WalLeaseRevoke, WalOperation,
 from etcd_dr.domain.write_ahead_log import ParsedWalFile, parse_wal_file
 from etcd_dr.errors import RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.workflows.keys.data_directory import list_wal_files
 
-_WAL_FILE_NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 _OFFSET_BITS = 40
 _MAX_OPEN_ATTEMPTS = 5
 _EntryLocation = tuple[int, int, int, int]
@@ -121,10 +120,6 @@ def _read_range(file: int, start: int, end: int) -> bytes:
     return b"".join(chunks)
 
 
-def list_wal_files(directory: Path) -> list[Path]:
-    return sorted(path for path in directory.iterdir() if _WAL_FILE_NAME.fullmatch(path.name))
-
-
 @contextmanager
 def open_wal(directory: Path, *, stop: Callable[[], object]) -> Iterator[MemberWal]:
     """Open the WAL files and keep them open, so that they stay readable if etcd deletes them.
@@ -182,7 +177,7 @@ class WalHistory:
 
     The database provides all key versions since its last compaction. The WAL provides the older changes that compaction
     removed from the database. It also provides the committed changes after `applied`, which is the last Raft index that
-    was applied to the database. `domain/keys/wal_replay.py` assigns revisions to the changes from the WAL.
+    was applied to the database. `domain/keys/wal_history.py` assigns revisions to the changes from the WAL.
 
     If a key's state at a revision is unknown, the key is omitted from the results rather than shown with a stale value.
     Methods can raise OSError and the same errors as `FileVersions`.

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from etcd_dr.domain.keys.wal_replay import KeyStates, WalReplayResult, replay_wal
+from etcd_dr.domain.keys.wal_history import KeyStates, WalReplayResult, replay_wal
 from etcd_dr.domain.wal_requests import parse_wal_request
 from etcd_dr.domain.write_ahead_log import parse_wal_file
 from fakes.member_log import MemberLogFile, Request, alarm, condition, delete, put, revoke, txn

@@ -1,0 +1,115 @@
+"""Opens the key history in an etcd member's data directory, or in a copy of it.
+
+The write-ahead log (WAL) is read last, so that it is at least as recent as the database. If either the database or the
+WAL is unusable, it is skipped with a warning.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+
+from etcd_dr import boltdb
+from etcd_dr.boltdb.peek import EmptyDatabase, FileVersions, peek
+from etcd_dr.boltdb.single_pages import PeekFailed
+from etcd_dr.domain.text import format_count
+from etcd_dr.errors import SnapshotDamaged
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.files import ScratchSpace
+from etcd_dr.workflows.keys.data_directory import (
+    MemberDataPaths,
+    database_at_rest,
+    list_wal_files,
+    modified_at,
+    translate_os_errors,
+)
+from etcd_dr.workflows.keys.databases import OpenDatabase
+from etcd_dr.workflows.keys.wal_history.versions import MemberWal, WalHistory, exempt_from_gc, open_wal
+
+_TOO_BUSY = "the database kept changing while it was being copied (to read from a running member, use --from now)"
+
+
+@contextmanager
+def open_data_directory(
+    paths: MemberDataPaths, *, scratch: ScratchSpace, warn: Callable[[str], None], context: Context
+) -> Iterator[OpenDatabase]:
+    """Open a member's key history. Raises SnapshotDamaged if neither the database nor the WAL is usable."""
+    name = str(paths.path)
+
+    def warn_undecided(number: int) -> None:
+        warn(f"{name}: skipped {format_count(number, 'WAL write')} that etcd may have rejected")
+
+    with ExitStack() as stack:
+        problem = "the database is missing"
+        versions: FileVersions | None = None
+        applied = 0
+        taken_at = datetime.fromtimestamp(0, UTC)
+        if paths.database is not None:
+            with translate_os_errors(paths.path):
+                taken_at = modified_at(paths.database)
+                database = stack.enter_context(database_at_rest(paths.database, scratch=scratch, context=context))
+            try:
+                versions, applied = _open_database(database.path, stack, context)
+            except SnapshotDamaged as error:
+                problem = error.message if database.is_consistent else _TOO_BUSY
+        log = MemberWal()
+        stack.callback(gc.unfreeze)
+        with exempt_from_gc():
+            if paths.wal is not None:
+                with translate_os_errors(paths.path):
+                    taken_at = max(taken_at, *map(modified_at, list_wal_files(paths.wal)))
+                    log = stack.enter_context(open_wal(paths.wal, stop=context.raise_if_cancelled))
+            if versions is None and not log.first:
+                raise SnapshotDamaged(
+                    f"{problem}, and there is no readable WAL",
+                    subject=name,
+                    next_step=hint(
+                        "Use another member's data directory, or choose a snapshot:",
+                        ShellCommand("etcd-dr snapshot list"),
+                    ),
+                )
+            history = WalHistory(log, versions, applied=applied, on_undecided=warn_undecided)
+        for warning in _warnings(paths, log, history, problem="" if versions is not None else problem, applied=applied):
+            warn(f"{name}: {warning}")
+        yield OpenDatabase(history, name, taken_at)
+
+
+def _warnings(
+    paths: MemberDataPaths, log: MemberWal, history: WalHistory, *, problem: str, applied: int
+) -> Iterator[str]:
+    if problem:
+        yield f"{problem}; showing only the data in the WAL"
+        if not history.is_exact:
+            yield ("revision numbers are in the correct order, but differ from the original etcd revisions")
+    elif paths.wal is None:
+        yield "no WAL found; if etcd uses a separate --wal-dir, set ETCD_WAL_DIR to that directory"
+    elif log.first - 1 > applied > 0:
+        yield "entries are missing between the end of the database and the start of the WAL"
+    if log.problems:
+        yield f"the WAL is damaged, so only the entries after the damage are used: {'; '.join(log.problems)}"
+
+
+def _open_database(path: Path, stack: ExitStack, context: Context) -> tuple[FileVersions, int]:
+    """Return a database's key versions and last applied Raft index. Raises SnapshotDamaged if it is corrupt."""
+    try:
+        with path.open("rb") as file:
+            peeked = peek(lambda offset, size: os.pread(file.fileno(), size, offset))
+    except EmptyDatabase as error:
+        raise SnapshotDamaged("the database is empty") from error
+    except PeekFailed as error:
+        raise SnapshotDamaged(f"the database is damaged: {error}") from error
+    examination = boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
+    if not examination.is_intact:
+        first = next(iter(examination.errors), None)
+        raise SnapshotDamaged(
+            f"the database is damaged: {first.code} at {first.location}" if first else "the database is damaged"
+        )
+    # If the applied index is unknown, treat all entries as applied, so that no entry is replayed twice.
+    applied = sys.maxsize if peeked.consistent_index is None and peeked.revision > 1 else peeked.consistent_index or 0
+    return stack.enter_context(boltdb.open_versions(path)), applied
