@@ -12,9 +12,10 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.plan import KeyAction, PlannedKey
 from etcd_dr.domain.keys.ranges import KeyRange
@@ -147,7 +148,7 @@ class _PlanWriter:
 
     def _send(self, writes: Iterator[ConditionalWrite], batch_size: int) -> None:
         in_flight: deque[tuple[_WriteBatch, Future[int | None]]] = deque()
-        with ThreadPoolExecutor(_TRANSACTIONS_IN_FLIGHT, thread_name_prefix="keys") as pool:
+        with DaemonThreadPool(_TRANSACTIONS_IN_FLIGHT) as pool:
             try:
                 while True:
                     while len(in_flight) < _TRANSACTIONS_IN_FLIGHT and (batch := self._next_batch(writes, batch_size)):

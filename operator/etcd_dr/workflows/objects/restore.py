@@ -44,7 +44,7 @@ from etcd_dr.errors import ApiUnreachable, Cancelled, KubernetesError
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.kubernetes import KubernetesObject, ObjectServer
-from etcd_dr.workflows.objects.call_pool import CallPool, CompletedCall
+from etcd_dr.workflows.objects.call_limiter import CallLimiter, CompletedCall
 from etcd_dr.workflows.objects.claims import verify_claims
 from etcd_dr.workflows.objects.draft import RestoreDraft
 from etcd_dr.workflows.objects.find import MatchedObjects
@@ -112,8 +112,6 @@ def restore_objects(plan: Sequence[PlannedObject], *, ports: ObjectRestorePorts)
         done = sum(result.outcome.is_done for result in run.results.values())
         ports.report_progress(f"{format_count(done, 'object')} restored before the interruption")
         raise
-    finally:
-        run.calls.close()
     return tuple(run.results[planned.identity] for planned in run.plan)
 
 
@@ -126,7 +124,7 @@ class _ObjectRestoreRun:
         self.plan = plan
         self.restorer = ObjectRestorer(ports.server, writer)
         self.namespaces = NamespaceTracker(ports.server, writer)
-        self.calls = CallPool(self._attempt, concurrency=ports.concurrency, slow_seconds=ports.slow_seconds)
+        self.calls = CallLimiter(self._attempt, concurrency=ports.concurrency, slow_seconds=ports.slow_seconds)
         self.results: dict[ObjectIdentity, ObjectRestoreResult] = {}
         self._planned = {planned.identity: planned for planned in plan}
         self._blockers: dict[ObjectIdentity, ObjectBlocker] = {}

@@ -1,11 +1,12 @@
-"""A thread pool in which slow calls do not block other calls."""
+"""Limits the number of concurrent calls, without letting slow calls block other calls."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from queue import Empty, SimpleQueue
-from threading import Thread
 from typing import Generic, NamedTuple, TypeVar
+
+from etcd_dr.concurrency import start_task
 
 _MAX_CONCURRENCY_FACTOR = 4
 Key = TypeVar("Key", bound=Hashable)
@@ -19,11 +20,11 @@ class CompletedCall(NamedTuple, Generic[Key, Result]):
     was_slow: bool = False
 
 
-class CallPool(Generic[Key, Result]):
+class CallLimiter(Generic[Key, Result]):
     """Calls a function concurrently for many keys, without letting slow calls block the others.
 
     If no call finishes within `slow_seconds`, the running calls no longer count toward the `concurrency` limit, so that
-    new calls can start. The workers are daemon threads, so an unresponsive server cannot delay the process's exit after
+    new calls can start. Calls can be abandoned, so an unresponsive server cannot delay the process's exit after
     Ctrl-C. `wake` is the only thread-safe method.
     """
 
@@ -31,9 +32,7 @@ class CallPool(Generic[Key, Result]):
         self._call = call
         self._concurrency = concurrency
         self._slow_seconds = slow_seconds
-        self._pending: SimpleQueue[Key | None] = SimpleQueue()
         self._done: SimpleQueue[CompletedCall[Key, Result] | None] = SimpleQueue()
-        self._threads = 0
         self.running: set[Key] = set()
         self.active: set[Key] = set()
         """The keys of the running calls that have not been marked as slow."""
@@ -45,10 +44,7 @@ class CallPool(Generic[Key, Result]):
     def submit(self, key: Key) -> None:
         self.running.add(key)
         self.active.add(key)
-        if len(self.running) > self._threads:
-            self._threads += 1
-            Thread(target=self._work, name=f"call-{self._threads}", daemon=True).start()
-        self._pending.put(key)
+        start_task(self._run, key)
 
     def wait(self) -> CompletedCall[Key, Result] | None:
         """Return the next completed call, or None if the wait times out or `wake` is called."""
@@ -67,14 +63,9 @@ class CallPool(Generic[Key, Result]):
     def wake(self) -> None:
         self._done.put(None)
 
-    def close(self) -> None:
-        for _ in range(self._threads):
-            self._pending.put(None)
-
-    def _work(self) -> None:
-        while (key := self._pending.get()) is not None:
-            try:
-                completed = CompletedCall(key, self._call(key), None)
-            except Exception as error:  # noqa: BLE001 - Passed to the submitting thread.
-                completed = CompletedCall(key, None, error)
-            self._done.put(completed)
+    def _run(self, key: Key) -> None:
+        try:
+            completed = CompletedCall(key, self._call(key), None)
+        except Exception as error:  # noqa: BLE001 - Passed to the submitting thread.
+            completed = CompletedCall(key, None, error)
+        self._done.put(completed)
