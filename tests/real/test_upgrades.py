@@ -17,7 +17,7 @@ import psutil
 import pytest
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.adapters.local_cluster.single_member import NetworkNamespaceHost
+from etcd_dr.adapters.local_cluster.rehearsal import NetworkNamespaceHost
 from etcd_dr.domain.health.upgrade_facts import SETTINGS
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT
 from etcd_dr.domain.nodes.etcd import SettingsBySource

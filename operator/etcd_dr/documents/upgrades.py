@@ -1,4 +1,4 @@
-"""The JSON output of the `etcd-dr upgrade` commands."""
+"""The JSON output of `etcd-dr upgrade check`, `upgrade status` and `upgrade back`."""
 
 from __future__ import annotations
 
@@ -9,16 +9,15 @@ from etcd_dr.documents.common import FindingDocument
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.upgrade_facts import MemberUpgradeFacts, RollbackSnapshot
 from etcd_dr.domain.nodes.releases import UpgradeTarget, format_minor
-from etcd_dr.domain.upgrades.rehearsal import RehearsalStep, UpgradeRehearsal
 from etcd_dr.domain.upgrades.report import OutlookVerdict, UncheckedUpgradeItem, UpgradeReport
 from etcd_dr.domain.upgrades.status import (
     MemberVersions,
     RollbackPath,
     RollbackPathName,
     UpgradeStage,
-    UpgradeStatusReport,
     format_member,
 )
+from etcd_dr.domain.upgrades.status_report import UpgradeStatusReport
 
 
 class UpgradeTargetDocument(JsonDocument):
@@ -124,44 +123,6 @@ class UpgradeOutlookDocument(JsonDocument):
         )
 
 
-class RehearsalStepDocument(JsonDocument):
-    name: str
-    passed: bool | None
-    detail: str
-    seconds: Seconds
-
-    @classmethod
-    def of(cls, step: RehearsalStep) -> Self:
-        return cls(name=step.name, passed=step.passed, detail=step.detail, seconds=step.seconds)
-
-
-class UpgradeRehearsalDocument(JsonDocument):
-    version: int = 1
-    cluster: str
-    passed: bool | None
-    summary: str
-    source: str
-    release: str
-    steps: list[RehearsalStepDocument]
-    replaced_settings: tuple[str, ...]
-    warnings: tuple[str, ...]
-    does_not_prove: str | None
-
-    @classmethod
-    def of(cls, rehearsal: UpgradeRehearsal) -> Self:
-        return cls(
-            cluster=rehearsal.cluster,
-            passed=rehearsal.passed,
-            summary=rehearsal.summary,
-            source=rehearsal.source,
-            release=rehearsal.release,
-            steps=[RehearsalStepDocument.of(step) for step in rehearsal.steps],
-            replaced_settings=rehearsal.replaced_settings,
-            warnings=rehearsal.warnings,
-            does_not_prove=rehearsal.limitations or None,
-        )
-
-
 class MemberVersionsDocument(JsonDocument):
     member: str
     version: str | None
@@ -221,7 +182,7 @@ class UpgradeStatusDocument(JsonDocument):
     def of(cls, report: UpgradeStatusReport) -> Self:
         progress = report.progress
         return cls(
-            cluster=report.cluster,
+            cluster=report.inspection.name,
             stage=progress.stage,
             summary=report.advice.summary,
             next_step=report.advice.next_step,

@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from etcd_dr.workflows.external_backups.scan import BackupScanRequest
     from etcd_dr.workflows.snapshots.attempt import MemberGuard
     from etcd_dr.workflows.snapshots.key_files import KeyFiles
-    from etcd_dr.workflows.upgrades.rehearse import RehearsalPorts
 
 _MAX_TOKEN_BYTES = 4096
 
@@ -354,16 +353,3 @@ def _read_token(file: Path) -> str:
             next_step="Specify the file that contains the server token. On a k3s server, it is "
             "/var/lib/rancher/k3s/server/token.",
         ) from error
-
-
-def rehearsal_ports(target: Target, context: Context, *, environ: Mapping[str, str]) -> RehearsalPorts:
-    from etcd_dr.adapters.local_cluster.single_member import NetworkNamespaceHost
-    from etcd_dr.workflows.upgrades.rehearse import RehearsalPorts
-
-    return RehearsalPorts(
-        context,
-        CancellablePause(context.cancellation),
-        etcd_programs(target, environ),
-        NetworkNamespaceHost(context.clock),
-        ConfiguredToolset(target, context).directories,
-    )

@@ -349,6 +349,7 @@ class RollbackFacts:
 
     `downgrade_error` is etcd's reason for rejecting a downgrade. It is empty if etcd would accept the downgrade, and
     None if validation was not requested. `revision` is the cluster's current revision, or None if no member responds.
+    `store_problem` is the reason why the store could not be searched for a rollback snapshot.
     """
 
     progress: UpgradeProgress
@@ -358,6 +359,7 @@ class RollbackFacts:
     rollback_snapshot: RollbackSnapshot | None = None
     downgrade_error: str | None = None
     revision: int | None = None
+    store_problem: str = ""
 
     @property
     def members_to_roll_back(self) -> list[MemberVersions]:
@@ -521,16 +523,20 @@ def _downgrade_path(facts: RollbackFacts) -> RollbackPath:
 def _snapshot_path(facts: RollbackFacts) -> RollbackPath:
     rollback_snapshot = facts.rollback_snapshot
     if rollback_snapshot is None:
-        reason = hint(
+        explanation = (
             f"No verified snapshot of etcd {format_minor(facts.target)} is pinned. A snapshot taken after the upgrade "
-            "cannot be used to roll back. Check whether an older snapshot still exists:",
-            ShellCommand("etcd-dr snapshot list"),
+            "cannot be used to roll back. Check whether an older snapshot still exists:"
         )
+        if facts.store_problem:
+            explanation = (
+                f"Cannot look for a rollback snapshot because the store is unavailable: {facts.store_problem}. "
+                "Check the store:"
+            )
         return RollbackPath(
             RollbackPathName.SNAPSHOT,
             is_available=False,
             data_loss="all writes since the snapshot was taken",
-            reason=reason,
+            reason=hint(explanation, ShellCommand("etcd-dr snapshot list")),
         )
     revisions = (facts.revision or 0) - rollback_snapshot.revision
     revision_note = f" ({format_count(revisions, 'revision')})" if revisions > 0 else ""
@@ -564,19 +570,6 @@ def _snapshot_path(facts: RollbackFacts) -> RollbackPath:
         reason=f"Snapshot {rollback_snapshot.id} was taken from etcd {rollback_snapshot.version}.",
         steps=steps,
     )
-
-
-@dataclass(frozen=True, slots=True)
-class UpgradeStatusReport:
-    """The status of an upgrade. `target` is the minor version to roll back to, or None if it is unknown."""
-
-    cluster: str
-    progress: UpgradeProgress
-    advice: UpgradeAdvice
-    reappeared: Mapping[str, tuple[Member, ...]]
-    target: MinorVersion | None = None
-    rollback_snapshot: RollbackSnapshot | None = None
-    rollback_paths: tuple[RollbackPath, ...] = ()
 
 
 def format_member(member: Member) -> str:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.documents.upgrades import UpgradeRehearsalDocument
+from etcd_dr.documents.rehearsal import UpgradeRehearsalDocument
 from etcd_dr.domain.nodes.etcd import SettingsBySource, parse_flags
 from etcd_dr.domain.nodes.removed_settings import REMOVED_SETTINGS
 from etcd_dr.domain.upgrades.rehearsal import (

@@ -19,8 +19,8 @@ from etcd_dr.domain.nodes.releases import UpgradeTarget
 from etcd_dr.domain.upgrades.rehearsal import UpgradeRehearsal
 from etcd_dr.errors import AccessDenied, Cancelled, SnapshotDamaged, ToolMissing
 from etcd_dr.ports.control_plane import TalosNode
-from etcd_dr.ports.programs import StartProgress
-from etcd_dr.workflows.upgrades.rehearse import RehearsalPorts, rehearse_copy
+from etcd_dr.ports.rehearsal import StartProgress
+from etcd_dr.workflows.upgrades.rehearsal import RehearsalPorts, rehearse_copy
 from etcd_dr.workflows.upgrades.survey import survey_members, survey_talos_nodes, with_uninspected_members
 from fakes.clock import FakeClock
 from fakes.context import fake_context
@@ -40,7 +40,7 @@ DEADLINE_SECONDS = 60
 
 @dataclass
 class FakeIsolatedMember:
-    """A ports.programs.IsolatedMember whose state never changes."""
+    """A ports.rehearsal.IsolatedMember whose state never changes."""
 
     state: StartProgress | None = None
     lines: Sequence[str] = ()

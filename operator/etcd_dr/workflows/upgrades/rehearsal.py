@@ -24,7 +24,9 @@ from __future__ import annotations
 import re
 import shutil
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -33,7 +35,7 @@ from etcd_dr.boltdb.source import TRAILER_BYTES
 from etcd_dr.config.cluster import DrillSection
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH, HashKv
 from etcd_dr.domain.etcd_version import EtcdVersion, choose_version, install_etcd_hint
-from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.members.cluster_view import status_of
 from etcd_dr.domain.members.member_records import SNAPSHOT_NAME, wal_files_after
 from etcd_dr.domain.nodes.etcd import SettingsBySource
 from etcd_dr.domain.nodes.releases import UpgradeTarget, format_minor, minors_between, parse_minor
@@ -41,24 +43,31 @@ from etcd_dr.domain.nodes.removed_settings import find_removed_settings
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_size
+from etcd_dr.domain.upgrades.inspection import UpgradeInspection
 from etcd_dr.domain.upgrades.rehearsal import (
     RehearsalStep,
     UpgradeRehearsal,
+    choose_member_to_copy,
     explain_etcd_exit,
     extract_startup_warnings,
 )
-from etcd_dr.errors import SnapshotDamaged, ToolMissing
+from etcd_dr.errors import SnapshotDamaged, ToolMissing, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.control_plane import MemberFiles
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.files import ScratchDirectories, ScratchSpace
-from etcd_dr.ports.programs import EtcdProgram, EtcdPrograms, IsolatedHost, IsolatedMember, StartProgress
+from etcd_dr.ports.programs import EtcdProgram, EtcdPrograms
+from etcd_dr.ports.rehearsal import IsolatedHost, IsolatedMember, StartProgress
 from etcd_dr.workflows.keys.data_directory import database_at_rest
 from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.snapshots.drill import DrillDependencies, drill_restore
 from etcd_dr.workflows.transfer import receive_stream
+from etcd_dr.workflows.upgrades.survey import LocalDataDirectory, NodeSurveyor
 
+_NODE_TIMEOUT_SECONDS = 20.0
+_EXTRA_DISK_SPACE_BYTES = 1 << 30
+"""Extra disk space for the write-ahead log and for the data that etcd writes during a rehearsal."""
 _POLL_INTERVAL_SECONDS = 0.2
 _LEARNER_IDLE_POLLS = 50
 _ELECTION_PATTERN = re.compile(r"starting a new election|became (pre-)?candidate")
@@ -87,15 +96,15 @@ The function receives a callback to read etcd's log on demand, because the log c
 """
 
 
-class MemberCopyDependencies(Protocol):
+class ClusterRehearsalDependencies(DrillDependencies, NodeSurveyor, Protocol):
     @property
     def connector(self) -> EtcdConnector: ...
 
     @property
-    def context(self) -> Context: ...
-
-    @property
     def limits(self) -> SnapshotLimits: ...
+
+    def open_member_files(self, node: str) -> AbstractContextManager[Callable[[], MemberFiles]]:
+        """Yield a function that lists and opens the etcd data files on `node`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +136,102 @@ def choose_release(target_release: UpgradeTarget, programs: EtcdPrograms) -> Etc
             next_step=install_etcd_hint(wanted),
         )
     return installed[chosen]
+
+
+def rehearse_cluster(
+    target_release: UpgradeTarget,
+    inspection: UpgradeInspection,
+    *,
+    member_name: str | None,
+    drill: DrillSection,
+    dependencies: ClusterRehearsalDependencies,
+    ports: RehearsalPorts,
+    deadline: float,
+) -> UpgradeRehearsal:
+    """Rehearse an upgrade on a copy of a running member, or on the newest verified snapshot if none can be copied.
+
+    Raises UsageError if neither is available, or if the member that `member_name` specifies cannot be copied.
+    """
+    nodes = dependencies.survey_nodes(inspection.cluster, deadline=_NODE_TIMEOUT_SECONDS)
+    row = choose_member_to_copy(inspection.cluster, nodes, member_name)
+    if row is None:
+        snapshot = inspection.catalog.newest_verified if inspection.catalog is not None else None
+        if snapshot is None:
+            raise _no_source_error(target_release, has_node_access=bool(nodes))
+        return _rehearse_snapshot(
+            target_release, snapshot, dependencies=dependencies, settings=drill, programs=ports.programs
+        )
+
+    assert row.observation is not None  # noqa: S101 - Only responding members are chosen.
+    node = nodes[row.member.id]
+    status = status_of(row.observation)
+    write_database = partial(
+        _stream_database,
+        endpoint=row.observation.endpoint,
+        member_id=row.member.id,
+        size_bytes=status.db_size_bytes,
+        dependencies=dependencies,
+    )
+    with dependencies.open_member_files(node.node) as open_files:
+        return rehearse_copy(
+            target_release,
+            lambda destination: copy_member(open_files, write_database, into=destination),
+            settings=node.settings or SettingsBySource(),
+            running=EtcdVersion.parse(status.version),
+            expected_bytes=2 * status.db_size_bytes + _EXTRA_DISK_SPACE_BYTES,
+            cluster=inspection.name,
+            source=f"member {row.label}",
+            dependencies=ports,
+            deadline=deadline,
+        )
+
+
+def _no_source_error(target_release: UpgradeTarget, *, has_node_access: bool) -> UsageError:
+    if not has_node_access:
+        return UsageError(
+            "cannot rehearse the upgrade: node access is not configured, and no verified snapshot is available",
+            subject="upgrade rehearse",
+            next_step="Configure the nodes (control_plane or talos), or copy the data directory of a stopped member to "
+            "this machine and specify it with --from.",
+        )
+    return UsageError(
+        "cannot rehearse the upgrade: failed to copy any member's data, and no verified snapshot is available",
+        subject="upgrade rehearse",
+        next_step=hint(
+            "Find out why the members' files cannot be read:",
+            ShellCommand(f"etcd-dr upgrade check --to {target_release}"),
+            "Alternatively, take a snapshot:",
+            ShellCommand("etcd-dr snapshot save"),
+        ),
+    )
+
+
+def rehearse_directory(
+    target_release: UpgradeTarget,
+    directory: LocalDataDirectory,
+    *,
+    cluster: str,
+    scratch: ScratchSpace,
+    ports: RehearsalPorts,
+    deadline: float,
+) -> UpgradeRehearsal:
+    """Rehearse an upgrade on a copy of a local data directory. The copy is consistent even while etcd is writing."""
+
+    def write_database(path: Path) -> None:
+        with database_at_rest(directory.database, scratch=scratch, context=ports.context) as stable:
+            shutil.copyfile(stable.path, path)
+
+    return rehearse_copy(
+        target_release,
+        lambda destination: copy_member(directory.open_files, write_database, into=destination),
+        settings=SettingsBySource(),
+        running=None,
+        expected_bytes=2 * directory.database.stat().st_size + _EXTRA_DISK_SPACE_BYTES,
+        cluster=cluster,
+        source=str(directory.path),
+        dependencies=ports,
+        deadline=deadline,
+    )
 
 
 def rehearse_copy(
@@ -178,10 +283,9 @@ def rehearse_copy(
     )
 
 
-def rehearse_snapshot(
+def _rehearse_snapshot(
     target_release: UpgradeTarget,
     snapshot: Snapshot,
-    layout: ClusterLayout,
     *,
     dependencies: DrillDependencies,
     settings: DrillSection,
@@ -198,7 +302,7 @@ def rehearse_snapshot(
         ShellCommand(f"etcd-dr upgrade check --to {target_release}"),
     )
     return UpgradeRehearsal(
-        layout.cluster, f"snapshot {snapshot.id}", str(program.version), steps, limitations=limitations
+        dependencies.archive.cluster, f"snapshot {snapshot.id}", str(program.version), steps, limitations=limitations
     )
 
 
@@ -350,36 +454,22 @@ def copy_member(open_files: Callable[[], MemberFiles], write_database: Callable[
     return sum(path.stat().st_size for path in into.rglob("*") if path.is_file())
 
 
-def make_snapshot_writer(
-    endpoint: str, *, member_id: int, size_bytes: int, dependencies: MemberCopyDependencies
-) -> Callable[[Path], None]:
-    """Return a function that streams a snapshot from a member and saves it as a database file.
+def _stream_database(
+    path: Path, *, endpoint: str, member_id: int, size_bytes: int, dependencies: ClusterRehearsalDependencies
+) -> None:
+    """Stream a snapshot from a member and save it as a database file.
 
     The trailing checksum is not written to the file, because the file is used in a data directory.
     """
     context = dependencies.context
     limits = dependencies.limits
-
-    def write(path: Path) -> None:
-        with (
-            path.open("wb") as file,
-            context.phase(f"reading from {endpoint}"),
-            connect_to_member(dependencies.connector, endpoint, member_id) as member,
-            member.snapshot(
-                stall_deadline=limits.stall_deadline, total_deadline=limits.stream_deadline(size_bytes)
-            ) as stream,
-        ):
-            receive_stream(stream, file.write, subject=endpoint, context=context)
-            file.truncate(file.tell() - TRAILER_BYTES)
-
-    return write
-
-
-def make_database_copier(database: Path, *, scratch: ScratchSpace, context: Context) -> Callable[[Path], None]:
-    """Return a function that makes a consistent copy of a database, even while etcd is writing."""
-
-    def write(path: Path) -> None:
-        with database_at_rest(database, scratch=scratch, context=context) as stable:
-            shutil.copyfile(stable.path, path)
-
-    return write
+    with (
+        path.open("wb") as file,
+        context.phase(f"reading from {endpoint}"),
+        connect_to_member(dependencies.connector, endpoint, member_id) as member,
+        member.snapshot(
+            stall_deadline=limits.stall_deadline, total_deadline=limits.stream_deadline(size_bytes)
+        ) as stream,
+    ):
+        receive_stream(stream, file.write, subject=endpoint, context=context)
+        file.truncate(file.tell() - TRAILER_BYTES)
