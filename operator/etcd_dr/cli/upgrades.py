@@ -15,7 +15,6 @@ from pathlib import Path
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.health import complete_finding_hints, finding_block, parse_duration_option
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.keys.resolver import is_data_directory
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, Table, hint_block, hint_cell, key_value_table, table
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.progress import NoProgress
@@ -55,6 +54,7 @@ from etcd_dr.wiring.upgrades import (
     read_directory,
 )
 from etcd_dr.workflows.external_backups.unwrap import unwrap_file
+from etcd_dr.workflows.keys.data_directory import is_data_directory
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.upgrades.check import check_cluster, check_file, take_rollback_snapshot
 from etcd_dr.workflows.upgrades.rehearsal import (

@@ -25,7 +25,6 @@ from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import StoreError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.operator.backup_monitoring import ExternalBackupJob
 from etcd_dr.operator.changes import ChangeRecording
 from etcd_dr.operator.copies import StoreCopier
 from etcd_dr.operator.copy_loops import CopyLoops
@@ -80,7 +79,6 @@ class ClusterController:
         self.store_check = StoreCheck(scope)
         self.check_key_count = self._deletion_detector.check
         self.defragment = DefragmentationJob(scope).run if scope.defragmentation_ports is not None else None
-        self.scan_external_backups = ExternalBackupJob(scope, self.runs).run
         self._upgrade_readiness = UpgradeReadinessJob(scope)
         self.read_nodes = self._upgrade_readiness.read_nodes if scope.read_nodes is not None else None
         self.recording = ChangeRecording(scope, self.runs, connector=etcd, feeds=etcd) if etcd is not None else None

@@ -33,10 +33,9 @@ from etcd_dr.cli.output import (
 )
 from etcd_dr.cli.progress import NoProgress, ProgressBar, ProgressLines, create_progress
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.readiness.kit import KitResult
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus
 from etcd_dr.domain.readiness.report import ReportVerdict
-from etcd_dr.domain.readiness.verdict import ReadinessSeverity, ReadinessVerdict
+from etcd_dr.domain.readiness.verdict import ReadinessVerdict
 from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.snapshots.verification import VerificationResult
@@ -155,9 +154,7 @@ def test_cells_cannot_inject_control_sequences_or_markup() -> None:
         Severity,
         ObjectiveStatus,
         ReadinessVerdict,
-        ReadinessSeverity,
         ReportVerdict,
-        KitResult,
         MemberVerdict,
         RecoveryState,
         VerificationResult,

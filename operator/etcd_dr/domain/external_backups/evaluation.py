@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import PurePosixPath
 
+from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.external_backups.ledger import BadFile, ExternalBackupLedger
 from etcd_dr.domain.external_backups.padding import PaddingWarning, check_padding
 from etcd_dr.domain.findings import EvidenceValue, Finding, Severity, worst_severity
@@ -345,7 +346,7 @@ def _evaluate_age(
             "backup, or the backup "
             f"host's clock may be wrong. {next_step}"
         )
-    if interval is None and evaluation.age is not None:
+    if interval is None and not is_in_future(good.taken_at, now=now):
         next_step += " If the job runs less often than daily, set `schedule` for the cluster in the configuration file."
     yield Finding("snapshot.stale", evaluation.severity, evaluation.summary, next_step)
 
