@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.keys.plan import ConditionalWrite
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.domain.keys.writes import ConditionalWrite
 from etcd_dr.errors import RevisionUnavailable, TransactionTooLarge
 from etcd_dr.ports.keys import KeyClient
 from fakes.key_client import FakeKeyClient

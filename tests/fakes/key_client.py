@@ -6,8 +6,8 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.keys.plan import ConditionalWrite
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.domain.keys.writes import ConditionalWrite
 from etcd_dr.errors import EtcdError, RevisionUnavailable, TransactionTooLarge
 from etcd_dr.ports.keys import RangeStatus
 

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
-from etcd_dr.domain.keys.writes import ConditionalWrite
+from etcd_dr.domain.keys.plan import ConditionalWrite
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.keys import KeyClient
 from fakes.context import fake_context

@@ -17,7 +17,7 @@ from unittest.mock import patch
 
 from etcd_dr.adapters.etcd.keys import GrpcKeyClient
 from etcd_dr.cli.program import run_and_exit
-from etcd_dr.domain.keys.writes import ConditionalWrite
+from etcd_dr.domain.keys.plan import ConditionalWrite
 
 
 def main() -> None:

@@ -16,8 +16,8 @@ from etcd_dr.adapters.etcd.connection import MemberConnection
 from etcd_dr.adapters.etcd.keys import GrpcKeyClient
 from etcd_dr.adapters.etcd.keys_connection import ClusterConnection
 from etcd_dr.adapters.etcd.keys_quiet import scan_for_changes
+from etcd_dr.domain.keys.plan import ConditionalWrite
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.domain.keys.writes import ConditionalWrite
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, ForeignCluster, TransactionTooLarge
 from etcd_dr.hints import hint_commands
 from fakes.context import fake_context

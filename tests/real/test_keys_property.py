@@ -20,8 +20,8 @@ import pytest
 
 from builders.command_line import CommandLine, CommandResult
 from etcd_dr.adapters.etcd.keys import GrpcKeyClient
-from etcd_dr.domain.keys.escaping import escape_bytes
-from etcd_dr.domain.keys.writes import ConditionalWrite
+from etcd_dr.domain.keys.plan import ConditionalWrite
+from etcd_dr.domain.keys.ranges import escape_bytes
 from real.etcd_command_line import etcdctl_environment
 from real.peers.local_cluster import LocalCluster
 from real.random_keys import RandomHistory, StoredKey, get_all_keys

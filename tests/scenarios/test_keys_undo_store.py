@@ -26,8 +26,8 @@ from etcd_dr.cli.process import Process
 from etcd_dr.commands import GlobalOptions
 from etcd_dr.domain.changes.change_log import SegmentName
 from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.keys.history import PastQuery
 from etcd_dr.domain.keys.plan import RestoreMode
-from etcd_dr.domain.keys.query import PastQuery
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo_jobs import UndoJob, UndoJobStatus
 from etcd_dr.errors import (
@@ -43,9 +43,8 @@ from etcd_dr.errors import (
     StoreError,
 )
 from etcd_dr.workflows.keys.apply import TransactionLimits, apply_plan
-from etcd_dr.workflows.keys.past import PastRange
+from etcd_dr.workflows.keys.past import PastRange, open_key_table
 from etcd_dr.workflows.keys.plan import KeyRestorePlan, open_restore_plan
-from etcd_dr.workflows.keys.table import open_key_table
 from etcd_dr.workflows.keys.undo_save import SavedUndo
 from etcd_dr.workflows.keys.undo_store import UndoStore
 from etcd_dr.workflows.snapshots.sweep import sweep_uploads

@@ -16,7 +16,7 @@ from builders.operator import OperatorHarness
 from etcd_dr.adapters.webhook_payloads import slack_body
 from etcd_dr.config.cluster import SnapshotSection, TripwireSection
 from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.keys.escaping import unescape_bytes
+from etcd_dr.domain.keys.ranges import unescape_bytes
 from etcd_dr.domain.operator.notifications import (
     ConditionChange,
     Notification,

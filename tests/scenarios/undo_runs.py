@@ -8,9 +8,8 @@ from etcd_dr.domain.keys.plan import RestoreMode
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.keys.apply import TransactionLimits, apply_plan
-from etcd_dr.workflows.keys.past import PastRange
+from etcd_dr.workflows.keys.past import PastRange, open_key_table
 from etcd_dr.workflows.keys.plan import open_restore_plan
-from etcd_dr.workflows.keys.table import open_key_table
 from etcd_dr.workflows.keys.undo_read import read_undo_catalog
 from etcd_dr.workflows.keys.undo_save import UndoOrigin, save_outcome, save_undo
 from fakes.key_client import FakeKeyClient

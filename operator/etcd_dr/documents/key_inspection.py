@@ -8,8 +8,7 @@ from typing import Literal, Self
 from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument
 from etcd_dr.documents.key_values import Base64, KeyRangeDocument, KeyValueDocument
 from etcd_dr.domain.keys.comparison import KeyComparison, KeyDiffState
-from etcd_dr.domain.keys.deletions import DeletedKey, RangeDeletion
-from etcd_dr.domain.keys.history import HistoryGap, KeyHistoryEntry
+from etcd_dr.domain.keys.history import DeletedKey, HistoryGap, KeyHistoryEntry, RangeDeletion
 
 
 class KeySourceDocument(JsonDocument):

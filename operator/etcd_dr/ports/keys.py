@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.keys.plan import ConditionalWrite
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.domain.keys.writes import ConditionalWrite
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,8 +18,8 @@ from etcd_dr.adapters.etcd.keys_errors import (
 from etcd_dr.adapters.etcd.keys_pages import count_request, read_pages, revision_request
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.keys.plan import ConditionalWrite
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.domain.keys.writes import ConditionalWrite
 from etcd_dr.errors import EtcdError, RevisionUnavailable
 from etcd_dr.ports.keys import RangeStatus
 

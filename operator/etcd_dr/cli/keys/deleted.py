@@ -9,16 +9,16 @@ from os.path import commonprefix
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.formatting import (
+    VALUES_BATCH_SIZE,
     format_change_revision,
     format_change_time,
     keys_command,
-    print_listing,
     search_summary,
     value_block,
     with_query,
 )
 from etcd_dr.cli.keys.sources import KeySources
-from etcd_dr.cli.output import Page, hint_block, long_table
+from etcd_dr.cli.output import LongDocument, Page, hint_block, long_table
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.commands import KeysListCommand
 from etcd_dr.documents.key_inspection import (
@@ -29,7 +29,7 @@ from etcd_dr.documents.key_inspection import (
 )
 from etcd_dr.documents.key_values import KeyRangeDocument
 from etcd_dr.domain.clock_skew import is_in_future
-from etcd_dr.domain.keys.deletions import DeletedKey, DeletedKeys, RangeDeletion
+from etcd_dr.domain.keys.history import DeletedKey, DeletedKeys, RangeDeletion
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.value_text import format_line
 from etcd_dr.domain.snapshots.selection import parse_time_selector
@@ -71,7 +71,10 @@ def list_deleted_keys(invocation: Invocation, key_range: KeyRange, options: Keys
         count=len(result.keys),
     )
     items = (DeletedKeyDocument.of(deleted, show_value=options.show_values) for deleted in result.keys)
-    print_listing(invocation, _page(result, commands, show_values=options.show_values), document, "deleted", items)
+    invocation.print_result(
+        LongDocument(document, "deleted", items, VALUES_BATCH_SIZE),
+        _page(result, commands, show_values=options.show_values),
+    )
     if key_range.is_single_key and not result.keys:
         command = keys_command("list", KeyRange(key_range.prefix), options.source, "--deleted")
         invocation.note(hints.complete(hint("Only this exact key was searched. To search a prefix, run:", command)))

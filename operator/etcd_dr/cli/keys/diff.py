@@ -6,10 +6,10 @@ from collections import Counter
 from collections.abc import Iterator
 
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.keys.formatting import describe_version, print_listing, source_document
+from etcd_dr.cli.keys.formatting import VALUES_BATCH_SIZE, describe_version, source_document
 from etcd_dr.cli.keys.options import parse_key_range
 from etcd_dr.cli.keys.reading import no_keys_hint, read_past
-from etcd_dr.cli.output import Page, key_value_table, long_table
+from etcd_dr.cli.output import LongDocument, Page, key_value_table, long_table
 from etcd_dr.commands import KeysDiffCommand, KeySourceOptions
 from etcd_dr.documents.key_inspection import KeyComparisonDocument, KeyDiffDocument
 from etcd_dr.documents.key_values import KeyRangeDocument
@@ -52,7 +52,10 @@ def diff_keys(invocation: Invocation, options: KeysDiffCommand) -> None:
         counts={state: counts[state] for state in KeyDiffState},
     )
     items = (KeyComparisonDocument.of(difference, show_value=show_values) for difference in _differences(before, after))
-    print_listing(invocation, _page(before, after, counts, show_values=show_values), document, "differences", items)
+    invocation.print_result(
+        LongDocument(document, "differences", items, VALUES_BATCH_SIZE),
+        _page(before, after, counts, show_values=show_values),
+    )
 
 
 def _choose_other_source(invocation: Invocation, options: KeysDiffCommand) -> str:

@@ -2,35 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 
-from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.output import OutputFormat, Page, draw, hint_block
+from etcd_dr.cli.output import Page, hint_block
 from etcd_dr.commands import KEYS, KeySourceOptions
-from etcd_dr.documents.base import JsonDocument
 from etcd_dr.documents.key_inspection import KeySourceDocument
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.keys.history import HistoryGap
-from etcd_dr.domain.keys.query import PastQuery
+from etcd_dr.domain.keys.history import HistoryGap, PastQuery
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.value_text import format_value
 from etcd_dr.domain.text import format_size, format_timestamp
 from etcd_dr.hints import ShellCommand
 from etcd_dr.workflows.keys.past import PastRange
 
-_BATCH_SIZE = 16  # Each item can contain megabytes of values.
-
-
-def print_listing(
-    invocation: Invocation, page: Page, document: JsonDocument, field: str, items: Iterable[JsonDocument]
-) -> None:
-    """Stream `page`, or `document` with `items` as the list in `field`, depending on the output format."""
-    if invocation.output is OutputFormat.TABLE:
-        draw(invocation.screen, page)
-        return
-    entries = (item.to_dict() for item in items)
-    invocation.print_long_document(document, field, entries, batch_size=_BATCH_SIZE)
+VALUES_BATCH_SIZE = 16
+"""The number of keys to serialize at a time. Each key can have megabytes of values."""
 
 
 def source_document(past: PastRange) -> KeySourceDocument:

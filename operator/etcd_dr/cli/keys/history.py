@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.formatting import (
+    VALUES_BATCH_SIZE,
     format_change_revision,
     format_change_time,
     format_lease,
     keys_command,
-    print_listing,
     search_summary,
     value_block,
 )
 from etcd_dr.cli.keys.options import parse_key
 from etcd_dr.cli.keys.reading import prefix_hint
 from etcd_dr.cli.keys.sources import KeySources
-from etcd_dr.cli.output import Page, hint_block, long_table
+from etcd_dr.cli.output import LongDocument, Page, hint_block, long_table
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.commands import KeysHistoryCommand, KeySourceOptions
 from etcd_dr.documents.key_inspection import HistoryGapDocument, KeyEventDocument, KeyHistoryDocument
@@ -45,7 +45,7 @@ def show_history(invocation: Invocation, options: KeysHistoryCommand) -> None:
     )
     items = (KeyEventDocument.of(entry, show_value=options.show_values) for entry in history.entries)
     page = _page(history, invocation.hints.complete(_get_hint(history, source)), show_values=options.show_values)
-    print_listing(invocation, page, document, "events", items)
+    invocation.print_result(LongDocument(document, "events", items, VALUES_BATCH_SIZE), page)
 
 
 def _not_found_error(invocation: Invocation, history: KeyHistoryResult, source: KeySourceOptions) -> KeyNotFound:

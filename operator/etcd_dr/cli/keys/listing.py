@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.deleted import list_deleted_keys
-from etcd_dr.cli.keys.formatting import describe_version, format_lease, print_listing, source_document, value_block
+from etcd_dr.cli.keys.formatting import VALUES_BATCH_SIZE, describe_version, format_lease, source_document, value_block
 from etcd_dr.cli.keys.options import parse_key_range
 from etcd_dr.cli.keys.reading import no_keys_hint, read_past
-from etcd_dr.cli.output import Page, long_table
+from etcd_dr.cli.output import LongDocument, Page, long_table
 from etcd_dr.commands import KeysListCommand
 from etcd_dr.documents.key_inspection import KeyListDocument
 from etcd_dr.documents.key_values import KeyRangeDocument, KeyValueDocument
@@ -34,7 +34,9 @@ def list_keys(invocation: Invocation, options: KeysListCommand) -> None:
     past = read_past(invocation, key_range, options.source)
     document = KeyListDocument(range=KeyRangeDocument.of(key_range), source=source_document(past), count=len(past.keys))
     items = (KeyValueDocument.of(version, show_value=options.show_values) for version in past.keys)
-    print_listing(invocation, _page(past, show_values=options.show_values), document, "kvs", items)
+    invocation.print_result(
+        LongDocument(document, "kvs", items, VALUES_BATCH_SIZE), _page(past, show_values=options.show_values)
+    )
     if not past.keys:
         invocation.note(invocation.hints.complete(no_keys_hint(invocation, past, options.source)))
 

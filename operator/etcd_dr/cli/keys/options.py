@@ -5,8 +5,7 @@ from __future__ import annotations
 import os
 
 from etcd_dr.commands import KeySelectionOptions
-from etcd_dr.domain.keys.escaping import escape_bytes, unescape_bytes
-from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.keys.ranges import KeyRange, escape_bytes, unescape_bytes
 from etcd_dr.errors import UsageError
 
 _CHECK_VARIABLE = "If you used a shell variable, check that it is set."

@@ -7,9 +7,8 @@ from datetime import datetime, timedelta
 
 from etcd_dr.domain.cluster import NEARLY_FULL_RATIO
 from etcd_dr.domain.health.report import quota_bytes
-from etcd_dr.domain.keys.escaping import escape_bytes
 from etcd_dr.domain.keys.plan import KeyAction
-from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.keys.ranges import KeyRange, escape_bytes
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.snapshots.selection import parse_time_selector
 from etcd_dr.domain.text import format_count, format_size, format_timestamp

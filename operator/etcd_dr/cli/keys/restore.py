@@ -14,9 +14,8 @@ from etcd_dr.cli.keys.sources import KeySources
 from etcd_dr.cli.keys.writing import KeyWriter, open_key_writer
 from etcd_dr.commands import KeysRestoreCommand, KeyWriteOptions
 from etcd_dr.domain.cluster import format_etcd_id
-from etcd_dr.domain.keys.deletions import RangeDeletion, merge_deletions
+from etcd_dr.domain.keys.history import PastQuery, RangeDeletion, merge_deletions
 from etcd_dr.domain.keys.plan import RestoreMode, choose_destination
-from etcd_dr.domain.keys.query import PastQuery
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo import describe_request
 from etcd_dr.domain.keys.undo_jobs import UndoJob

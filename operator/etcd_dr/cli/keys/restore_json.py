@@ -1,4 +1,4 @@
-"""Streams the JSON or YAML output of `keys restore` and `keys undo`."""
+"""Builds the JSON or YAML output of `keys restore` and `keys undo`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from collections.abc import Container, Iterator, Mapping
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.formatting import source_document
 from etcd_dr.cli.keys.result_output import KeyProblem, find_problems
+from etcd_dr.cli.output import LongDocument
 from etcd_dr.documents.key_inspection import ListedDeletionDocument
 from etcd_dr.documents.key_restore import (
     KeyOutcome,
@@ -19,7 +20,7 @@ from etcd_dr.documents.key_restore import (
     SavedUndoDocument,
 )
 from etcd_dr.documents.key_values import KeyRangeDocument
-from etcd_dr.domain.keys.deletions import RangeDeletion
+from etcd_dr.domain.keys.history import RangeDeletion
 from etcd_dr.domain.keys.plan import KeyAction
 from etcd_dr.workflows.keys.plan import KeyRestorePlan
 from etcd_dr.workflows.keys.restore import KeyRestoreReport, PlannedKeyRestore
@@ -28,7 +29,7 @@ _BATCH_SIZE = 1000
 _BATCH_SIZE_WITH_VALUES = 8  # Each key can have two values of more than a megabyte.
 
 
-def print_restore_document(
+def restore_document(
     invocation: Invocation,
     restore: PlannedKeyRestore,
     report: KeyRestoreReport | None,
@@ -36,8 +37,8 @@ def print_restore_document(
     cluster: str,
     undo: SavedUndoDocument | None,
     show_values: bool,
-) -> None:
-    """Print the plan and its result. `report` is None for a dry run."""
+) -> LongDocument:
+    """Return the plan and its result. `report` is None for a dry run."""
     plan = restore.plan
     past = restore.past
     problems = find_problems(restore, report) if report else {}
@@ -65,9 +66,9 @@ def print_restore_document(
         undo=undo,
     )
     written = report.result.written if report else {}
-    keys = (key.to_dict() for key in _key_documents(plan, written, problems, show_values=show_values))
+    keys = _key_documents(plan, written, problems, show_values=show_values)
     batch_size = _BATCH_SIZE_WITH_VALUES if show_values else _BATCH_SIZE
-    invocation.print_long_document(document, "keys", keys, batch_size=batch_size)
+    return LongDocument(document, "keys", keys, batch_size)
 
 
 def _plan_counts(plan: KeyRestorePlan) -> KeyPlanCountsDocument:

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.resolver import DatabaseResolver, reject_combination
 from etcd_dr.commands import KeySourceOptions, RestorePointOptions
-from etcd_dr.domain.keys.deletions import DeletedKeys
-from etcd_dr.domain.keys.history import KeyHistoryResult
+from etcd_dr.domain.keys.history import DeletedKeys, KeyHistoryResult
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint

@@ -11,10 +11,10 @@ from functools import cached_property
 from etcd_dr.cli.invocation import Invocation, confirm
 from etcd_dr.cli.keys.plan_checks import check_quota, check_resumed_source, check_scope
 from etcd_dr.cli.keys.plan_output import describe_writes, plan_page
-from etcd_dr.cli.keys.restore_json import print_restore_document
+from etcd_dr.cli.keys.restore_json import restore_document
 from etcd_dr.cli.keys.result_output import find_problems, result_page
 from etcd_dr.cli.keys.undo_access import open_undo_store
-from etcd_dr.cli.output import OutputFormat, Screen, draw, hint_block
+from etcd_dr.cli.output import LongDocument, OutputFormat, Page, Screen, draw, hint_block
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.commands import KeyWriteOptions
 from etcd_dr.config.durations import parse_duration
@@ -104,21 +104,22 @@ class KeyWriter:
             quiet_period=self.quiet_period if self.options.roll_back_kubernetes else None,
         )
         problems = find_problems(restore, report)
-        is_table = self.invocation.output is OutputFormat.TABLE
-        if is_table:
-            completed = ShellCommand(self.invocation.hints.complete_command(repeat_command.text))
-            draw(self.invocation.screen, result_page(restore, report, problems, repeat_command=completed))
+        completed = ShellCommand(self.invocation.hints.complete_command(repeat_command.text))
+        self.invocation.print_text(result_page(restore, report, problems, repeat_command=completed))
         if report.error is not None:
             _add_progress_to_error(report.error, report, repeat_command)
             raise report.error
 
-        if not is_table:
-            self._print_document(restore, report)
-        elif report.saved_undo is not None:
-            if self.options.roll_back_kubernetes and not problems:
-                draw(self.invocation.screen, _AFTER_KUBERNETES_ROLLBACK)
-            draw(self.invocation.screen, hint_block(self._undo_hint(report.saved_undo), label=""))
+        self.invocation.print_result(
+            lambda: self._document(restore, report), self._next_steps(report.saved_undo, has_problems=bool(problems))
+        )
         return 1 if problems else 0
+
+    def _next_steps(self, saved: SavedUndo | None, *, has_problems: bool) -> Page:
+        if saved is not None:
+            if self.options.roll_back_kubernetes and not has_problems:
+                yield _AFTER_KUBERNETES_ROLLBACK
+            yield hint_block(self._undo_hint(saved), label="")
 
     def _check_plan(self, restore: PlannedKeyRestore, repeat_command: ShellCommand) -> None:
         if restore.undoes is None:
@@ -143,14 +144,11 @@ class KeyWriter:
         except EtcdDrError as error:
             warning = hint(f"without --dry-run, this command would fail: {error}.", error.next_step)
             self.invocation.warn(self.invocation.hints.complete(warning))
-        if self.invocation.output is OutputFormat.TABLE:
-            draw(self.invocation.screen, "Dry run: nothing was changed.")
-        else:
-            self._print_document(restore, None)
+        self.invocation.print_result(lambda: self._document(restore, None), "Dry run: nothing was changed.")
 
-    def _print_document(self, restore: PlannedKeyRestore, report: KeyRestoreReport | None) -> None:
+    def _document(self, restore: PlannedKeyRestore, report: KeyRestoreReport | None) -> LongDocument:
         saved = report.saved_undo if report else None
-        print_restore_document(
+        return restore_document(
             self.invocation,
             restore,
             report,

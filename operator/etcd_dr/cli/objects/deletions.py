@@ -92,11 +92,11 @@ def list_logged_deletions(
             )
         gaps = logged.gaps(start.timestamp)
         changes = logged.deleted_since(selection, start.timestamp)
-        rows = [_DeletionRow.of(parse_record_key(change.record), change.revision, at=change.at) for change in changes]
+        rows = [_deletion_row(parse_record_key(change.record), change.revision, at=change.at) for change in changes]
         for gap in gaps:
-            rows += [_DeletionRow.of(key, gap.revision + 1, gap=gap) for key in logged.deleted_during(gap, selection)]
+            rows += [_deletion_row(key, gap.revision + 1, gap=gap) for key in logged.deleted_during(gap, selection)]
     rows = [row for row in rows if prefix is None or row.etcd_prefix == normalize_etcd_prefix(prefix)]
-    rows.sort(key=lambda row: row.sort_key, reverse=True)
+    rows.sort(key=lambda row: (_earliest_time(row) or datetime.min.replace(tzinfo=UTC), row.revision), reverse=True)
     if start.assumption:
         invocation.note(f"interpreted the time as {format_rfc3339(start.timestamp)}, assuming {start.assumption}")
     if min(span.since for span in logged.log.spans) <= start.timestamp <= log_end:
@@ -108,24 +108,14 @@ def list_logged_deletions(
     if not rows and start.timestamp <= log_end:
         invocation.note("no matching deletions found in this time range (recreated objects are not listed)")
 
-    def page() -> Page:
-        cells: list[tuple[Cell, ...]] = []
-        for row in rows:
-            after = "after " if row.deleted_between else ""
-            when = f"{after}{format_timestamp(row.since)}" if row.since is not None else ""
-            cells.append((when, row.namespace or "-", f"{row.resource}/{row.name}", row.revision))
-        if rows:
-            yield table(("DELETED", "NAMESPACE", "OBJECT", "REVISION"), cells, right=("REVISION",))
-        yield preview_hint(invocation, list(islice(_preview_commands(rows), _MAX_COMMANDS)))
-
     document = DeletionListDocument(
         source="log",
         since=start.timestamp,
         gaps=[UnrecordedPeriodDocument(since=gap.since, until=gap.until) for gap in gaps],
         counts=[],
-        objects=[row.to_document() for row in rows],
+        objects=rows,
     )
-    invocation.print_result(document, page)
+    invocation.print_result(document, _page(invocation, document))
 
 
 def _coverage_warnings(
@@ -160,68 +150,48 @@ def _coverage_warnings(
         yield hint("Continuous recording has stopped. To find the cause, run:", ShellCommand("etcd-dr health"))
 
 
-@dataclass(frozen=True, slots=True)
-class _DeletionRow:
-    """A deletion found by searching the change log. The object still existed at `revision - 1`.
+def _page(invocation: Invocation, document: DeletionListDocument) -> Page:
+    cells: list[tuple[Cell, ...]] = []
+    for row in document.objects:
+        after = "after " if row.deleted_between else ""
+        since = _earliest_time(row)
+        when = f"{after}{format_timestamp(since)}" if since is not None else ""
+        cells.append((when, row.namespace or "-", f"{row.resource}/{row.name}", row.revision))
+    if cells:
+        yield table(("DELETED", "NAMESPACE", "OBJECT", "REVISION"), cells, right=("REVISION",))
+    yield preview_hint(invocation, list(islice(_preview_commands(document.objects), _MAX_COMMANDS)))
 
-    `deleted_at` is accurate to the second. If the deletion happened during a gap in the log, `deleted_between` is set
-    instead.
-    """
 
-    namespace: str | None
-    resource: str
-    name: str
-    deleted_at: datetime | None
-    deleted_between: tuple[datetime, datetime] | None
-    revision: int
-    etcd_prefix: str
+def _deletion_row(
+    key: bytes, revision: int, *, at: datetime | None = None, gap: UnrecordedInterval | None = None
+) -> LoggedDeletionDocument:
+    """Describe the deletion of an object that still existed at `revision - 1`. Times are accurate to the second."""
+    location = ANY_PREFIX.parse_key(key)
+    if location is None:
+        raise AssertionError("only Kubernetes objects can be listed")
+    is_custom = location.group and not location.built_in_resource
+    return LoggedDeletionDocument(
+        namespace=location.rest[0] if len(location.rest) > 1 else None,
+        resource=f"{location.resource}.{location.group}" if is_custom else location.resource,
+        name=location.rest[-1],
+        deleted_at=at.replace(microsecond=0) if at is not None else None,
+        deleted_between=(gap.since.replace(microsecond=0), gap.until) if gap is not None else None,
+        revision=revision,
+        etcd_prefix=guess_prefix(key),
+    )
 
-    @classmethod
-    def of(
-        cls, key: bytes, revision: int, *, at: datetime | None = None, gap: UnrecordedInterval | None = None
-    ) -> _DeletionRow:
-        location = ANY_PREFIX.parse_key(key)
-        if location is None:
-            raise AssertionError("only Kubernetes objects can be listed")
-        return cls(
-            namespace=location.rest[0] if len(location.rest) > 1 else None,
-            resource=f"{location.resource}.{location.group}"
-            if location.group and not location.built_in_resource
-            else location.resource,
-            name=location.rest[-1],
-            deleted_at=at.replace(microsecond=0) if at is not None else None,
-            deleted_between=(gap.since.replace(microsecond=0), gap.until) if gap is not None else None,
-            revision=revision,
-            etcd_prefix=guess_prefix(key),
-        )
 
-    @property
-    def since(self) -> datetime | None:
-        return self.deleted_at or (self.deleted_between[0] if self.deleted_between else None)
-
-    @property
-    def sort_key(self) -> tuple[bool, datetime, int]:
-        return self.since is not None, self.since or datetime.min.replace(tzinfo=UTC), self.revision
-
-    def to_document(self) -> LoggedDeletionDocument:
-        return LoggedDeletionDocument(
-            namespace=self.namespace,
-            resource=self.resource,
-            name=self.name,
-            deleted_at=self.deleted_at,
-            deleted_between=self.deleted_between,
-            revision=self.revision,
-            etcd_prefix=self.etcd_prefix,
-        )
+def _earliest_time(row: LoggedDeletionDocument) -> datetime | None:
+    return row.deleted_at or (row.deleted_between[0] if row.deleted_between else None)
 
 
 @dataclass(slots=True)
 class _DeletionBurst:
     namespace: str
-    earliest: _DeletionRow
+    earliest: LoggedDeletionDocument
 
 
-def _preview_commands(rows: Sequence[_DeletionRow]) -> Iterator[str]:
+def _preview_commands(rows: Sequence[LoggedDeletionDocument]) -> Iterator[str]:
     """Yield one dry-run restore command for each burst of deletions.
 
     Each command restores a namespace to its state just before the burst. `rows` must be sorted newest first.
@@ -233,7 +203,7 @@ def _preview_commands(rows: Sequence[_DeletionRow]) -> Iterator[str]:
             continue
         for burst in bursts:
             is_same_namespace = burst.namespace == namespace and burst.earliest.etcd_prefix == row.etcd_prefix
-            if is_same_namespace and _is_soon_after(burst.earliest.since, row.since):
+            if is_same_namespace and _is_soon_after(_earliest_time(burst.earliest), _earliest_time(row)):
                 burst.earliest = row
                 break
         else:

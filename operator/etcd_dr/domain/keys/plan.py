@@ -8,8 +8,19 @@ from typing import NamedTuple
 
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.domain.keys.writes import ConditionalWrite
 from etcd_dr.errors import UsageError
+
+
+class ConditionalWrite(NamedTuple):
+    """Sets `key` to `value`, or deletes the key if `value` is None.
+
+    The write applies only if the key was last modified at `expected_revision`. Revision 0 means that the key must not
+    exist.
+    """
+
+    key: bytes
+    value: bytes | None
+    expected_revision: int
 
 
 @dataclass(frozen=True, slots=True)

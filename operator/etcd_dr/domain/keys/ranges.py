@@ -1,12 +1,16 @@
-"""The range of etcd keys that a command selects."""
+r"""Ranges of etcd keys, and the notation in which keys and values are printed and entered.
+
+The notation keeps printable UTF-8. A backslash becomes `\\`, and every other byte becomes `\xNN`, so the conversion is
+reversible and the text contains no terminal control sequences.
+"""
 
 from __future__ import annotations
 
+import re
 import shlex
 from dataclasses import dataclass
 
-from etcd_dr.domain.keys.escaping import escape_bytes
-
+_ESCAPE_SEQUENCE = re.compile(rb"\\(x[0-9a-fA-F]{2}|\\)?")
 _UNBOUNDED = b"\0"
 """The smallest key. As the end of a range, it means that the range has no upper bound."""
 
@@ -50,3 +54,26 @@ class KeyRange:
         if "\\" in text:
             arguments.append("--escaped")
         return shlex.join(arguments)
+
+
+def escape_bytes(data: bytes) -> str:
+    text = data.decode(errors="surrogateescape").replace("\\", "\\\\")
+    if text.isprintable():
+        return text
+    return "".join(character if character.isprintable() else _escape_character(character) for character in text)
+
+
+def _escape_character(character: str) -> str:
+    return "".join(f"\\x{byte:02x}" for byte in character.encode(errors="surrogateescape"))
+
+
+def unescape_bytes(text: str) -> bytes:
+    """Reverse `escape_bytes`. Raises ValueError if a backslash does not start an escape sequence."""
+    return _ESCAPE_SEQUENCE.sub(_decode_sequence, text.encode(errors="surrogateescape"))
+
+
+def _decode_sequence(match: re.Match[bytes]) -> bytes:
+    sequence = match[1]
+    if sequence is None:
+        raise ValueError(r"invalid escape sequence, expected \xNN or \\")
+    return sequence if sequence == b"\\" else bytes([int(sequence[1:], 16)])

@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from etcd_dr.domain.cluster import format_etcd_id
-from etcd_dr.domain.keys.query import PastQuery
+from etcd_dr.domain.keys.history import PastQuery
 from etcd_dr.domain.keys.undo import UndoCounts, UndoOutcome, UndoRecord, digest_request
 from etcd_dr.domain.signatures import SignatureCheck
 from etcd_dr.errors import EtcdDrError

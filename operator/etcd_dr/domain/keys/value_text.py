@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from difflib import unified_diff
 from itertools import islice
 
-from etcd_dr.domain.keys.escaping import escape_bytes
+from etcd_dr.domain.keys.ranges import escape_bytes
 
 MAX_DIFF_LINES = 10_000
 """Longer values are not compared line by line, because difflib can take quadratic time."""

@@ -17,13 +17,13 @@ from dataclasses import dataclass, field, replace
 
 from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.keys.plan import KeyAction, PlannedKey
+from etcd_dr.domain.keys.comparison import join_by_key
+from etcd_dr.domain.keys.plan import ConditionalWrite, KeyAction, PlannedKey
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.domain.keys.writes import ConditionalWrite
 from etcd_dr.errors import AccessDenied, EtcdDrError, TransactionTooLarge
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.keys import KeyClient
-from etcd_dr.workflows.keys.plan import KeyRestorePlan, join_by_key
+from etcd_dr.workflows.keys.plan import KeyRestorePlan
 
 _TRANSACTIONS_IN_FLIGHT = 8
 """Concurrent transactions share etcd's disk syncs and hide the network latency."""
@@ -219,7 +219,7 @@ class _PlanWriter:
         keys = set(self._result.unconfirmed)
         entries = ((entry.key, entry) for entry in self._select(actions, keys))
         unchanged_keys = set()
-        for key, entry, actual in join_by_key(entries, self._read_again(keys), self._context):
+        for key, entry, actual in join_by_key(entries, self._read_again(keys), stop=self._context.raise_if_cancelled):
             if entry is None:
                 continue
             write = entry.write

@@ -13,9 +13,8 @@ from contextlib import suppress
 from datetime import timedelta
 
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.keys.escaping import escape_bytes
 from etcd_dr.domain.keys.kubernetes import find_kubernetes_content, infer_cluster_prefix
-from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.keys.ranges import KeyRange, escape_bytes
 from etcd_dr.domain.object_keys import DEFAULT_ETCD_PREFIX, marker_keys_for
 from etcd_dr.domain.text import format_prose_duration
 from etcd_dr.errors import AccessDenied, KubernetesKeysProtected, PrefixInUse, RevisionUnavailable, UsageError

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from etcd_dr.domain.keys.comparison import join_by_key
 from etcd_dr.domain.keys.plan import KeyAction, RestoreMode, choose_action
 from etcd_dr.domain.keys.undo_jobs import UndoJob
 from etcd_dr.errors import RevisionUnavailable
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.keys import KeyClient
-from etcd_dr.workflows.keys.plan import KeyRestorePlan, join_by_key
+from etcd_dr.workflows.keys.plan import KeyRestorePlan
 
 
 def has_new_deletions(plan: KeyRestorePlan, job: UndoJob, client: KeyClient) -> bool | None:
@@ -35,7 +36,9 @@ def find_unreverted_key(plan: KeyRestorePlan, revision: int, client: KeyClient, 
     planned_keys = {entry.key for entry in plan}
     try:
         earlier = ((version.key, version) for version in client.read_range(plan.destination, revision=revision))
-        for key, old, current in join_by_key(earlier, client.read_range(plan.destination), context):
+        for key, old, current in join_by_key(
+            earlier, client.read_range(plan.destination), stop=context.raise_if_cancelled
+        ):
             action = choose_action(old, current, RestoreMode())
             if key not in planned_keys and action not in (KeyAction.UNCHANGED, KeyAction.SKIPPED_LEASE):
                 return key

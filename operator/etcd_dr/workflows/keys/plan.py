@@ -7,9 +7,10 @@ from array import array
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.keys.comparison import join_by_key
 from etcd_dr.domain.keys.plan import (
     WRITE_ACTIONS,
     KeyAction,
@@ -23,9 +24,7 @@ from etcd_dr.errors import UsageError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchFile, ScratchSpace
 from etcd_dr.ports.keys import KeyClient, RangeStatus
-from etcd_dr.workflows.keys.table import KeyTable
-
-_Item = TypeVar("_Item")
+from etcd_dr.workflows.keys.past import KeyTable
 
 _BLOCK_BYTES = 1 << 20
 
@@ -159,29 +158,9 @@ def open_restore_plan(  # noqa: PLR0917 - every argument has a different type
     renamed = ((destination.prefix + version.key[prefix_length:], version) for version in past.keys)
     entries = (
         PlannedKey(key, choose_action(wanted, current, mode), wanted, current)
-        for key, wanted, current in join_by_key(renamed, client.read_range(destination), context)
+        for key, wanted, current in join_by_key(
+            renamed, client.read_range(destination), stop=context.raise_if_cancelled
+        )
     )
     with open_plan(entries, destination=destination, status=status, mode=mode, scratch=scratch) as plan:
         yield plan
-
-
-def join_by_key(
-    items: Iterable[tuple[bytes, _Item]], versions: Iterable[KeyVersion], context: Context
-) -> Iterator[tuple[bytes, _Item | None, KeyVersion | None]]:
-    """Yield each key of two inputs that are sorted by key, with its item and its version if they exist."""
-    remaining = iter(versions)
-    version = next(remaining, None)
-    for key, item in items:
-        context.raise_if_cancelled()
-        while version and version.key < key:
-            yield version.key, None, version
-            version = next(remaining, None)
-        if version and version.key == key:
-            yield key, item, version
-            version = next(remaining, None)
-        else:
-            yield key, item, None
-    while version:
-        context.raise_if_cancelled()
-        yield version.key, None, version
-        version = next(remaining, None)

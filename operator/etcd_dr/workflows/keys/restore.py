@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 
-from etcd_dr.domain.keys.query import PastQuery
+from etcd_dr.domain.keys.history import PastQuery
 from etcd_dr.domain.keys.undo_jobs import UndoJob
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.ports.context import Context, Pause

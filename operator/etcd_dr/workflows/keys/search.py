@@ -14,9 +14,15 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.keys.deletions import DeletedKey, DeletedKeys, RangeDeletion
-from etcd_dr.domain.keys.history import HistoryGap, KeyHistoryEntry, KeyHistoryResult
-from etcd_dr.domain.keys.query import PastQuery
+from etcd_dr.domain.keys.history import (
+    DeletedKey,
+    DeletedKeys,
+    HistoryGap,
+    KeyHistoryEntry,
+    KeyHistoryResult,
+    PastQuery,
+    RangeDeletion,
+)
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.timeline import DeletionTimeline, HistoryPeriod, ObservedChange, RemovalGroup, can_follow
 from etcd_dr.domain.text import escape_unprintable, format_count
@@ -33,9 +39,8 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchSpace
-from etcd_dr.workflows.keys.past import PastRange
+from etcd_dr.workflows.keys.past import PastRange, open_key_table
 from etcd_dr.workflows.keys.range_sources import FIRST_REVISION, ClusterRange, DatabaseRange, RangeSource
-from etcd_dr.workflows.keys.table import open_key_table
 from etcd_dr.workflows.keys.windows import MAX_SEARCHED_SNAPSHOTS, no_source_error
 
 if TYPE_CHECKING:

@@ -18,6 +18,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.keys.comparison import join_by_key
 from etcd_dr.domain.keys.plan import KeyAction, PlannedKey, RestoreMode
 from etcd_dr.domain.keys.undo import spans_contain
 from etcd_dr.domain.keys.undo_data import UndoEntry, digest_value
@@ -28,7 +29,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.ports.keys import KeyClient, RangeStatus
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.keys.plan import KeyRestorePlan, join_by_key, open_plan
+from etcd_dr.workflows.keys.plan import KeyRestorePlan, open_plan
 from etcd_dr.workflows.keys.undo_read import UndoData, decode_key_range, open_undo_data
 
 
@@ -66,7 +67,9 @@ def open_revert_plan(
                     open_undo_data(archive, run.record, destination, decoder=decoder, scratch=scratch)
                 )
                 runs.append(_read_attempts(run, data, client, status.revision, context))
-            for _, attempt, current in join_by_key(_last_attempts(runs), client.read_range(destination), context):
+            for _, attempt, current in join_by_key(
+                _last_attempts(runs), client.read_range(destination), stop=context.raise_if_cancelled
+            ):
                 if attempt is None or attempt.was_applied is False:
                     continue
                 planned = attempt.entry.plan_revert(current, overwrite=overwrite)

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 from etcd_dr import __version__
 from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.keys.history import PastQuery
 from etcd_dr.domain.keys.plan import KeyAction
-from etcd_dr.domain.keys.query import PastQuery
 from etcd_dr.domain.keys.undo import (
     UndoCounts,
     UndoOutcome,

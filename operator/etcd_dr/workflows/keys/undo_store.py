@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import Protocol
 
 from etcd_dr.config.model import EncryptionSection
-from etcd_dr.domain.keys.query import PastQuery
+from etcd_dr.domain.keys.history import PastQuery
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo import describe_request
 from etcd_dr.domain.keys.undo_jobs import UndoJob, UndoJobStatus, find_unfinished_job
@@ -38,9 +38,8 @@ from etcd_dr.ports.keys import KeyClient
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.copies.undo import distribute_undo_job
 from etcd_dr.workflows.keys.apply import KeyApplyResult
-from etcd_dr.workflows.keys.past import PastRange
+from etcd_dr.workflows.keys.past import PastRange, open_key_table
 from etcd_dr.workflows.keys.plan import KeyRestorePlan
-from etcd_dr.workflows.keys.table import open_key_table
 from etcd_dr.workflows.keys.undo_deletions import find_own_deletions
 from etcd_dr.workflows.keys.undo_plan import open_revert_plan
 from etcd_dr.workflows.keys.undo_read import UndoCatalog, decode_key_range, read_undo_catalog

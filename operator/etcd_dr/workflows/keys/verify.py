@@ -5,13 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
+from etcd_dr.domain.keys.comparison import join_by_key
 from etcd_dr.domain.keys.plan import WRITE_ACTIONS, KeyAction, choose_action
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.errors import RevisionUnavailable
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.keys import KeyClient
 from etcd_dr.workflows.keys.apply import KeyApplyResult
-from etcd_dr.workflows.keys.plan import KeyRestorePlan, join_by_key
+from etcd_dr.workflows.keys.plan import KeyRestorePlan
 
 
 class MismatchCause(StrEnum):
@@ -58,7 +59,9 @@ def verify_restore(
     mismatches = []
     absent: dict[bytes, int] = {}
     entries = ((entry.key, entry) for entry in plan)
-    for key, entry, actual in join_by_key(entries, client.read_range(plan.destination), context):
+    for key, entry, actual in join_by_key(
+        entries, client.read_range(plan.destination), stop=context.raise_if_cancelled
+    ):
         revision = actual.revision if actual else 0
         written_at = result.written.get(key)
         if entry is None:

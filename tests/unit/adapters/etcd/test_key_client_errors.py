@@ -13,8 +13,8 @@ from etcd_dr.adapters.etcd.keys import GrpcKeyClient
 from etcd_dr.adapters.etcd.keys_connection import ClusterConnection
 from etcd_dr.adapters.etcd.keys_errors import permission_error
 from etcd_dr.adapters.etcd.proto import rpc_pb2
+from etcd_dr.domain.keys.plan import ConditionalWrite
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.domain.keys.writes import ConditionalWrite
 from etcd_dr.errors import AccessDenied, ConfigError, EtcdError, ForeignCluster, MemberTimeout, MemberUnreachable
 from etcd_dr.hints import hint_commands
 from etcd_dr.wiring.toolset import ConfiguredToolset

@@ -12,7 +12,7 @@ import pytest
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.scratch import MemoryScratch
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.keys.deletions import merge_deletions
+from etcd_dr.domain.keys.history import merge_deletions
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.timeline import HistoryPeriod, ObservedChange
 from etcd_dr.errors import AccessDenied, KeyNotFound, SnapshotNotFound, StoreUnreachable

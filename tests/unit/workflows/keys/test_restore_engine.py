@@ -11,13 +11,12 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.keys.plan import KeyAction, RestoreMode, choose_action, choose_destination
+from etcd_dr.domain.keys.plan import ConditionalWrite, KeyAction, RestoreMode, choose_action, choose_destination
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.domain.keys.writes import ConditionalWrite
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, UsageError
 from etcd_dr.workflows.keys.apply import KeyApplyResult, KeyConflict, TransactionLimits, apply_plan
+from etcd_dr.workflows.keys.past import open_key_table
 from etcd_dr.workflows.keys.plan import KeyRestorePlan, open_restore_plan
-from etcd_dr.workflows.keys.table import open_key_table
 from etcd_dr.workflows.keys.verify import MismatchCause, verify_restore
 from fakes.context import fake_context
 from fakes.key_client import FakeKeyClient
