@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from etcd_dr.domain.monthly_report.report import Month, MonthFacts, ReportOrigin, ReportSettings, ReportSigner
+from etcd_dr.domain.monthly_report.rules import build_monthly_report
 from etcd_dr.domain.readiness.objectives import Objectives
-from etcd_dr.domain.readiness.report import Month, MonthFacts, ReportOrigin, ReportSettings, ReportSigner
-from etcd_dr.domain.readiness.report_rules import build_monthly_report
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import Failure
 from etcd_dr.web.monthly_report import render_report

@@ -12,10 +12,10 @@ import zstandard
 from etcd_dr.config.cluster import ObjectivesSection, WatchSection
 from etcd_dr.domain.external_backups.evaluation import evaluate_external_files
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.readiness.report import Month
-from etcd_dr.domain.readiness.report_rules import build_monthly_report
+from etcd_dr.domain.monthly_report.report import Month
+from etcd_dr.domain.monthly_report.rules import build_monthly_report
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, StoreDenied, StoreError, StoreUnreachable
-from etcd_dr.workflows.readiness.report import read_month, report_settings
+from etcd_dr.workflows.monthly_report import read_month, report_settings
 from etcd_dr.workflows.snapshots.removal import delete_snapshot
 from fakes.backup_files import snapshot_bytes, tar_archive, zip_archive
 from scenarios.external_backups import NOON, ExternalBackupMonitor

@@ -6,16 +6,16 @@ from datetime import timedelta
 
 from builders.environment import FakeEnvironment
 from etcd_dr.documents.monthly_report import MonthlyReportDocument
+from etcd_dr.domain.monthly_report.report import Month, MonthlyReport, ReportOrigin, ReportSettings, ReportVerdict
+from etcd_dr.domain.monthly_report.rules import build_monthly_report
 from etcd_dr.domain.readiness.objectives import Objectives
-from etcd_dr.domain.readiness.report import Month, MonthlyReport, ReportOrigin, ReportSettings, ReportVerdict
-from etcd_dr.domain.readiness.report_rules import build_monthly_report
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.web.monthly_report import render_report
-from etcd_dr.workflows.readiness.report import read_month
+from etcd_dr.workflows.monthly_report import read_month
 from fakes.catalog import snapshot, utc_time
 from fakes.objectives import with_passed_drill
 from scenarios.documented_json import differences, examples

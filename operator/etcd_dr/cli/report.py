@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,12 +24,12 @@ from etcd_dr.documents.monthly_report import (
     ReportSignerDocument,
     WrittenReportDocument,
 )
-from etcd_dr.domain.readiness.report import Month, MonthlyReport, ReportOrigin, ReportSigner, with_signer
-from etcd_dr.domain.readiness.report_rules import build_monthly_report
+from etcd_dr.domain.monthly_report.report import Month, MonthlyReport, ReportOrigin, ReportSigner, with_signer
+from etcd_dr.domain.monthly_report.rules import build_monthly_report
 from etcd_dr.domain.signatures import ALLOWED_SIGNERS_NAME, principal
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.web.monthly_report import render_report
-from etcd_dr.workflows.readiness.report import read_month, report_settings, write_report
+from etcd_dr.workflows.monthly_report import read_month, report_settings, write_report
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +39,20 @@ class WrittenReport:
     report: MonthlyReport
     signer: ReportSigner | None
     files: tuple[Path, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ReportRun:
+    """The reports that one command wrote, and the error of each cluster that has no report."""
+
+    month: Month
+    directory: Path
+    written: Sequence[WrittenReport]
+    failures: Sequence[tuple[str, EtcdDrError]]
+
+    @property
+    def signer(self) -> ReportSigner | None:
+        return next((result.signer for result in self.written if result.signer is not None), None)
 
 
 def report(invocation: Invocation, options: ReportCommand) -> int:
@@ -60,7 +75,8 @@ def report(invocation: Invocation, options: ReportCommand) -> int:
             if len(clusters) == 1:
                 raise
             failures.append((name or "", error))
-    _print_report_results(invocation, month, options.to, written, failures)
+    run = ReportRun(month, options.to, written, failures)
+    invocation.print_result(_run_document(run), _run_page(invocation, run))
     return failures[0][1].exit_status if failures else 0
 
 
@@ -145,51 +161,43 @@ def _add_allowed_signer(path: Path, signer: ReportSigner) -> None:
             write_atomically(path, after.encode())
 
 
-def _print_report_results(
-    invocation: Invocation,
-    month: Month,
-    directory: Path,
-    written: list[WrittenReport],
-    failures: list[tuple[str, EtcdDrError]],
-) -> None:
-    signer = next((result.signer for result in written if result.signer is not None), None)
-    document = ReportRunDocument(
-        month=str(month),
-        directory=str(directory.absolute()),
-        signer=None if signer is None else ReportSignerDocument.of(signer),
-        reports=[WrittenReportDocument.of(result.report, result.files) for result in written],
-        refused=[FailedReportDocument.of(name, error) for name, error in failures],
+def _run_document(run: ReportRun) -> ReportRunDocument:
+    return ReportRunDocument(
+        month=str(run.month),
+        directory=str(run.directory.absolute()),
+        signer=None if run.signer is None else ReportSignerDocument.of(run.signer),
+        reports=[WrittenReportDocument.of(result.report, result.files) for result in run.written],
+        refused=[FailedReportDocument.of(name, error) for name, error in run.failures],
     )
 
-    def page() -> Page:
-        yield f"{month.name}, {month.time_zone}"
-        for result in written:
-            verdict = (result.report.verdict.label, STATUS_STYLES[result.report.verdict])
-            page_file = str(directory / result.files[-1].name)
-            yield [
-                "",
-                key_value_table([(result.report.cluster, verdict), ("", result.report.summary), ("", page_file)]),
-            ]
-        for name, error in failures:
-            yield [
-                "",
-                f"cannot create the report for {name}: {error}",
-                hint_block(invocation.hints.complete(error.next_step), label="  next: "),
-            ]
-        if written and signer is None:
-            yield ["", "Not signed, because no signing key is configured. See `etcd-dr docs create-a-report`."]
-        elif signer is not None:
-            yield [
-                "",
-                (
-                    f"Signed by {signer.name}. Each file has a .sig file next to it. Use {ALLOWED_SIGNERS_NAME} to "
-                    "verify "
-                    "the signatures."
-                ),
-            ]
-            yield [
-                "Send this public key to the auditor once. Do not use the same channel as for the reports:",
-                (signer.key, "whole"),
-            ]
 
-    invocation.print_result(document, page)
+def _run_page(invocation: Invocation, run: ReportRun) -> Page:
+    signer = run.signer
+    yield f"{run.month.name}, {run.month.time_zone}"
+    for result in run.written:
+        verdict = (result.report.verdict.label, STATUS_STYLES[result.report.verdict])
+        page_file = str(run.directory / result.files[-1].name)
+        yield [
+            "",
+            key_value_table([(result.report.cluster, verdict), ("", result.report.summary), ("", page_file)]),
+        ]
+    for name, error in run.failures:
+        yield [
+            "",
+            f"cannot create the report for {name}: {error}",
+            hint_block(invocation.hints.complete(error.next_step), label="  next: "),
+        ]
+    if run.written and signer is None:
+        yield ["", "Not signed, because no signing key is configured. See `etcd-dr docs create-a-report`."]
+    elif signer is not None:
+        yield [
+            "",
+            (
+                f"Signed by {signer.name}. Each file has a .sig file next to it. Use {ALLOWED_SIGNERS_NAME} to verify "
+                "the signatures."
+            ),
+        ]
+        yield [
+            "Send this public key to the auditor once. Do not use the same channel as for the reports:",
+            (signer.key, "whole"),
+        ]

@@ -8,8 +8,7 @@ from typing import Self
 
 from etcd_dr.documents.base import Duration, JsonDocument, Number, Seconds, Timestamp
 from etcd_dr.documents.readiness import Ratio
-from etcd_dr.domain.readiness.objectives import ObjectiveStatus, RtoBasis, RtoStatus
-from etcd_dr.domain.readiness.report import (
+from etcd_dr.domain.monthly_report.report import (
     REPORT_SIGNATURE_NAMESPACE,
     DailySnapshotCount,
     ExcludedSnapshot,
@@ -20,6 +19,7 @@ from etcd_dr.domain.readiness.report import (
     ReportSigner,
     ReportVerdict,
 )
+from etcd_dr.domain.readiness.objectives import ObjectiveStatus, RtoBasis, RtoStatus
 from etcd_dr.domain.readiness.rpo_history import RpoGap
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import EtcdDrError

@@ -14,7 +14,7 @@ from typing import Any
 
 from markupsafe import Markup
 
-from etcd_dr.domain.readiness.report import Month, MonthlyReport, ReportOrigin
+from etcd_dr.domain.monthly_report.report import Month, MonthlyReport, ReportOrigin
 from etcd_dr.domain.readiness.rpo_history import RpoGap
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.web.rendering import TimelineBar, load_template

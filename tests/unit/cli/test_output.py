@@ -33,8 +33,8 @@ from etcd_dr.cli.output import (
 )
 from etcd_dr.cli.progress import NoProgress, ProgressBar, ProgressLines, create_progress
 from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.monthly_report.report import ReportVerdict
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus
-from etcd_dr.domain.readiness.report import ReportVerdict
 from etcd_dr.domain.readiness.verdict import ReadinessVerdict
 from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.journal import RecoveryState

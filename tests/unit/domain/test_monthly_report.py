@@ -8,8 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from etcd_dr.domain.readiness.objectives import Objectives
-from etcd_dr.domain.readiness.report import (
+from etcd_dr.domain.monthly_report.report import (
     ExcludedSnapshot,
     Month,
     MonthFacts,
@@ -17,7 +16,8 @@ from etcd_dr.domain.readiness.report import (
     ReportSettings,
     ReportVerdict,
 )
-from etcd_dr.domain.readiness.report_rules import build_monthly_report
+from etcd_dr.domain.monthly_report.rules import build_monthly_report
+from etcd_dr.domain.readiness.objectives import Objectives
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.signatures import UNSIGNED, SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import (

@@ -20,8 +20,7 @@ from etcd_dr.domain.changes.recording import (
     confirmed_periods,
 )
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.readiness.objectives import evaluate_rto
-from etcd_dr.domain.readiness.report import (
+from etcd_dr.domain.monthly_report.report import (
     DailySnapshotCount,
     ExcludedSnapshot,
     Month,
@@ -31,6 +30,7 @@ from etcd_dr.domain.readiness.report import (
     ReportedDrill,
     ReportSettings,
 )
+from etcd_dr.domain.readiness.objectives import evaluate_rto
 from etcd_dr.domain.readiness.rpo_history import RpoEvidence, SnapshotTiming, compute_rpo_history, snapshot_timing
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog, CheckedRemoval

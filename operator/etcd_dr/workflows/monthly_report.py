@@ -22,8 +22,8 @@ from typing import TypeVar
 from etcd_dr.config.target import Target
 from etcd_dr.domain.copies.catalog import combine_catalogs
 from etcd_dr.domain.layout import format_compact_time
-from etcd_dr.domain.readiness.report import REPORT_SIGNATURE_NAMESPACE, Month, MonthFacts, ReportSettings
-from etcd_dr.domain.readiness.report_rules import was_verified
+from etcd_dr.domain.monthly_report.report import REPORT_SIGNATURE_NAMESPACE, Month, MonthFacts, ReportSettings
+from etcd_dr.domain.monthly_report.rules import was_verified
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog, CheckedRemoval, StoreCatalog, UnreadableEntry
 from etcd_dr.domain.snapshots.snapshot import Snapshot
