@@ -17,7 +17,7 @@ import pytest
 import yaml
 
 from builders.command_line import CommandLine, CommandResult
-from etcd_dr.workflows.recovery import executor
+from etcd_dr.workflows.recovery import handlers
 from real.peers.talos import Machine, TalosSimulator
 from real.peers.talos.maintenance import BlankMachine
 from real.talos_harness import SAVED_VALUE, StartSimulator, step_kinds, verification
@@ -346,7 +346,7 @@ def test_resumes_after_being_killed_in_every_step(start_site: StartSite, monkeyp
     plan = site.save_plan(new_node(blank, "talos-1"))
     killed: list[str] = []
 
-    def kill_once_after(handler: executor.StepHandler) -> executor.StepHandler:
+    def kill_once_after(handler: handlers.StepHandler) -> handlers.StepHandler:
         def execute(step: Any, execution: Any) -> Any:
             facts = handler.execute(step, execution)
             if step.id not in killed:
@@ -356,8 +356,8 @@ def test_resumes_after_being_killed_in_every_step(start_site: StartSite, monkeyp
 
         return replace(handler, execute=execute)
 
-    for kind, handler in executor.STEP_HANDLERS.items():
-        monkeypatch.setitem(executor.STEP_HANDLERS, kind, kill_once_after(handler))
+    for step_type, handler in handlers.STEP_HANDLERS.items():
+        monkeypatch.setitem(handlers.STEP_HANDLERS, step_type, kill_once_after(handler))
 
     with pytest.raises(Killed):
         site.run_plan()

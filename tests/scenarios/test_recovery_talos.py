@@ -515,9 +515,7 @@ def test_reports_a_failed_join_immediately(runner: TalosRunner) -> None:
 
 # Removing a member
 
-REMOVE_CP3 = steps.RemoveMember(
-    kind="talos-remove-member", member="talos-3", member_id="a2", via=(CP1_ADDRESS, CP2_ADDRESS), **STEP_FIELDS
-)
+REMOVE_CP3 = steps.TalosRemoveMember(member="talos-3", member_id="a2", via=(CP1_ADDRESS, CP2_ADDRESS), **STEP_FIELDS)
 
 
 def assert_cp3_removed_through_one_node(runner: TalosRunner) -> None:
@@ -578,7 +576,7 @@ def test_removal_times_out_without_a_leader(runner: TalosRunner) -> None:
 
 # Alarms, defragmentation and safety copies
 
-DISARM_NOSPACE = steps.DisarmAlarms(kind="talos-disarm", kinds=("NOSPACE",), via=(CP1_ADDRESS,), **STEP_FIELDS)
+DISARM_NOSPACE = steps.TalosDisarmAlarms(kinds=("NOSPACE",), via=(CP1_ADDRESS,), **STEP_FIELDS)
 
 
 @pytest.mark.parametrize("call", ["EtcdAlarmList", "EtcdAlarmDisarm"])
@@ -613,7 +611,7 @@ def test_disarm_fails_if_it_would_also_clear_another_alarm(runner: TalosRunner) 
 
 def defragment_after_restore(runner: TalosRunner) -> StepFacts:
     runner.plan = runner.plan.model_copy(update={"source": SourceChoice(kind="snapshot", name="S", revision=1)})
-    step = steps.DefragmentMember(kind="talos-defragment", node=CP1_ADDRESS, member="cp1", **STEP_FIELDS)
+    step = steps.TalosDefragmentMember(node=CP1_ADDRESS, member="cp1", **STEP_FIELDS)
     return runner.execute(member_steps.defragment_member, step)
 
 

@@ -18,7 +18,7 @@ from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation, build_new_cluster_candidates
 from etcd_dr.domain.recovery.planner import build_plan, propose_candidates
-from etcd_dr.domain.recovery.steps import VerifyCluster
+from etcd_dr.domain.recovery.steps import TalosVerifyCluster
 from etcd_dr.domain.snapshots.selection import AtTime
 from etcd_dr.errors import NothingPossible
 from fakes.catalog import catalog_of, snapshot, with_manifest
@@ -116,7 +116,7 @@ def test_requires_no_minimum_revision_if_no_revision_is_known() -> None:
 
     plan = plan_method(situation, RecoveryMethod.REBUILD)
 
-    assert [step.lowest_revision for step in plan.steps if isinstance(step, VerifyCluster)] == [0]
+    assert [step.lowest_revision for step in plan.steps if isinstance(step, TalosVerifyCluster)] == [0]
 
 
 @pytest.mark.parametrize(("missing_bytes", "member"), [(0, "cp-2"), (1, "cp-1")])

@@ -21,7 +21,7 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberFault
 from etcd_dr.domain.recovery.candidate import Candidate
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan, extract_plan_facts
-from etcd_dr.domain.recovery.steps import AwaitMembersStep, SetDataAside, TalosWipe, VerifyCluster
+from etcd_dr.domain.recovery.steps import AwaitMembersStep, SetDataAside, TalosWipe, VerifyClusterStep
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
@@ -146,5 +146,5 @@ def find_repeated_failure(candidate: Candidate, assessment: Assessment, recoveri
 
 
 def _failed_on_the_result(recovery: PastRecovery) -> bool:
-    checks = {step.id for step in recovery.plan.steps if isinstance(step, AwaitMembersStep | VerifyCluster)}
+    checks = {step.id for step in recovery.plan.steps if isinstance(step, AwaitMembersStep | VerifyClusterStep)}
     return recovery.failure is not None and recovery.failure.step in checks

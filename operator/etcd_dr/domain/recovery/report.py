@@ -24,7 +24,7 @@ from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProg
 from etcd_dr.domain.recovery.kubeadm_report import new_machine_tasks
 from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
-from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, VerifyCluster
+from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, TalosVerifyCluster
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.stale_state import delete_nodes_hint
 from etcd_dr.domain.text import format_count, format_timestamp
@@ -259,8 +259,8 @@ def unrecovered_members(plan: Plan) -> tuple[MemberFact, ...]:
                 names |= step.member_ids.keys()
             case StartEtcd():
                 nodes.add(step.node)
-            case VerifyCluster():
-                nodes |= set(step.nodes or ())
+            case TalosVerifyCluster():
+                nodes |= set(step.nodes)
     nodes |= plan.new_machines.keys()
     members = [m for m in plan.facts.members if m.name not in plan.new_machines.values()]
     if plan.expected is not None:  # The new cluster replaces all old members, so only the nodes matter.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, get_args
+from typing import Any
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.recovery import steps
@@ -23,8 +23,8 @@ CurrentOrNewMember = MemberAssessment | NewMember
 class StepList(list[steps.Step]):
     """Builds the list of steps for a recovery plan.
 
-    Each step is assigned an ID and a phase, and is adapted to the cluster's platform. The `through` parameters list the
-    running members that can handle a step's request.
+    Each step is assigned an ID and a phase. The methods for the members of a running cluster choose the step for the
+    cluster's platform. Their `through` parameters list the running members that can handle a step's request.
     """
 
     def __init__(self, assessment: Assessment, *, takes_snapshots: bool = True) -> None:
@@ -38,25 +38,15 @@ class StepList(list[steps.Step]):
             self._phase += 1
 
     def add(self, step: type[steps.Step], *, in_parallel: bool = False, **fields: Any) -> None:
-        """Append a step to the plan, ignoring any fields that do not apply to the cluster's platform.
+        """Append a step to the plan.
 
         If `in_parallel` is true, the step is always added to the current phase instead of starting a new phase.
         """
         if not (step.shares_phase or in_parallel):
             self.start_phase()
 
-        kinds = get_args(step.model_fields["kind"].annotation)
-        if self.assessment.is_talos:
-            kind = kinds[-1]
-            unused_fields = step.etcd_only_fields
-        else:
-            kind = kinds[0]
-            unused_fields = step.talos_only_fields
-        fields = {name: value for name, value in fields.items() if name not in unused_fields}
-        parts = (f"{len(self) + 1:02d}", kind, fields.get(step.id_suffix_field))
-        self.append(
-            step(id="-".join(filter(None, parts)), kind=kind, phase=self._phase, **fields).with_formatted_texts()
-        )
+        parts = (f"{len(self) + 1:02d}", step.model_fields["kind"].default, fields.get(step.id_suffix_field))
+        self.append(step(id="-".join(filter(None, parts)), phase=self._phase, **fields).with_formatted_texts())
 
     def add_on_nodes(
         self, step: type[steps.Step], nodes: Iterable[str], *, in_parallel: bool = False, **fields: Any
@@ -83,10 +73,13 @@ class StepList(list[steps.Step]):
     # Steps for the members of a running cluster
 
     def remove_member(self, member: MemberAssessment, *, through: Iterable[CurrentOrNewMember]) -> None:
-        if member.id is not None:
-            self.add(
-                steps.RemoveMember, member=member.name, member_id=format_etcd_id(member.id), via=_node_names(through)
-            )
+        if member.id is None:
+            return
+        member_id = format_etcd_id(member.id)
+        if self.assessment.is_talos:
+            self.add(steps.TalosRemoveMember, member=member.name, member_id=member_id, via=_node_names(through))
+        else:
+            self.add(steps.RemoveMember, member=member.name, member_id=member_id)
 
     def clear_nospace_alarm(self, members: Sequence[CurrentOrNewMember], *, is_compacted: bool = False) -> None:
         """Add steps that free database space on all members and then disarm the NOSPACE alarm.
@@ -105,21 +98,30 @@ class StepList(list[steps.Step]):
         on_talos = self.assessment.is_talos
         reason: dict[str, Any] = {"why": why} if why else {}
         if not is_compacted:
-            self.add(steps.CompactHistory, **({} if on_talos else reason))
+            if on_talos:
+                self.add(steps.TalosCompactHistory)
+            else:
+                self.add(steps.CompactHistory, **reason)
         leaders = {member.name for member in self.assessment.members if member.is_leader}
         for member in sorted(members, key=lambda m: m.name in leaders):
             if on_talos:
-                self.add(steps.DefragmentMember, node=member.node, member=member.name, **reason)
+                self.add(steps.TalosDefragmentMember, node=member.node, member=member.name, **reason)
             elif member.endpoint:
                 self.add(steps.DefragmentMember, member=member.name, endpoint=member.endpoint, **reason)
 
     def disarm(self, kinds: Sequence[str], *, through: Iterable[CurrentOrNewMember], why: str) -> None:
-        self.add(steps.DisarmAlarms, alarms=kinds, kinds=kinds, via=_node_names(through), why=why)
+        if self.assessment.is_talos:
+            self.add(steps.TalosDisarmAlarms, kinds=kinds, via=_node_names(through), why=why)
+        else:
+            self.add(steps.DisarmAlarms, alarms=kinds, why=why)
 
     def verify(self, serving: Sequence[CurrentOrNewMember], *, lowest_revision: int | None = None) -> None:
         lowest = self.assessment.min_expected_revision if lowest_revision is None else lowest_revision
-        endpoints = [member.endpoint for member in serving if member.endpoint]
-        self.add(steps.VerifyCluster, endpoints=endpoints, nodes=_node_names(serving), lowest_revision=lowest)
+        if self.assessment.is_talos:
+            self.add(steps.TalosVerifyCluster, nodes=_node_names(serving), lowest_revision=lowest)
+        else:
+            endpoints = [member.endpoint for member in serving if member.endpoint]
+            self.add(steps.VerifyCluster, endpoints=endpoints, lowest_revision=lowest)
 
     # Steps that start and test Kubernetes, if a kubelet runs the control plane. The wait for the API servers runs in
     # parallel with the snapshot of the new data, because they are independent.

@@ -10,16 +10,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from abc import abstractmethod
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, model_validator
+from pydantic import BaseModel, ConfigDict, Field
 
 from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.text import format_count
 
-_VARIANT_FIELD = Field(default=None, exclude_if=lambda value: value is None)
 _PASSWORD_RESET_FIELD = Field(
     default=False,
     exclude_if=lambda value: not value,  # Preserves the digests of plans from earlier releases.
@@ -40,10 +39,6 @@ class PlanStep(BaseModel):
     shares_phase: ClassVar[bool] = False
     """Whether the step runs in parallel with the other steps of the current phase instead of starting a new phase."""
     id_suffix_field: ClassVar[str] = "node"
-    etcd_only_fields: ClassVar[tuple[str, ...]] = ()
-    """The fields that apply only if the step uses the etcd API rather than the Talos API."""
-    talos_only_fields: ClassVar[tuple[str, ...]] = ()
-    talos_texts: ClassVar[Mapping[str, str]] = {}
     if TYPE_CHECKING:
         kind: str
 
@@ -57,20 +52,13 @@ class PlanStep(BaseModel):
     check: str
     undo: str = ""
 
-    @property
-    def is_for_talos(self) -> bool:
-        return self.kind.startswith("talos-")
-
     def placeholder_values(self) -> dict[str, Any]:
         return {name: ", ".join(map(str, value)) if isinstance(value, tuple) else value for name, value in self}
 
     def with_formatted_texts(self) -> Self:
         values = self.placeholder_values()
-        overrides = self.talos_texts if self.is_for_talos else {}
         names = {"title", "why", "check", "undo"} - self.model_fields_set
-        return self.model_copy(
-            update={name: overrides.get(name, getattr(self, name)).format_map(values) for name in names}
-        )
+        return self.model_copy(update={name: getattr(self, name).format_map(values) for name in names})
 
 
 class NodeStep(PlanStep):
@@ -349,15 +337,14 @@ class AwaitJoined(PlanStep):
 
 
 class MemberStep(PlanStep):
-    """Base class for platform-independent steps that operate on the members of a running cluster.
+    """Base class for steps that operate on the members of a running cluster.
 
-    Members are reached through the etcd API or, on Talos, through the machine API. Most subclasses have one `kind` for
-    each API, and `StepList` selects the kind for the platform.
+    An operation that also exists on Talos has a base class, such as `RemoveMemberStep`, with one subclass for the etcd
+    API and one for Talos. Both subclasses have the same handler.
     """
 
-    @property
-    def uses_machine_api(self) -> bool:
-        return self.is_for_talos
+    uses_machine_api: ClassVar[bool] = False
+    """Whether the members are reached through the Talos API instead of the etcd API."""
 
     @property
     def contact_points(self) -> tuple[str, ...]:
@@ -367,22 +354,9 @@ class MemberStep(PlanStep):
         """
         return ()
 
-    @model_validator(mode="after")
-    def _validate_variant_fields(self) -> Self:
-        required = self.talos_only_fields if self.is_for_talos else self.etcd_only_fields
-        forbidden = self.etcd_only_fields if self.is_for_talos else self.talos_only_fields
-        lacks_required = any(getattr(self, name) is None for name in required)
-        if lacks_required or any(getattr(self, name) is not None for name in forbidden):
-            raise ValueError(
-                f"invalid fields for a {self.kind} step (required: {', '.join(required) or 'none'}; not allowed: "
-                f"{', '.join(forbidden) or 'none'})"
-            )
-        return self
 
-
-class RemoveMember(MemberStep):
+class RemoveMemberStep(MemberStep):
     id_suffix_field = "member"
-    talos_only_fields = ("via",)
     title: str = "remove member {member} ({member_id}) from the cluster"
     why: str = "the member counts toward quorum until it is removed, and its ID must not be reused"
     check: str = "the ID is no longer in the member list, and the cluster has quorum"
@@ -392,12 +366,20 @@ class RemoveMember(MemberStep):
     )
     member_id: str
     member: str
-    kind: Literal["remove-member", "talos-remove-member"] = "remove-member"
-    via: tuple[str, ...] | None = _VARIANT_FIELD
+
+
+class RemoveMember(RemoveMemberStep):
+    kind: Literal["remove-member"] = "remove-member"
+
+
+class TalosRemoveMember(RemoveMemberStep):
+    uses_machine_api = True
+    kind: Literal["talos-remove-member"] = "talos-remove-member"
+    via: tuple[str, ...]
 
     @property
     def contact_points(self) -> tuple[str, ...]:
-        return self.via or ()
+        return self.via
 
 
 class UpdatePeerUrls(MemberStep):
@@ -470,6 +452,7 @@ class AwaitCluster(AwaitMembersStep):
 class TalosAwaitMembers(AwaitMembersStep):
     """Wait for the nodes to join. Talos adds them as learners and promotes them one at a time."""
 
+    uses_machine_api = True
     kind: Literal["talos-await-members"] = "talos-await-members"
     title: str = "wait for {nodes} to join the cluster"
     why: str = "Talos adds the nodes automatically, one learner at a time. Each node can take several minutes"
@@ -482,117 +465,148 @@ class TalosAwaitMembers(AwaitMembersStep):
         return tuple(dict.fromkeys((self.via, *self.nodes)))
 
 
-class CompactHistory(MemberStep):
-    """Compact the keyspace. This step uses the etcd API even on Talos, because the Talos API cannot compact."""
+class CompactHistoryStep(MemberStep):
+    undo: str = "compaction cannot be undone, because it deletes old revisions. Current values are not affected"
 
-    kind: Literal["compact-history", "talos-compact"] = "compact-history"
+
+class CompactHistory(CompactHistoryStep):
+    kind: Literal["compact-history"] = "compact-history"
     title: str = "compact the keyspace up to the current revision"
     why: str = "old revisions must be compacted before their space can be freed. Current values are kept"
     check: str = "the keyspace is compacted up to the revision that was current when this step started"
-    undo: str = "compaction cannot be undone, because it deletes old revisions. Current values are not affected"
-    talos_texts: ClassVar = {
-        "title": "compact old revisions if etcd client certificates are configured",
-        "why": (
-            "compaction removes old revisions so that their space can be freed. The Talos API cannot compact, "
-            "so this step needs etcd client certificates. If none are configured, only space that is already "
-            "unused is freed"
-        ),
-        "check": (
-            "old revisions are compacted up to the current revision. If the etcd API is unavailable, the "
-            "journal records that compaction was skipped"
-        ),
-    }
-
-    @property
-    def uses_machine_api(self) -> bool:
-        return False
 
 
-class DefragmentMember(MemberStep):
-    """Defragment a member's database.
+class TalosCompactHistory(CompactHistoryStep):
+    """Compact the keyspace through the etcd API, because the Talos API cannot compact."""
 
-    The member does not respond during defragmentation. On Talos, this step requires the os:operator or os:admin role.
-    """
+    kind: Literal["talos-compact"] = "talos-compact"
+    title: str = "compact old revisions if etcd client certificates are configured"
+    why: str = (
+        "compaction removes old revisions so that their space can be freed. The Talos API cannot compact, "
+        "so this step needs etcd client certificates. If none are configured, only space that is already "
+        "unused is freed"
+    )
+    check: str = (
+        "old revisions are compacted up to the current revision. If the etcd API is unavailable, the "
+        "journal records that compaction was skipped"
+    )
+
+
+class DefragmentMemberStep(MemberStep):
+    """Base class for steps that defragment a member's database. The member does not respond in the meantime."""
 
     id_suffix_field = "member"
-    etcd_only_fields = ("endpoint",)
-    title: str = "defragment {member}"
     why: str = (
         "a member does not respond during defragmentation, so members are defragmented one at a time, with the "
         "leader last"
     )
     check: str = "the member responds again, and the database size before and after is recorded in the journal"
-    talos_texts: ClassVar = {"title": "defragment {member} on {node}"}
     member: str
-    kind: Literal["defragment-member", "talos-defragment"] = "defragment-member"
-    endpoint: str | None = _VARIANT_FIELD
+
+
+class DefragmentMember(DefragmentMemberStep):
+    kind: Literal["defragment-member"] = "defragment-member"
+    title: str = "defragment {member}"
+    endpoint: str
 
     @property
     def contact_points(self) -> tuple[str, ...]:
-        return (self.endpoint or self.node,)
+        return (self.endpoint,)
 
 
-class DisarmAlarms(MemberStep):
-    """Disarm alarms that were restored with the data or whose cause has been fixed.
+class TalosDefragmentMember(DefragmentMemberStep):
+    """Defragment the member on a Talos node. This step requires the os:operator or os:admin role."""
 
-    Talos cannot disarm alarms individually, so the step fails on Talos if any other type of alarm is active.
-    """
+    uses_machine_api = True
+    kind: Literal["talos-defragment"] = "talos-defragment"
+    title: str = "defragment {member} on {node}"
 
-    etcd_only_fields = ("alarms",)
-    talos_only_fields = ("kinds", "via")
-    kind: Literal["disarm-alarms", "talos-disarm"] = "disarm-alarms"
+    @property
+    def contact_points(self) -> tuple[str, ...]:
+        return (self.node,)
+
+
+class DisarmAlarmsStep(MemberStep):
+    """Base class for steps that disarm alarms that were restored with the data or whose cause has been fixed."""
+
     title: str = "disarm any {alarm_kinds} alarm"
-    check: str = "the alarm is cleared, and no member raises it again"
-    talos_texts: ClassVar = {
-        "check": (
-            "no alarm is active afterward. This step disarms alarms only if all databases are below their quota "
-            "and no other type of alarm is active"
-        )
-    }
-    alarms: tuple[str, ...] | None = _VARIANT_FIELD
-    kinds: tuple[str, ...] | None = _VARIANT_FIELD
-    via: tuple[str, ...] | None = _VARIANT_FIELD
 
     @property
-    def contact_points(self) -> tuple[str, ...]:
-        return self.via or ()
-
-    @property
+    @abstractmethod
     def alarm_kinds(self) -> tuple[str, ...]:
-        return self.kinds or tuple(alarm.partition(":")[0].partition(" ")[0] for alarm in self.alarms or ())
+        """The types of the alarms to disarm, such as NOSPACE."""
 
     def placeholder_values(self) -> dict[str, Any]:
         return super().placeholder_values() | {"alarm_kinds": " or ".join(self.alarm_kinds)}
 
 
-class VerifyCluster(MemberStep):
-    """Check that the members are consistent with each other and with the plan.
+class DisarmAlarms(DisarmAlarmsStep):
+    kind: Literal["disarm-alarms"] = "disarm-alarms"
+    check: str = "the alarm is cleared, and no member raises it again"
+    alarms: tuple[str, ...]
+
+    @property
+    def alarm_kinds(self) -> tuple[str, ...]:
+        return tuple(alarm.partition(":")[0].partition(" ")[0] for alarm in self.alarms)
+
+
+class TalosDisarmAlarms(DisarmAlarmsStep):
+    """Disarm alarms on Talos. The step fails if another type of alarm is active, because Talos disarms all alarms."""
+
+    uses_machine_api = True
+    kind: Literal["talos-disarm"] = "talos-disarm"
+    check: str = (
+        "no alarm is active afterward. This step disarms alarms only if all databases are below their quota "
+        "and no other type of alarm is active"
+    )
+    kinds: tuple[str, ...]
+    via: tuple[str, ...]
+
+    @property
+    def contact_points(self) -> tuple[str, ...]:
+        return self.via
+
+    @property
+    def alarm_kinds(self) -> tuple[str, ...]:
+        return self.kinds
+
+
+class VerifyClusterStep(MemberStep):
+    """Base class for steps that check that the members are consistent with each other and with the plan.
 
     The checks are limited to the information that the platform's API provides.
     """
 
-    etcd_only_fields = ("endpoints",)
-    talos_only_fields = ("nodes",)
     title: str = "verify the cluster"
     why: str = "the cluster could be running with incorrect data"
+    lowest_revision: int
+
+
+class VerifyCluster(VerifyClusterStep):
+    kind: Literal["verify-cluster"] = "verify-cluster"
     check: str = (
         "all members have the same hash, the revision is at least {lowest_revision}, and a test write and a "
         "linearizable read succeed"
     )
-    talos_texts: ClassVar = {
-        "check": (
-            "all members report the same voting members, leader and hash. No alarm is active, and the revision "
-            "is at least {lowest_revision}. The report lists any comparison that was skipped"
-        )
-    }
-    lowest_revision: int
-    kind: Literal["verify-cluster", "talos-verify"] = "verify-cluster"
-    endpoints: tuple[str, ...] | None = _VARIANT_FIELD
-    nodes: tuple[str, ...] | None = _VARIANT_FIELD
+    endpoints: tuple[str, ...]
 
     @property
     def contact_points(self) -> tuple[str, ...]:
-        return self.endpoints or self.nodes or ()
+        return self.endpoints
+
+
+class TalosVerifyCluster(VerifyClusterStep):
+    uses_machine_api = True
+    kind: Literal["talos-verify"] = "talos-verify"
+    check: str = (
+        "all members report the same voting members, leader and hash. No alarm is active, and the revision "
+        "is at least {lowest_revision}. The report lists any comparison that was skipped"
+    )
+    nodes: tuple[str, ...]
+
+    @property
+    def contact_points(self) -> tuple[str, ...]:
+        return self.nodes
 
 
 class VerifyJoinedMembers(MemberStep):
@@ -976,6 +990,9 @@ _FileOrStoreStep = RestoreCompanions | ReplaceFiles | AcceptClusterId | TakeSnap
 _TalosStep = (
     TalosPreflight | TalosCopyData | TalosWipe | TalosAwaitReady | TalosBootstrap | TalosAwaitMembers | TalosReboot
 )
+_TalosMemberStep = (
+    TalosRemoveMember | TalosCompactHistory | TalosDefragmentMember | TalosDisarmAlarms | TalosVerifyCluster
+)
 _TalosMachineStep = TalosCheckConfig | TalosApplyConfig
 _KubernetesStep = (
     RemoveAddresses | RestartKubelet | StartFirstApiServer | AwaitApiServer | VerifyKubernetes | AwaitNodes
@@ -991,6 +1008,7 @@ Step = Annotated[
     | _MemberChangeStep
     | _FileOrStoreStep
     | _TalosStep
+    | _TalosMemberStep
     | _TalosMachineStep
     | _KubernetesStep
     | _KubeadmStep

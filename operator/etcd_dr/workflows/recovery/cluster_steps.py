@@ -65,7 +65,7 @@ Talos stops trying after 10 minutes. A successful promotion can take 135 seconds
 _MAX_HASH_ATTEMPTS = 5
 _AGREEMENT_TIMEOUT_SECONDS = 60.0
 _WRITE_TEST_SKIPPED = "the write test was skipped because no etcd client certificates are configured"
-_VerifyStep = steps.VerifyCluster | steps.VerifyJoinedMembers
+_VerifyStep = steps.VerifyClusterStep | steps.VerifyJoinedMembers
 _SKIPPED_WITHOUT_STORE: StepFacts = {"skipped": "this recovery does not write to the store"}
 
 
@@ -430,7 +430,7 @@ def _check_agreement(step: _VerifyStep, execution: RecoveryExecution, previous_m
 
 
 def _compare_live(step: _VerifyStep, execution: RecoveryExecution, endpoints: Sequence[str]) -> StepFacts:
-    predicted = predicted_hash(execution) if isinstance(step, steps.VerifyCluster) else None
+    predicted = predicted_hash(execution) if isinstance(step, steps.VerifyClusterStep) else None
     member_ids = execution.retry(lambda: _identify_members(step, endpoints, execution))
     hashes = execution.retry(
         lambda: _read_hashes(member_ids, execution, revision=predicted.revision if predicted else None)

@@ -16,7 +16,7 @@ from etcd_dr.domain.database import MEMBER_DATABASE_PATH, HashKv
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, PlaceData, Preflight, TalosPreflight
+from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, Preflight, TalosPreflight
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.write_ahead_log import WAL_HEAD_BYTES, WalUnreadable, is_first_wal, read_wal_identity
 from etcd_dr.errors import (
@@ -67,7 +67,7 @@ def predicted_hash(execution: RecoveryExecution) -> HashKv | None:
     bump = planned_bump(execution)
     if bump is None:
         return None
-    facts = execution.facts_of("fetch-snapshot", "fetch-survivor")
+    facts = execution.facts_of(FetchSnapshot, FetchSurvivor)
     if facts is None:
         raise RecoveryError(
             "cannot build the data directories because the journal has no record of the source data (a snapshot or "
@@ -115,7 +115,7 @@ def _restore(step: BuildData, execution: RecoveryExecution, database: Path | Non
         peer_urls=step.peer_urls,
         initial_cluster=step.initial_cluster,
         token=step.token,
-        bump_revision=_effective_bump(execution.facts_of("fetch-snapshot", "fetch-survivor") or {}, step.bump_revision),
+        bump_revision=_effective_bump(execution.facts_of(FetchSnapshot, FetchSurvivor) or {}, step.bump_revision),
         skip_hash_check=True,  # The source was verified when it was fetched, and the result is verified separately.
         database=database,
         may_link=not get_platform(execution.plan.platform).uses_local_files,

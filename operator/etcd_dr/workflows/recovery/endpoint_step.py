@@ -17,7 +17,7 @@ from etcd_dr.domain.nodes.kubeadm import (
 )
 from etcd_dr.domain.nodes.manifest_edits import api_server_address
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.steps import UpdateEndpoint
+from etcd_dr.domain.recovery.steps import CheckMachines, UpdateEndpoint
 from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, KUBERNETES_DIRECTORY
 from etcd_dr.errors import NodeFault
 from etcd_dr.ports.kubernetes import ClusterObjects
@@ -68,7 +68,7 @@ def undo_update_endpoint(step: UpdateEndpoint, execution: RecoveryExecution) -> 
 
 
 def _endpoints(execution: RecoveryExecution) -> tuple[str, str]:
-    checked = execution.facts_of("check-machines") or {}
+    checked = execution.facts_of(CheckMachines) or {}
     return str(checked["old_endpoint"]), str(checked["endpoint"])
 
 

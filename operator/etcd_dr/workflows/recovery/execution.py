@@ -22,7 +22,7 @@ from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import ManualStep
+from etcd_dr.domain.recovery.steps import AwaitCluster, ManualStep, PlanStep
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.errors import (
     AccessDenied,
@@ -259,15 +259,15 @@ class RecoveryExecution:
     def limits(self) -> RecoveryLimits:
         return self.ports.limits
 
-    def facts_of(self, *kinds: str, node: str = "", member: str = "") -> StepFacts | None:
-        """Return the results of the last completed step that has one of the given kinds, or None.
+    def facts_of(self, *step_types: type[PlanStep], node: str = "", member: str = "") -> StepFacts | None:
+        """Return the results of the last completed step that has one of the given types, or None.
 
         Steps that were undone are ignored.
         """
         progress = self.recorder.progress
         for step in reversed(self.plan.steps):
             matches = node in ("", step.node) and member in ("", getattr(step, "member", ""))
-            if step.kind in kinds and matches and step.id in progress.done:
+            if isinstance(step, step_types) and matches and step.id in progress.done:
                 return progress.facts.get(step.id, {})
         return None
 
@@ -335,7 +335,7 @@ class RecoveryExecution:
         if (
             self.plan.method is RecoveryMethod.RESERVE
         ):  # The assessed cluster may have been bootstrapped again with a different ID.
-            return parse_etcd_id(str((self.facts_of("await-cluster") or {}).get("cluster_id") or ""))
+            return parse_etcd_id(str((self.facts_of(AwaitCluster) or {}).get("cluster_id") or ""))
         expected = self.plan.expected
         return parse_etcd_id(expected.cluster_id if expected is not None else self.plan.facts.cluster_id)
 

@@ -11,15 +11,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from itertools import groupby
-from typing import Any
 
 from etcd_dr.domain.recovery.journal import EntryKind, StepFacts
 from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.steps import (
+    AcceptClusterId,
     AwaitMembersStep,
     BuildData,
     CheckMachines,
@@ -29,7 +28,9 @@ from etcd_dr.domain.recovery.steps import (
     PlaceData,
     StartEtcd,
     Step,
+    TakeSnapshot,
     TalosBootstrap,
+    VerifyClusterStep,
 )
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
@@ -40,122 +41,9 @@ from etcd_dr.errors import (
     StoreError,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.recovery import (
-    cluster_steps,
-    data_directories,
-    endpoint_step,
-    kubernetes_steps,
-    machine_check,
-    machine_steps,
-    member_steps,
-    node_steps,
-    source_data,
-    talos_machines,
-    talos_steps,
-    volume_steps,
-)
+from etcd_dr.workflows.recovery import data_directories, node_steps, source_data
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-
-_STORE_WRITING_STEPS = ("accept-cluster-id", "take-snapshot")
-
-
-@dataclass(frozen=True, slots=True)
-class StepHandler:
-    """The functions that execute and undo one kind of recovery step.
-
-    `undo` is None if there is nothing to undo. The step parameter is `Any` because each kind has its own step class.
-    """
-
-    execute: Callable[[Any, RecoveryExecution], StepFacts]
-    undo: Callable[[Any, RecoveryExecution], StepFacts] | None = None
-
-
-def await_manual_step(step: ManualStep, execution: RecoveryExecution) -> StepFacts:
-    """Ask the user to confirm that a manual step is done, and raise HandsNeeded if it is not.
-
-    A non-interactive run stops when it first reaches the step. Resuming the recovery then counts as confirmation.
-    """
-    confirm = execution.ports.confirm_manual_step
-    is_confirmed = confirm(step) if confirm is not None else step.id in execution.recorder.progress.paused_steps
-    if is_confirmed:
-        return {"by": execution.recorder.by}
-    # An instruction from an earlier release is a single line that includes its command.
-    task, _, details = step.instruction.partition("\n")
-    if task.endswith(":"):
-        details = hint("Run:", details)
-    raise HandsNeeded(
-        f"manual step required: {task.rstrip('.:') if details else task}",
-        subject=step.node or execution.plan.cluster,
-        next_step=hint(
-            details,
-            "After you complete this step, resume the recovery:",
-            ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"),
-        ),
-    )
-
-
-STEP_HANDLERS = {
-    "preflight": StepHandler(node_steps.preflight),
-    "fetch-snapshot": StepHandler(source_data.fetch_from_store),
-    "fetch-survivor": StepHandler(source_data.fetch_survivor),
-    "fence-writers": StepHandler(node_steps.fence_writers, undo=node_steps.lift_fence),
-    "lift-fence": StepHandler(node_steps.lift_fence, undo=node_steps.fence_writers),
-    "stop-etcd": StepHandler(node_steps.stop_etcd, undo=node_steps.undo_stop_etcd),
-    "copy-data": StepHandler(node_steps.copy_data),
-    "build-data": StepHandler(data_directories.build_data),
-    "set-data-aside": StepHandler(node_steps.set_data_aside, undo=node_steps.revert_data),
-    "place-data": StepHandler(node_steps.install_data, undo=node_steps.revert_data),
-    "reserve-volume": StepHandler(volume_steps.reserve_volume),
-    "bind-volume": StepHandler(volume_steps.bind_volume, undo=volume_steps.unbind_volume),
-    "check-volumes": StepHandler(volume_steps.check_volumes),
-    "give-up-volumes": StepHandler(volume_steps.abandon_volumes, undo=volume_steps.undo_abandon_volumes),
-    "start-etcd": StepHandler(node_steps.start_etcd, undo=node_steps.undo_start_etcd),
-    "await-joined": StepHandler(cluster_steps.await_joined),
-    "await-cluster": StepHandler(cluster_steps.await_members),
-    "disarm-alarms": StepHandler(member_steps.disarm_alarms),
-    "verify-cluster": StepHandler(cluster_steps.verify_cluster),
-    "remove-member": StepHandler(member_steps.remove_member),
-    "update-peer-urls": StepHandler(member_steps.update_peer_urls),
-    "add-learner": StepHandler(member_steps.add_learner, undo=member_steps.remove_learner),
-    "promote-learner": StepHandler(member_steps.promote_learner, undo=member_steps.remove_promoted),
-    "compact-history": StepHandler(member_steps.compact_history),
-    "defragment-member": StepHandler(member_steps.defragment_member),
-    "put-companions": StepHandler(node_steps.restore_companions),
-    "replace-files": StepHandler(node_steps.replace_files, undo=node_steps.revert_files),
-    "accept-cluster-id": StepHandler(cluster_steps.accept_cluster_id, undo=cluster_steps.keep_both_ids),
-    "take-snapshot": StepHandler(cluster_steps.take_fresh_snapshot),
-    "talos-preflight": StepHandler(talos_steps.preflight),
-    "talos-copy-data": StepHandler(talos_steps.copy_data),
-    "talos-check-config": StepHandler(talos_machines.check_config),
-    "talos-apply-config": StepHandler(talos_machines.apply_config),
-    "talos-wipe": StepHandler(talos_steps.wipe),
-    "talos-await-ready": StepHandler(talos_steps.await_ready),
-    "talos-bootstrap": StepHandler(talos_steps.bootstrap),
-    "talos-await-members": StepHandler(cluster_steps.await_members),
-    "talos-verify": StepHandler(cluster_steps.verify_cluster),
-    "talos-remove-member": StepHandler(member_steps.remove_member),
-    "talos-reboot": StepHandler(talos_steps.reboot),
-    "talos-compact": StepHandler(member_steps.compact_history),
-    "talos-defragment": StepHandler(member_steps.defragment_member),
-    "talos-disarm": StepHandler(member_steps.disarm_alarms),
-    "restart-kubelet": StepHandler(kubernetes_steps.restart_kubelet),
-    "remove-addresses": StepHandler(kubernetes_steps.remove_addresses),
-    "start-ahead": StepHandler(kubernetes_steps.start_first_node, undo=node_steps.fence_writers),
-    "await-api-server": StepHandler(kubernetes_steps.await_api_server),
-    "verify-kubernetes": StepHandler(kubernetes_steps.verify_kubernetes),
-    "await-nodes": StepHandler(kubernetes_steps.await_nodes),
-    "check-machines": StepHandler(machine_check.check_machines),
-    "prepare-machine": StepHandler(machine_steps.prepare_machine, undo=machine_steps.make_blank),
-    "start-kubelet": StepHandler(machine_steps.start_kubelet),
-    "kubeadm-init": StepHandler(machine_steps.init_control_plane),
-    "update-endpoint": StepHandler(endpoint_step.update_endpoint, undo=endpoint_step.undo_update_endpoint),
-    "record-nodes": StepHandler(machine_steps.record_nodes),
-    "mark-node": StepHandler(machine_steps.mark_node),
-    "delete-nodes": StepHandler(machine_steps.delete_nodes, undo=machine_steps.recreate_nodes),
-    "kubeadm-join": StepHandler(machine_steps.join_control_plane, undo=machine_steps.undo_join),
-    "verify-members": StepHandler(cluster_steps.verify_cluster),
-    "by-hand": StepHandler(await_manual_step),
-}
+from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 
 
 def execute_steps(execution: RecoveryExecution) -> None:
@@ -169,7 +57,7 @@ def undo_steps(execution: RecoveryExecution) -> None:
     """Undo every started step, in reverse phase order. Raises StepFailed, Cancelled or Busy."""
     touched = set(execution.recorder.progress.started_steps)
     undoable = [
-        step for step in execution.plan.steps if step.id in touched and STEP_HANDLERS[step.kind].undo is not None
+        step for step in execution.plan.steps if step.id in touched and STEP_HANDLERS[type(step)].undo is not None
     ]
     for phase in reversed(_group_by_phase(undoable)):
         _run_phase(phase, execution, undo=True)
@@ -235,7 +123,7 @@ def _run_step(step: Step, execution: RecoveryExecution, *, undo: bool) -> EtcdDr
     """Execute or undo a step. Return its error, or None on success. Journal write errors propagate."""
     recorder = execution.recorder
     clock = execution.context.clock
-    handler = STEP_HANDLERS[step.kind]
+    handler = STEP_HANDLERS[type(step)]
     action = handler.undo if undo else handler.execute
     if action is None:  # The step has nothing to undo.
         return None
@@ -281,7 +169,7 @@ def _step_failed_error(
     )
     node_suffix = f" on {step.node}" if step.node and step.node not in step.title else ""
     advice = error.next_step
-    if isinstance(error, StoreError) and step.kind in _STORE_WRITING_STEPS:
+    if isinstance(error, StoreError) and isinstance(step, AcceptClusterId | TakeSnapshot):
         advice = hint(
             advice,
             "If the store remains unavailable, continue without it:",
@@ -314,7 +202,7 @@ def _is_verified(execution: RecoveryExecution) -> bool:
 
     Steps that fail after the verification do not affect the cluster's data.
     """
-    return execution.facts_of("verify-cluster", "talos-verify") is not None
+    return execution.facts_of(VerifyClusterStep) is not None
 
 
 def _resume_or_abort_hint(execution: RecoveryExecution, *, undo: bool) -> str:

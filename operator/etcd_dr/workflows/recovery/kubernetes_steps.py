@@ -72,7 +72,7 @@ def restart_kubelet(step: steps.RestartKubelet, execution: RecoveryExecution) ->
 
     Failures are logged, not raised, because the kubelet may be managed externally.
     """
-    if (execution.facts_of("start-ahead", node=step.node) or {}).get("pod_ran_on") == step.node:
+    if (execution.facts_of(steps.StartFirstApiServer, node=step.node) or {}).get("pod_ran_on") == step.node:
         return {
             "restarted": False,
             "why": ("the kubelet was already restarted during this recovery and is starting pods"),
@@ -118,7 +118,7 @@ def _release_leases_if_ready(server: ApiServer, *, execution: RecoveryExecution)
 
 
 def verify_kubernetes(step: steps.VerifyKubernetes, execution: RecoveryExecution) -> StepFacts:
-    earlier_facts = execution.facts_of("start-ahead") or {}
+    earlier_facts = execution.facts_of(steps.StartFirstApiServer) or {}
     if earlier_facts.get("pod_ran_at") or earlier_facts.get("pod_refused"):
         return {name: value for name, value in earlier_facts.items() if name.startswith("pod_") or name == "asked"}
     return _query_any_api_server(step, execution, _run_test_pod)
@@ -175,7 +175,7 @@ def _query_any_api_server(
 ) -> StepFacts:
     reasons = []
     for node in step.nodes:
-        earlier = (execution.facts_of("await-api-server", node=node), execution.facts_of("verify-kubernetes"))
+        earlier = (execution.facts_of(steps.AwaitApiServer, node=node), execution.facts_of(steps.VerifyKubernetes))
         earlier_reason = next((str(facts["not_asked"]) for facts in earlier if facts and facts.get("not_asked")), "")
         if earlier_reason:
             reasons.append(earlier_reason)
@@ -209,6 +209,6 @@ def _release_stale_leases(server: ApiServer, execution: RecoveryExecution) -> li
 
 def _restored_revision(execution: RecoveryExecution) -> int:
     """Return the new cluster's initial revision, or 0 if the recovery did not create a new cluster."""
-    verified = execution.facts_of("verify-cluster") if execution.plan.expected is not None else None
+    verified = execution.facts_of(steps.VerifyCluster) if execution.plan.expected is not None else None
     revision = (verified or {}).get("current_revision")
     return revision if isinstance(revision, int) else 0

@@ -200,11 +200,11 @@ def _install_files(node: str, files: Files, execution: RecoveryExecution) -> tup
 
 
 def _checked(execution: RecoveryExecution) -> StepFacts:
-    return execution.facts_of("check-machines") or {}
+    return execution.facts_of(steps.CheckMachines) or {}
 
 
 def _recorded(execution: RecoveryExecution) -> StepFacts:
-    return execution.facts_of("record-nodes") or {}
+    return execution.facts_of(steps.RecordNodes) or {}
 
 
 def _marks(node: str, execution: RecoveryExecution) -> NodeMarks:

@@ -211,7 +211,7 @@ def open_member_with_quorum(step: steps.MemberStep, execution: RecoveryExecution
     )
 
 
-def remove_member(step: steps.RemoveMember, execution: RecoveryExecution) -> StepFacts:
+def remove_member(step: steps.RemoveMemberStep, execution: RecoveryExecution) -> StepFacts:
     member_id = parse_etcd_id(step.member_id)
     if member_id is None:
         raise RecoveryError(f"{step.member_id!r} is not a valid member ID", subject=execution.recovery_id)
@@ -415,7 +415,7 @@ def _remove_matching(step: steps.MemberStep, execution: RecoveryExecution, match
     return was_listed
 
 
-def compact_history(step: steps.CompactHistory, execution: RecoveryExecution) -> StepFacts:
+def compact_history(step: steps.CompactHistoryStep, execution: RecoveryExecution) -> StepFacts:
     etcd_execution = execution.using_etcd_api()
     if etcd_execution is None:
         return {
@@ -450,7 +450,7 @@ def _is_restored_within_quota(member: RecoveryMemberClient, execution: RecoveryE
     return size_bytes < DEFAULT_QUOTA_BYTES * NEARLY_FULL_RATIO
 
 
-def defragment_member(step: steps.DefragmentMember, execution: RecoveryExecution) -> StepFacts:
+def defragment_member(step: steps.DefragmentMemberStep, execution: RecoveryExecution) -> StepFacts:
     limits = execution.limits
     sizes: list[int] = []
     [address] = step.contact_points
@@ -489,7 +489,7 @@ def await_compaction(status: Callable[..., MemberStatus], pause: Pause, limits: 
         pause(limits.poll_interval_seconds)
 
 
-def disarm_alarms(step: steps.DisarmAlarms, execution: RecoveryExecution) -> StepFacts:
+def disarm_alarms(step: steps.DisarmAlarmsStep, execution: RecoveryExecution) -> StepFacts:
     """Disarm the etcd alarms that are listed in the plan.
 
     Raises VerificationFailed if this would also disarm other alarms, if a database is still full, or if etcd raises an
@@ -534,7 +534,7 @@ def disarm_alarms(step: steps.DisarmAlarms, execution: RecoveryExecution) -> Ste
     return {"disarmed": ", ".join(disarmed)}
 
 
-def _check_quota(step: steps.DisarmAlarms, execution: RecoveryExecution) -> None:
+def _check_quota(step: steps.DisarmAlarmsStep, execution: RecoveryExecution) -> None:
     """Raise VerificationFailed if the database on a Talos node has almost reached its quota.
 
     Reading the configured quota requires the os:reader role. Without that role, etcd's default quota is assumed.

@@ -186,7 +186,7 @@ def revert_data(step: steps.SetDataAside | steps.PlaceData, execution: RecoveryE
 
 def install_data(step: steps.PlaceData, execution: RecoveryExecution) -> StepFacts:
     node = execution.node(step.node)
-    built = execution.facts_of("build-data", member=step.member)
+    built = execution.facts_of(steps.BuildData, member=step.member)
     limits = execution.limits
     if built is None:
         raise RecoveryError(

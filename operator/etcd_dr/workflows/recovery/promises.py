@@ -88,7 +88,7 @@ def _wrong_data_error(
     )
 
 
-def check_revision(revision: int, step: steps.VerifyCluster | steps.VerifyJoinedMembers, plan: Plan) -> None:
+def check_revision(revision: int, step: steps.VerifyClusterStep | steps.VerifyJoinedMembers, plan: Plan) -> None:
     if revision >= step.lowest_revision:
         return
     raise VerificationFailed(

@@ -11,11 +11,13 @@ If a run is interrupted, its journal and lock remain in the store, so another ma
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from types import UnionType
 
+from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import EntryKind, JournalProgress, RecoveryLock, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.report import RecoveryReport, compose_report, report_markdown
@@ -58,20 +60,19 @@ _MIN_STALE_PLAN_CHECKS = 2  # A single check can outlast the grace period if a n
 _POLL_INTERVAL_SECONDS = 1.0
 _UNBLOCK_TIMEOUT_SECONDS = 60.0
 _NEW_PLAN_HINT = hint("Nothing was changed. Create a new plan:", ShellCommand("etcd-dr recover plan"))
-_IRREVERSIBLE_STEP_WARNINGS = {
-    ("accept-cluster-id",): "The old and new cluster IDs both remain registered in the store. No action is needed.",
-    ("take-snapshot",): "If a snapshot of the new cluster was saved, it remains in the store.",
-    ("put-companions",): "Companion files that the recovery restored remain on the nodes.",
-    ("delete-nodes",): "The Nodes of the lost machines may remain deleted. The journal lists their labels and taints.",
-    ("reserve-volume",): "The reattached PersistentVolumes remain reserved for their original PVCs.",
-    ("bind-volume",): "Volumes whose reclaim policy was set to Retain keep that policy.",
-    ("talos-apply-config",): "New machines that received a machine configuration keep it, with the cluster's secrets.",
-    ("talos-wipe",): "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
-    (
-        "talos-bootstrap",
-        "talos-await-members",
-    ): "If a new cluster was bootstrapped, it remains in place. Aborting does not undo changes on Talos nodes.",
-    ("remove-member", "talos-remove-member"): "Removed members do not rejoin the cluster automatically.",
+_IRREVERSIBLE_STEP_WARNINGS: Mapping[type[steps.PlanStep] | UnionType, str] = {
+    steps.AcceptClusterId: "The old and new cluster IDs both remain registered in the store. No action is needed.",
+    steps.TakeSnapshot: "If a snapshot of the new cluster was saved, it remains in the store.",
+    steps.RestoreCompanions: "Companion files that the recovery restored remain on the nodes.",
+    steps.DeleteNodes: "The Nodes of the lost machines may remain deleted. The journal lists their labels and taints.",
+    steps.ReserveVolume: "The reattached PersistentVolumes remain reserved for their original PVCs.",
+    steps.BindVolume: "Volumes whose reclaim policy was set to Retain keep that policy.",
+    steps.TalosApplyConfig: "New machines that received a machine configuration keep it, with the cluster's secrets.",
+    steps.TalosWipe: "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
+    steps.TalosBootstrap | steps.TalosAwaitMembers: (
+        "If a new cluster was bootstrapped, it remains in place. Aborting does not undo changes on Talos nodes."
+    ),
+    steps.RemoveMemberStep: "Removed members do not rejoin the cluster automatically.",
 }
 
 
@@ -434,7 +435,7 @@ class _RecoveryRun:
         copy if the member's files were deleted while etcd was running.
         """
         is_aborted = self.execution.recorder.progress.state is RecoveryState.ABORTED
-        return is_aborted and self.execution.facts_of("fetch-survivor") is not None
+        return is_aborted and self.execution.facts_of(steps.FetchSurvivor) is not None
 
     def origin_facts(self) -> StepFacts:
         facts: StepFacts = {"place": self.execution.ports.workspaces.location}
@@ -445,7 +446,7 @@ class _RecoveryRun:
     def _lock_warnings(self) -> Iterator[str]:
         if self.lock is None:
             yield "This recovery ran without the store, so the cluster was not locked against concurrent recoveries."
-            if any(step.kind == "accept-cluster-id" for step in self.execution.plan.steps):
+            if any(isinstance(step, steps.AcceptClusterId) for step in self.execution.plan.steps):
                 yield (
                     hint(
                         "The store has no record of the new cluster ID and no snapshot of the new cluster. When the "
@@ -509,7 +510,6 @@ class _RecoveryRun:
 
     def _abort_warnings(self) -> Iterator[str]:
         progress = self.execution.recorder.progress
-        steps = self.execution.plan.steps
         if progress.state is not RecoveryState.ABORTED:
             return
         if self.lock is not None and self.lock.taken_from is not None:
@@ -520,9 +520,9 @@ class _RecoveryRun:
                     ShellCommand("etcd-dr recover assess"),
                 )
         started_ids = {entry.step for entry in self.execution.recorder.entries}
-        started_kinds = {step.kind for step in steps if step.id in started_ids}
+        started_steps = [step for step in self.execution.plan.steps if step.id in started_ids]
         if self._must_keep_source():
             yield f"The copy of the surviving member's database is kept at {source_data.source_file(self.execution)}"
-        for kinds, warning in _IRREVERSIBLE_STEP_WARNINGS.items():
-            if started_kinds & set(kinds):
+        for step_type, warning in _IRREVERSIBLE_STEP_WARNINGS.items():
+            if any(isinstance(step, step_type) for step in started_steps):
                 yield warning

@@ -34,7 +34,7 @@ from etcd_dr.domain.records import parse_record
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.past_failures import DataFault
-from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor
+from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, SetDataAside
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -370,7 +370,7 @@ def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path
     node = execution.node(step.node)
     limits = execution.limits
     data = node.inspect(deadline=limits.node_deadline).data
-    was_set_aside = execution.facts_of("set-data-aside", node=step.node) is not None
+    was_set_aside = execution.facts_of(SetDataAside, node=step.node) is not None
     is_on_disk = data is not None and data.database_bytes is not None and not data.is_lost_on_exit
     if is_on_disk or was_set_aside:
         node.stop_etcd(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
@@ -459,7 +459,7 @@ def reverted_password_hint(execution: RecoveryExecution) -> str:
     login = execution.ports.tools.login
     if source is None or source.kind != "snapshot" or login is None or not login.in_use.user:
         return ""
-    if execution.facts_of("place-data") is None:  # The members still have their original data.
+    if execution.facts_of(PlaceData) is None:  # The members still have their original data.
         return ""
     taken_at = format_timestamp(SnapshotId.parse(source.name).taken_at)
     return (

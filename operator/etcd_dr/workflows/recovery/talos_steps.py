@@ -251,7 +251,7 @@ def _check_disk_space(name: str, talos: TalosReport, execution: RecoveryExecutio
 
 
 def _preflight_boot_id(execution: RecoveryExecution, name: str) -> object:
-    return (execution.facts_of("talos-preflight") or {}).get(f"boot_id of {name}")
+    return (execution.facts_of(steps.TalosPreflight) or {}).get(f"boot_id of {name}")
 
 
 def copy_data(step: steps.TalosCopyData, execution: RecoveryExecution) -> StepFacts:
@@ -590,7 +590,7 @@ def _verify_member(step: steps.TalosBootstrap, execution: RecoveryExecution) -> 
     expected = (
         {member.id for member in execution.plan.expected.members} if execution.plan.expected is not None else set()
     )
-    if peer_urls := (execution.facts_of("talos-apply-config", node=step.node) or {}).get("peer_urls"):
+    if peer_urls := (execution.facts_of(steps.TalosApplyConfig, node=step.node) or {}).get("peer_urls"):
         # The plan had to guess which of its addresses a new machine would advertise.
         expected = {format_etcd_id(compute_member_id(str(peer_urls).split(), CLUSTER_TOKEN))}
     if expected and member_id not in expected:

@@ -35,7 +35,7 @@ def test_compaction_keeps_its_own_explanation_on_talos(platform: str, uses_given
 
     plan.free_space(plan.assessment.members, why="the database is full")
 
-    [compact] = steps_of(plan, steps.CompactHistory)
+    [compact] = steps_of(plan, steps.CompactHistoryStep)
     assert (compact.why == "the database is full") is uses_given_reason
 
 

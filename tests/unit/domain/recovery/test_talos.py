@@ -20,7 +20,13 @@ from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import propose_candidates
-from etcd_dr.domain.recovery.steps import DefragmentMember, DisarmAlarms, RemoveMember, TalosBootstrap, TalosWipe
+from etcd_dr.domain.recovery.steps import (
+    TalosBootstrap,
+    TalosDefragmentMember,
+    TalosDisarmAlarms,
+    TalosRemoveMember,
+    TalosWipe,
+)
 from etcd_dr.domain.recovery.talos import IN_CONTAINER, REPLACE_CONTAINER
 from fakes.clock import START_TIME
 from unit.domain.recovery.talos_nodes import (
@@ -320,7 +326,7 @@ def test_repair_defragments_followers_first_and_then_disarms_the_alarm() -> None
 
     assert plan.method is RecoveryMethod.REPAIR
     assert step_kinds(plan) == [*RECLAIM_SPACE_STEPS, *FINAL_STEPS]
-    defragmented = [step.node for step in plan.steps if isinstance(step, DefragmentMember)]
+    defragmented = [step.node for step in plan.steps if isinstance(step, TalosDefragmentMember)]
     assert defragmented == ["10.0.0.2", "10.0.0.3", "10.0.0.1"]
 
 
@@ -348,8 +354,8 @@ def test_plans_conditional_alarm_steps_for_a_stopped_survivor() -> None:
     """The survivor's alarms are unknown until it serves, and a remaining alarm would fail the verification."""
     plan = plan_for(assess_nodes(failed_node(1), node(2), node(3)))
 
-    [first, *_] = defragmented = [step for step in plan.steps if isinstance(step, DefragmentMember)]
-    [disarmed] = [step for step in plan.steps if isinstance(step, DisarmAlarms)]
+    [first, *_] = defragmented = [step for step in plan.steps if isinstance(step, TalosDefragmentMember)]
+    [disarmed] = [step for step in plan.steps if isinstance(step, TalosDisarmAlarms)]
     assert len(defragmented) == 3
     assert "NOSPACE alarm. This step runs only if" in first.why
     assert disarmed.kinds == ("CORRUPT", "NOSPACE")
@@ -359,6 +365,6 @@ def test_all_lost_members_are_removed_before_a_replacement_joins() -> None:
     """etcd rejects new members while any voter is disconnected."""
     plan = plan_for(serving_cluster(*TWO_INTACT_NODES, node(3, HAS_DATA), node(4), node(5)), RecoveryMethod.REPLACE)
 
-    removed = [step for step in plan.steps if isinstance(step, RemoveMember)]
+    removed = [step for step in plan.steps if isinstance(step, TalosRemoveMember)]
     assert sorted(step.member_id for step in removed) == ["4", "5"]
     assert removed[-1].member == plan.chosen.target

@@ -79,14 +79,14 @@ def test_disarms_a_false_corrupt_alarm() -> None:
 
     plan = plan_for(assessment, RecoveryMethod.REPAIR)
 
-    assert_step_order(plan, [steps.DisarmAlarms, steps.VerifyCluster])
+    assert_step_order(plan, [steps.TalosDisarmAlarms, steps.TalosVerifyCluster])
 
 
 def test_replacement_backs_up_the_cluster_and_the_member_before_the_wipe() -> None:
     plan = plan_for(serving_cluster(third=MemberVerdict.DAMAGED), RecoveryMethod.REPLACE)
 
     assert_step_order(
-        plan, [steps.TalosPreflight, steps.TakeSnapshot, steps.TalosCopyData, steps.RemoveMember, steps.TalosWipe]
+        plan, [steps.TalosPreflight, steps.TakeSnapshot, steps.TalosCopyData, steps.TalosRemoveMember, steps.TalosWipe]
     )
     assert only_step(plan, steps.TalosCopyData).node == "10.0.0.3"
     assert only_step(plan, steps.TalosWipe).node == "10.0.0.3"
@@ -99,7 +99,7 @@ def test_replacement_sends_requests_only_to_responding_members() -> None:
 
     talos.plan_existing_cluster(plan, candidate_for(assessment, RecoveryMethod.REPLACE))
 
-    [removal] = [step for step in plan if isinstance(step, steps.RemoveMember)]
+    [removal] = [step for step in plan if isinstance(step, steps.TalosRemoveMember)]
     [wait] = [step for step in plan if isinstance(step, steps.TalosAwaitMembers)]
     assert removal.via == ("10.0.0.2", "10.0.0.4", "10.0.0.5")
     assert wait.via == "10.0.0.2"
