@@ -14,7 +14,6 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, hint_block, key_value_table, table
@@ -26,7 +25,7 @@ from etcd_dr.config.cluster import WatchSection
 from etcd_dr.config.stores.argument import parse_store_url, resolve_store
 from etcd_dr.config.stores.directory import exists, is_directory
 from etcd_dr.config.target import Target
-from etcd_dr.documents.external_backups import (
+from etcd_dr.documents.backup_monitoring import (
     ExternalBackupFileDocument,
     ExternalBackupFindingDocument,
     ExternalBackupsDocument,
@@ -34,7 +33,6 @@ from etcd_dr.documents.external_backups import (
     SkippedFileDocument,
 )
 from etcd_dr.domain.clock_skew import format_table_age
-from etcd_dr.domain.external_backups.evaluation import ExternalBackupEvaluation
 from etcd_dr.domain.external_backups.ledger import BadFile
 from etcd_dr.domain.external_backups.scan_plan import NATIVE_SNAPSHOTS, ListedBackupFile, NameGroup
 from etcd_dr.domain.findings import Severity
@@ -42,18 +40,14 @@ from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
 from etcd_dr.domain.snapshots.catalog import TIME_LABEL
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import escape_unprintable, format_count, format_duration, format_size, singular_or_plural
-from etcd_dr.errors import EtcdDrError, ToolFailed, ToolMissing, UsageError
+from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.ports.context import Progress
 from etcd_dr.wiring.stores import layout_of, open_store, with_external_backups
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_scan_request
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.external_backups.scan import BackupScanOutcome, BackupScanRequest, scan_backups
-from etcd_dr.workflows.external_backups.store import ExternalBackupStore
-from etcd_dr.workflows.readiness.settings import ClusterStoreState, readiness_settings
+from etcd_dr.workflows.backup_monitoring import ExternalBackupReport, check_backups
 
-if TYPE_CHECKING:
-    from etcd_dr.workflows.snapshots.drill import DrillOutcome
 DEFAULT_BACKUP_DIRECTORIES = (
     "/var/lib/rancher/rke2/server/db/snapshots",
     "/var/lib/rancher/k3s/server/db/snapshots",
@@ -75,44 +69,61 @@ _MAX_RECENT_NAMES = 3
 _MAX_SKIPPED_NAMES = 3
 
 
+@dataclass(frozen=True, slots=True)
+class _BackupLocation:
+    """The backups to check, and whether the results are saved in the target's store.
+
+    `argument` is the location, shell-quoted and preceded by a space so that it can be appended to a command. It is
+    empty if the user did not specify a location.
+    """
+
+    target: Target
+    saves_results: bool
+    argument: str = ""
+
+    def add_to(self, next_step: str) -> str:
+        """Return the hint with this location added to its `watch` commands."""
+        return hint(*map(self._add_to_part, hint_parts(next_step)))
+
+    def _add_to_part(self, part: str | ShellCommand) -> str | ShellCommand:
+        if isinstance(part, ShellCommand) and part.text.split()[:2] == _WATCH_COMMAND.split():
+            return ShellCommand(f"{_WATCH_COMMAND}{self.argument}{part.text.removeprefix(_WATCH_COMMAND)}")
+        return part
+
+
 def watch(invocation: Invocation, options: WatchCommand) -> int:
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         progress = _FileProgress(
             invocation.context(cancellation, with_events=False).progress if invocation.stderr.isatty() else NoProgress()
         )
         context = replace(invocation.context(cancellation, with_events=False), progress=progress)
-        target, saves_results = _resolve_target(invocation, options.place, stack)
+        location = _resolve_location(invocation, options.place, stack)
+        target = location.target
         result_store = open_store(target.require_store(), context, target.trust)
         store = stack.enter_context(closing(with_external_backups(result_store, target, context)))
         archive = Archive(store, layout_of(target.require_store(), target.name or ""), context)
         ports = ConfiguredToolset(target, context, archive, environ=invocation.environment).with_identities()
         limit = options.newest or (
-            target.watch.newest if saves_results and target.watch is not None else _DEFAULT_FILE_LIMIT
+            target.watch.newest if location.saves_results and target.watch is not None else _DEFAULT_FILE_LIMIT
         )
         request = make_scan_request(
             target, taken_by=whoami(), newest=limit, at_once=len(NameGroup) * limit, token_file=options.token_file
         )
         # If the results are saved, reading etcd-dr's own snapshots could add them to the same store a second time.
-        request = replace(request, reads_own=options.place is not None and not saves_results)
-        outcome = _check_files(request, store, ports, progress)
-        drilled = _run_drill(target, outcome, ports) if options.drill else None
-        if drilled is not None and not isinstance(drilled, EtcdDrError):
-            outcome = _with_drill_result(outcome, drilled.snapshot)
-        location_argument = f" {shlex.quote(options.place)}" if options.place is not None else ""
-        report = _ExternalBackupReport(
-            target, outcome, drilled, store.files.url, context.clock.now(), limit, saves_results, location_argument
+        request = replace(request, reads_own=options.place is not None and not location.saves_results)
+        report = check_backups(
+            target, request, store.files, with_drill=options.drill, dependencies=ports, on_file=progress.show_file
         )
-        evaluation = report.evaluate()
-    invocation.print_result(lambda: _report_document(report, evaluation), _report_page(invocation, report, evaluation))
-    return evaluation.severity.exit_status
+    invocation.print_result(_report_document(report, location), _report_page(invocation, report, location))
+    return report.evaluation.severity.exit_status
 
 
-def _resolve_target(invocation: Invocation, location: str | None, stack: ExitStack) -> tuple[Target, bool]:
-    """Return the target to check, and whether its verification results are persisted."""
+def _resolve_location(invocation: Invocation, location: str | None, stack: ExitStack) -> _BackupLocation:
+    argument = f" {shlex.quote(location)}" if location is not None else ""
     if location is None:
         config = invocation.config()
         if config is not None and any(cluster.watch is not None for cluster in config.clusters):
-            return _configured_target(invocation), True
+            return _BackupLocation(_configured_target(invocation), saves_results=True)
         location = _find_default_directory()
     config = invocation.config()
     try:
@@ -144,9 +155,8 @@ def _resolve_target(invocation: Invocation, location: str | None, stack: ExitSta
         temporary = stack.enter_context(tempfile.TemporaryDirectory(prefix="etcd-dr-watch-", dir=base.scratch_dir))
         base = base.replace(store=parse_store_url(temporary), store_doubt=None, folder_of=None, trust=None)
     section = WatchSection(store=parsed.section.name)
-    return base.replace(
-        name=base.name or DEFAULT_CLUSTER_NAME, watch=section, watched_store=parsed.section
-    ), saves_results
+    target = base.replace(name=base.name or DEFAULT_CLUSTER_NAME, watch=section, watched_store=parsed.section)
+    return _BackupLocation(target, saves_results, argument)
 
 
 def _configured_target(invocation: Invocation) -> Target:
@@ -200,45 +210,15 @@ def _latest_mtime(location: str) -> float:
     return max(mtimes)
 
 
-def _check_files(
-    request: BackupScanRequest, store: ExternalBackupStore, ports: ConfiguredToolset, progress: _FileProgress
-) -> BackupScanOutcome:
-    def show(file: ListedBackupFile, number: int, total: int) -> None:
-        progress.file_label = f"{number} of {total}, {escape_unprintable(file.name.rpartition('/')[2])[:40]}"
-
-    return scan_backups(request, store.files, dependencies=ports, on_file=show)
-
-
-def _run_drill(
-    target: Target, outcome: BackupScanOutcome, ports: ConfiguredToolset
-) -> DrillOutcome | EtcdDrError | None:
-    """Test a restore of the newest verified backup and return the outcome, or None if no backup is verified.
-
-    If an etcd tool is missing or fails, the error is returned instead of raised, because the backup may still be valid.
-    """
-    from etcd_dr.workflows.snapshots.drill import drill_restore  # Loads numpy.
-
-    snapshot = outcome.catalog.newest_verified
-    if snapshot is None:
-        return None
-    try:
-        return drill_restore(snapshot, dependencies=ports, settings=target.drill, objective=target.objectives.rto)
-    except (ToolMissing, ToolFailed) as error:
-        return error
-
-
-def _with_drill_result(outcome: BackupScanOutcome, drilled: Snapshot) -> BackupScanOutcome:
-    catalog = outcome.catalog
-    snapshots = tuple(drilled if snapshot.id == drilled.id else snapshot for snapshot in catalog.snapshots)
-    return replace(outcome, catalog=replace(catalog, snapshots=snapshots))
-
-
 @dataclass(slots=True)
 class _FileProgress:
     """A `Progress` wrapper that adds the current file to each phase label."""
 
     progress: Progress
     file_label: str = ""
+
+    def show_file(self, file: ListedBackupFile, number: int, total: int) -> None:
+        self.file_label = f"{number} of {total}, {escape_unprintable(file.name.rpartition('/')[2])[:40]}"
 
     def begin(self, phase: str, *, total_bytes: int | None) -> None:
         self.progress.begin(f"{phase} {self.file_label}".rstrip(), total_bytes=total_bytes)
@@ -250,81 +230,23 @@ class _FileProgress:
         self.progress.finish()
 
 
-@dataclass(frozen=True, slots=True)
-class _ExternalBackupReport:
-    """The results of checking the backups that another tool has created.
-
-    `location_argument` is the backup location, shell-quoted and preceded by a space so that it can be appended to a
-    command. It is empty if the user did not specify a location.
-    """
-
-    target: Target
-    outcome: BackupScanOutcome
-    drill_result: DrillOutcome | EtcdDrError | None
-    url: str
-    now: datetime
-    limit: int
-    saves_results: bool
-    location_argument: str
-
-    @property
-    def drill(self) -> DrillOutcome | None:
-        return None if isinstance(self.drill_result, EtcdDrError) else self.drill_result
-
-    @property
-    def interval(self) -> timedelta | None:
-        return ClusterStoreState(self.target, self.now, self.outcome.catalog, self.outcome.ledger).interval
-
-    @property
-    def restored_seconds(self) -> float | None:
-        return self.drill.record.rto_seconds if self.drill is not None and self.drill.is_restorable else None
-
-    @property
-    def files(self) -> list[Snapshot | BadFile]:
-        files: list[Snapshot | BadFile] = [*self.outcome.catalog.snapshots, *self.outcome.ledger.failed_backups]
-        return sorted(files, key=lambda file: file.taken_at, reverse=True)
-
-    @property
-    def max_rows(self) -> int:
-        return _MAX_ROWS if self.saves_results else max(self.limit, _MAX_ROWS)
-
-    def evaluate(self) -> ExternalBackupEvaluation:
-        return ExternalBackupEvaluation.of(
-            self.outcome.catalog,
-            self.outcome.ledger,
-            now=self.now,
-            interval=self.interval,
-            thresholds=readiness_settings(self.target, now=self.now).thresholds,
-            limit=self.limit,
-            unsettled_count=len(self.outcome.pending.unsettled),
-            failed_drill=self.drill.verification if self.drill is not None and not self.drill.is_restorable else None,
-        )
-
-    def add_location(self, next_step: str) -> str:
-        return hint(*(self._with_location(part) for part in hint_parts(next_step)))
-
-    def _with_location(self, part: str | ShellCommand) -> str | ShellCommand:
-        if isinstance(part, ShellCommand) and part.text.split()[:2] == _WATCH_COMMAND.split():
-            return ShellCommand(f"{_WATCH_COMMAND}{self.location_argument}{part.text.removeprefix(_WATCH_COMMAND)}")
-        return part
-
-
-def _report_document(report: _ExternalBackupReport, evaluation: ExternalBackupEvaluation) -> ExternalBackupsDocument:
+def _report_document(report: ExternalBackupReport, location: _BackupLocation) -> ExternalBackupsDocument:
+    evaluation = report.evaluation
     ledger = report.outcome.ledger
     findings = tuple(
         ExternalBackupFindingDocument(
             code=finding.code,
             severity=finding.severity,
             summary=finding.summary,
-            next_step=report.add_location(finding.next_step),
+            next_step=location.add_to(finding.next_step),
             evidence=dict(finding.evidence),
         )
         for finding in evaluation.findings
     )
     return ExternalBackupsDocument(
-        cluster=report.target.name,
-        watched=report.url,
-        is_kept=report.saves_results,
+        cluster=location.target.name,
+        watched=ledger.store,
+        is_kept=location.saves_results,
         severity=evaluation.severity,
         exit_status=evaluation.severity.exit_status,
         summary=evaluation.summary,
@@ -338,29 +260,38 @@ def _report_document(report: _ExternalBackupReport, evaluation: ExternalBackupEv
         not_read=ledger.beyond_limit,
         still_written=tuple(file.name for file in report.outcome.pending.unsettled),
         restored_in_seconds=report.restored_seconds,
-        drill_problem=str(report.drill_result) if isinstance(report.drill_result, EtcdDrError) else None,
+        drill_problem=str(report.drill_error) if report.drill_error is not None else None,
     )
 
 
-def _report_page(invocation: Invocation, report: _ExternalBackupReport, evaluation: ExternalBackupEvaluation) -> Page:
+def _report_page(invocation: Invocation, report: ExternalBackupReport, location: _BackupLocation) -> Page:
+    evaluation = report.evaluation
     label = _SEVERITY_LABELS.get(evaluation.severity, evaluation.severity.value.upper())
     yield f"{label}: {evaluation.summary}", STATUS_STYLES[evaluation.severity]
-    yield f"location: {report.url}"
+    yield f"location: {report.outcome.ledger.store}"
     if files := report.files:
         headings = ("TAKEN (UTC)", "AGE", "REVISION", "KEYS", "DATABASE", "VERIFIED", "FILE")
         yield [
             "",
-            table(headings, (_file_row(file, report.now) for file in files[: report.max_rows]), right=headings[1:5]),
+            table(
+                headings,
+                (_file_row(file, report.now) for file in files[: _max_rows(report, location)]),
+                right=headings[1:5],
+            ),
         ]
     for finding in evaluation.findings:
-        step = invocation.hints.complete(report.add_location(finding.next_step))
+        step = invocation.hints.complete(location.add_to(finding.next_step))
         if finding.summary == evaluation.summary:  # The first line already shows this summary.
             yield ["", hint_block(step)]
             continue
         severity_cell = (finding.severity.value.upper(), STATUS_STYLES[finding.severity])
         yield ["", key_value_table([(severity_cell, finding.summary)]), hint_block(step, label="  next: ")]
-    if notes := [*_omitted_file_notes(report), *_notes(report)]:
+    if notes := [*_omitted_file_notes(report, location), *_notes(report, location)]:
         yield ["", *(hint_block(invocation.hints.complete(note), label="") for note in notes)]
+
+
+def _max_rows(report: ExternalBackupReport, location: _BackupLocation) -> int:
+    return _MAX_ROWS if location.saves_results else max(report.limit, _MAX_ROWS)
 
 
 def _file_row(file: Snapshot | BadFile, now: datetime) -> tuple[Cell, ...]:
@@ -382,7 +313,7 @@ def _file_row(file: Snapshot | BadFile, now: datetime) -> tuple[Cell, ...]:
     )
 
 
-def _notes(report: _ExternalBackupReport) -> Iterator[str]:
+def _notes(report: ExternalBackupReport, location: _BackupLocation) -> Iterator[str]:
     ledger = report.outcome.ledger
     newest_verified = report.outcome.catalog.newest_verified
     if ledger.server_token is not None and ledger.server_token.fits:
@@ -393,33 +324,33 @@ def _notes(report: _ExternalBackupReport) -> Iterator[str]:
             "machine and on the machine that took the backup:",
             ShellCommand("timedatectl"),
         )
-    if isinstance(report.drill_result, EtcdDrError):
-        yield hint(f"cannot run the drill: {report.drill_result}.", report.drill_result.next_step)
-    elif report.drill_result is not None and report.drill_result.is_restorable:
-        elapsed = format_duration(timedelta(seconds=report.restored_seconds or report.drill_result.duration_seconds))
+    if report.drill_error is not None:
+        yield hint(f"cannot run the drill: {report.drill_error}.", report.drill_error.next_step)
+    elif report.drill is not None and report.drill.is_restorable:
+        elapsed = format_duration(timedelta(seconds=report.restored_seconds or report.drill.duration_seconds))
         yield (
-            f"drill passed: restored the newest good backup and started etcd {report.drill_result.record.started_with} "
+            f"drill passed: restored the newest good backup and started etcd {report.drill.record.started_with} "
             f"in {elapsed}"
         )
-    elif newest_verified is not None and report.drill_result is None:
-        yield report.add_location(
+    elif newest_verified is not None and report.drill is None:
+        yield location.add_to(
             hint("To test a restore on a temporary etcd member, run:", ShellCommand("etcd-dr watch --drill"))
         )
-    if not report.saves_results:
+    if not location.saves_results:
         yield "To monitor these backups continuously with alerts, see `etcd-dr docs monitor-external-backups`."
 
 
-def _omitted_file_notes(report: _ExternalBackupReport) -> Iterator[str]:
+def _omitted_file_notes(report: ExternalBackupReport, location: _BackupLocation) -> Iterator[str]:
     ledger = report.outcome.ledger
     recent = report.outcome.pending.unsettled
-    omitted_count = len(report.files) - report.max_rows
+    omitted_count = len(report.files) - _max_rows(report, location)
     if omitted_count > 0:
         yield hint(
             f"{format_count(omitted_count, 'older file')} checked but not shown. To list all backups, run:",
             ShellCommand("etcd-dr snapshot list"),
         )
     if ledger.beyond_limit:
-        check_all_hint = report.add_location(
+        check_all_hint = location.add_to(
             hint(
                 "To check all files, run:", ShellCommand(f"etcd-dr watch --newest {report.limit + ledger.beyond_limit}")
             )
@@ -431,12 +362,12 @@ def _omitted_file_notes(report: _ExternalBackupReport) -> Iterator[str]:
             names += ", …"
         yield f"skipped {format_count(len(recent), 'file')} modified within the last minute: {names}"
     for reason, number in ledger.passed_over.items():
-        if reason == NATIVE_SNAPSHOTS and report.location_argument:
+        if reason == NATIVE_SNAPSHOTS and location.argument:
             yield hint(
                 f"{format_count(number, 'snapshot file')} created by etcd-dr "
                 f"{singular_or_plural(number, 'was', 'were')} skipped. "
                 "For details, run:",
-                ShellCommand(f"etcd-dr snapshot list --store{report.location_argument}"),
+                ShellCommand(f"etcd-dr snapshot list --store{location.argument}"),
             )
         else:
             shown = [escape_unprintable(file.name) for file in ledger.skipped if file.skip_reason == reason][

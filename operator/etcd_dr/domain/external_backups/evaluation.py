@@ -1,4 +1,4 @@
-"""Findings about external backups.
+"""Findings about problems that would affect a restore from external backups.
 
 The `watch` command, health checks and readiness checks all use `evaluate_external_files`, so they report the same
 problems.
@@ -7,20 +7,16 @@ problems.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from dataclasses import replace
+from datetime import datetime
 from pathlib import PurePosixPath
 
-from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.external_backups.ledger import BadFile, ExternalBackupLedger
 from etcd_dr.domain.external_backups.padding import PaddingWarning, check_padding
-from etcd_dr.domain.findings import EvidenceValue, Finding, Severity, worst_severity
-from etcd_dr.domain.snapshots.catalog import Catalog, find_misdated
-from etcd_dr.domain.snapshots.evaluation import evaluate_age
+from etcd_dr.domain.findings import EvidenceValue, Finding, Severity
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.verification import Verification
-from etcd_dr.domain.text import escape_unprintable, format_count, format_rough_duration, singular_or_plural
-from etcd_dr.domain.thresholds import Thresholds
+from etcd_dr.domain.text import escape_unprintable, format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 _FAULT_DESCRIPTIONS = {
@@ -73,9 +69,11 @@ def evaluate_external_files(
         summary = f"{files} cannot be used. {subject} {_FAULT_DESCRIPTIONS[newest.fault][0]}"
         next_step = list_hint
         if all(file.is_unreadable for file in ledger.failed_backups):
-            summary = f"{files} could not be read: {_describe_failure(newest)}"
-            next_step = _next_step_for(newest, list_hint)
-        yield Finding("watch.bad_files", Severity.INFO, summary, next_step, evidence=_evidence(ledger.failed_backups))
+            summary = f"{files} could not be read: {describe_failure(newest)}"
+            next_step = next_step_for(newest, list_hint)
+        yield Finding(
+            "watch.bad_files", Severity.INFO, summary, next_step, evidence=bad_file_evidence(ledger.failed_backups)
+        )
     if ledger.clusters:
         first, *others = (
             f"{', '.join(map(escape_unprintable, cluster.members[:3]))} ({escape_unprintable(cluster.files)}…)"
@@ -117,7 +115,7 @@ def evaluate_padding(catalog: Catalog) -> Iterator[Finding]:
         return
     good = catalog.newest_verified
     snapshot, warning = next((pair for pair in padded if pair[0] is good), padded[-1])
-    summary = f"{_file_name(snapshot)} is intact, but {warning.summary}"
+    summary = f"{backup_file_name(snapshot)} is intact, but {warning.summary}"
     if len(padded) > 1:
         summary += f" ({len(padded)} backups are affected)"
     yield Finding(
@@ -125,42 +123,11 @@ def evaluate_padding(catalog: Catalog) -> Iterator[Finding]:
         Severity.WARNING if snapshot is good else Severity.INFO,
         summary,
         warning.next_step,
-        evidence={"files": len(padded), "newest": _file_name(snapshot)},
+        evidence={"files": len(padded), "newest": backup_file_name(snapshot)},
     )
 
 
-def _explain_newer_files(good: Snapshot, catalog: Catalog, *, now: datetime) -> Iterator[Finding]:
-    newer = [snapshot for snapshot in catalog.snapshots if snapshot.is_verified and snapshot.taken_at > good.taken_at]
-    if not newer:
-        return
-    newest = max(newer, key=lambda snapshot: snapshot.taken_at)
-    if (earlier := find_misdated(catalog.snapshots, now=now).get(newest.summary.id)) is not None:
-        reason = (
-            f"its revision ({newest.summary.revision}) is lower than the revision of the older file "
-            f"{_file_name(earlier)} ({earlier.summary.revision}). The file may be a copy of an old backup, "
-            "or the cluster may have been restored between the two backups"
-        )
-        next_step = (
-            "If the file's date is correct, include it in the file name, for example etcd-2026-08-20T03:00:00Z.db."
-        )
-    elif not catalog.has_cluster_data(newest):
-        reason = (
-            f"it contains {format_count(newest.summary.live_keys, 'key')}, but {_file_name(good)} contains "
-            f"{good.summary.live_keys}. The cluster appears to have been bootstrapped again with empty data"
-        )
-        next_step = "Check whether the cluster lost its data. Keep the older backup in the meantime."
-    else:
-        return
-    yield Finding(
-        "watch.newer_file_not_used",
-        Severity.INFO,
-        f"{_file_name(newest)} is intact and dated after the newest good backup, but is not used: {reason}",
-        next_step,
-        evidence={"files": len(newer), "newest": _file_name(newest)},
-    )
-
-
-def _file_name(snapshot: Snapshot) -> str:
+def backup_file_name(snapshot: Snapshot) -> str:
     file = snapshot.summary.external_file
     return escape_unprintable(file.name) if file is not None else str(snapshot.id)
 
@@ -203,165 +170,33 @@ def _recent_failures_finding(newer: tuple[BadFile, ...], list_hint: str) -> Find
     faults = {file.fault for file in newer}
     since = f"{oldest.taken_at:%A, %Y-%m-%d %H:%M} UTC"
     if len(newer) == 1:
-        description = _describe_failure(newest) if newest.fault == "NOT READ" else escape_unprintable(newest.name)
+        description = describe_failure(newest) if newest.fault == "NOT READ" else escape_unprintable(newest.name)
         summary = f"the newest file {_FAULT_DESCRIPTIONS[newest.fault][0]}: {description}"
     elif all(file.is_unreadable for file in newer):
-        summary = f"the {len(newer)} newest files could not be read: {_describe_failure(newest)}"
+        summary = f"the {len(newer)} newest files could not be read: {describe_failure(newest)}"
     else:
         description = _FAULT_DESCRIPTIONS[newest.fault][1] if len(faults) == 1 else "unusable files"
         summary = f"the backup job has written {len(newer)} {description} since {since}"
     is_serious = len(newer) > 1 and not all(file.may_be_good for file in newer)
     severity = Severity.CRITICAL if is_serious else Severity.WARNING
-    return Finding("watch.bad_files", severity, summary, _next_step_for(newest, list_hint), evidence=_evidence(newer))
+    return Finding(
+        "watch.bad_files", severity, summary, next_step_for(newest, list_hint), evidence=bad_file_evidence(newer)
+    )
 
 
-def _describe_failure(file: BadFile) -> str:
+def describe_failure(file: BadFile) -> str:
     return f"{escape_unprintable(file.name)}: {escape_unprintable(file.reason)}"
 
 
-def _next_step_for(file: BadFile, list_hint: str) -> str:
+def next_step_for(file: BadFile, list_hint: str) -> str:
     if file.fault == "NOT READ" and file.next_step:
         return file.next_step
     return hint(_NEXT_STEPS[file.fault], list_hint if file.fault in _FAULTS_WITH_DETAILS else None)
 
 
-def _evidence(files: tuple[BadFile, ...]) -> dict[str, EvidenceValue]:
+def bad_file_evidence(files: tuple[BadFile, ...]) -> dict[str, EvidenceValue]:
     return {
         "files": len(files),
         "newest": escape_unprintable(files[0].name),
         "reason": escape_unprintable(files[0].reason),
     }
-
-
-@dataclass(frozen=True, slots=True)
-class ExternalBackupEvaluation:
-    summary: str
-    findings: tuple[Finding, ...]
-
-    @property
-    def severity(self) -> Severity:
-        return worst_severity(self.findings)
-
-    @classmethod
-    def of(
-        cls,
-        catalog: Catalog,
-        ledger: ExternalBackupLedger,
-        *,
-        now: datetime,
-        interval: timedelta | None,
-        thresholds: Thresholds,
-        limit: int,
-        unsettled_count: int = 0,
-        failed_drill: Verification | None = None,
-    ) -> ExternalBackupEvaluation:
-        """Evaluate the results of scanning external backups, and return a summary and the findings.
-
-        `interval` is the expected time between backups. `limit` is the maximum number of files that the scan reads.
-        `unsettled_count` is the number of files that may not be completely written yet.
-        """
-        good = catalog.newest_verified
-        if good is None:
-            first, *others = _explain_no_good_backup(ledger, limit=limit, unsettled_count=unsettled_count)
-            return cls(first.summary, (first, *others))
-        findings = [*_evaluate_age(good, now=now, interval=interval, thresholds=thresholds)]
-        findings += evaluate_external_files(ledger, last_good_at=good.taken_at, are_files_listed=True)
-        findings += evaluate_padding(catalog)
-        findings += _explain_newer_files(good, catalog, now=now)
-        if failed_drill is not None:
-            summary = f"the drill failed to restore the newest good backup: {failed_drill.detail}"
-            findings.append(Finding("drill.failed", Severity.CRITICAL, summary, ""))
-        return cls(_summarize(good, catalog, ledger, now=now), tuple(findings))
-
-
-def _explain_no_good_backup(ledger: ExternalBackupLedger, *, limit: int, unsettled_count: int) -> Iterator[Finding]:
-    checked = len(ledger.failed_backups)
-    checked_all = not ledger.beyond_limit
-    if checked and all(file.fault == "NO KEY" for file in ledger.failed_backups):
-        backups = f"{checked} backups" if checked_all else f"{checked} newest backups"
-        if checked == 1:
-            backups = "only backup" if checked_all else "newest backup"
-        summary = f"none of the available keys can decrypt the {backups}"
-        yield Finding(
-            "watch.bad_files",
-            Severity.UNKNOWN,
-            summary,
-            _NEXT_STEPS["NO KEY"],
-            evidence=_evidence(ledger.failed_backups),
-        )
-        return
-    if unsettled_count and not checked:
-        summary = (
-            f"no backups found yet: skipped {format_count(unsettled_count, 'file')} modified within the last minute "
-            "(possibly "
-            "incomplete)"
-        )
-        yield Finding(
-            "watch.none", Severity.UNKNOWN, summary, hint("Check again in a minute:", ShellCommand("etcd-dr watch"))
-        )
-        return
-    if checked and all(file.is_unreadable for file in ledger.failed_backups):
-        newest = ledger.failed_backups[0]
-        summary = f"none of the backups could be read: {_describe_failure(newest)}"
-        yield Finding(
-            "watch.bad_files",
-            Severity.UNKNOWN,
-            summary,
-            _next_step_for(newest, list_hint=""),
-            evidence=_evidence(ledger.failed_backups),
-        )
-        return
-    next_step = (
-        "Check that the location is correct. For the default location of each backup tool, see "
-        "`etcd-dr docs external-backups`."
-    )
-    if not checked_all:
-        next_step = hint(
-            "Check older files as well:",
-            ShellCommand(f"etcd-dr watch --newest {min(10 * limit, limit + ledger.beyond_limit)}"),
-        )
-    summary = "no etcd backups were found in this location"
-    if checked:
-        files = f"{checked} files" if checked_all else f"{checked} newest files"
-        if checked == 1:
-            files = "only file" if checked_all else "newest file"
-        summary = f"no good backup was found after checking the {files}"
-    yield Finding("watch.none", Severity.CRITICAL, summary, next_step)
-    yield from evaluate_external_files(ledger, last_good_at=None, are_files_listed=True)
-
-
-def _evaluate_age(
-    good: Snapshot, *, now: datetime, interval: timedelta | None, thresholds: Thresholds
-) -> Iterator[Finding]:
-    evaluation = evaluate_age(
-        good.taken_at, now=now, interval=interval, thresholds=thresholds, is_external=True, noun="good backup"
-    )
-    if evaluation.is_ok:
-        return
-    next_step = "Check the log of the backup job."
-    written_at = good.restorable_since
-    if written_at - good.taken_at > timedelta(days=1):
-        next_step = (
-            f"The file was written {format_rough_duration(now - written_at)} ago. It may be a copy of an older "
-            "backup, or the backup "
-            f"host's clock may be wrong. {next_step}"
-        )
-    if interval is None and not is_in_future(good.taken_at, now=now):
-        next_step += " If the job runs less often than daily, set `schedule` for the cluster in the configuration file."
-    yield Finding("snapshot.stale", evaluation.severity, evaluation.summary, next_step)
-
-
-def _summarize(good: Snapshot, catalog: Catalog, ledger: ExternalBackupLedger, *, now: datetime) -> str:
-    age = format_rough_duration(now - good.taken_at)
-    newer = ledger.failed_since(good.taken_at)
-    if newer:
-        files = "a newer file" if len(newer) == 1 else f"{len(newer)} newer files"
-        problem = (
-            "could not be read"
-            if all(file.is_unreadable for file in newer)
-            else f"{singular_or_plural(len(newer), 'is', 'are')} unusable"
-        )
-        return f"the newest good backup is {age} old, and {files} {problem}"
-    checked = len(catalog.snapshots) + sum(not file.is_unreadable for file in ledger.failed_backups)
-    intact = sum(snapshot.is_verified for snapshot in catalog.snapshots)
-    return f"the newest good backup is {age} old ({intact} of {format_count(checked, 'checked backup')} intact)"
