@@ -12,15 +12,13 @@ again from another store.
 from __future__ import annotations
 
 import os
-import re
 import stat
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, TextIO
+from typing import TextIO
 
-from etcd_dr import boltdb
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.invocation import Invocation
@@ -32,34 +30,18 @@ from etcd_dr.documents.snapshot_commands import FetchedRestorePointDocument, Sna
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.cluster import outgrows_default_quota
-from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion, manual_restore_command, restore_tool
-from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, DistributionServer
-from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.companions import CompanionFile
-from etcd_dr.domain.snapshots.manifest import Manifest, membership_options
-from etcd_dr.domain.snapshots.revision_bump import bump_for
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_size, format_timestamp
 from etcd_dr.errors import SnapshotNotFound, UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.files import FileSink, atomic_file, check_new_directory
+from etcd_dr.ports.files import FileSink, check_new_directory
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder
 from etcd_dr.workflows.companions import extract_companions, read_companions
-from etcd_dr.workflows.transfer import FetchedSnapshot, fetch_snapshot
+from etcd_dr.workflows.snapshots.fetch import FetchedDatabase, fetch_database
+from etcd_dr.workflows.snapshots.restore_instructions import RestoreInstructions, restore_instructions
 
-if TYPE_CHECKING:
-    from etcd_dr.workflows.changes.build import RestorePointFile
-
-
-_K3S_MEMBER_NAME = re.compile(r".+-[0-9a-f]{8}", re.ASCII)
-"""k3s and RKE2 name each member after its node, followed by eight hexadecimal digits."""
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
-_BLOCK_BYTES = 1 << 20
-_NO_REVISION_BUMP_WARNING = (
-    "This restore command does not bump the revision, so Kubernetes controllers would silently miss changes. Fetch "
-    "the file with --raised first."
-)
 _QUOTA_WARNING = (
     "With the change log applied, the database exceeds etcd's default quota (2 GiB), so etcd would reject all "
     "writes. Start the restored member with a larger --quota-backend-bytes, or run `etcdctl defrag` before clients "
@@ -103,50 +85,30 @@ def fetch(invocation: Invocation, options: SnapshotFetchCommand) -> None:
             extracted = extract_companions(companions, options.companions.absolute(), sink=AtomicFileSink())
     if is_piped and invocation.options.quiet and invocation.options.output is None:
         return
-    _print_result(invocation, access, restore_point, fetched, extracted=extracted, catalog=catalog, is_piped=is_piped)
-
-
-@dataclass(frozen=True, slots=True)
-class _FetchedDatabase:
-    """A database downloaded as a plain file.
-
-    `built` is set if the change log was replayed onto the snapshot. `revision_bump` is the amount added to the etcd
-    revision, or 0.
-    """
-
-    path: Path
-    size_bytes: int
-    digest: Digest
-    revision: int
-    built: RestorePointFile | None = None
-    revision_bump: int = 0
-
-
-def _print_result(
-    invocation: Invocation,
-    access: ClusterAccess,
-    restore_point: RestorePoint,
-    fetched: _FetchedDatabase | None,
-    *,
-    extracted: Sequence[Path],
-    catalog: Catalog,
-    is_piped: bool,
-) -> None:
     snapshot = restore_point.snapshot
-    built = fetched.built if fetched is not None else None
-    revision = fetched.revision if fetched is not None else snapshot.summary.revision
-    revision_bump = fetched.revision_bump if fetched is not None else 0
     restore = None
     if fetched is not None and not is_piped:
-        restore = _restore_instructions(access, fetched, snapshot, catalog)
+        now = access.context.clock.now()
+        restore = restore_instructions(fetched, snapshot, catalog, server=access.target.server, now=now)
+    document = _fetch_document(snapshot, fetched, restore, extracted, is_piped=is_piped)
+    invocation.print_result(document, key_value_table(_fetch_rows(document, fetched, restore)))
 
+
+def _fetch_document(
+    snapshot: Snapshot,
+    fetched: FetchedDatabase | None,
+    restore: RestoreInstructions | None,
+    extracted: Sequence[Path],
+    *,
+    is_piped: bool,
+) -> SnapshotFetchDocument:
     file = None
+    moment = None
     if fetched is not None:
         file = "-" if is_piped else str(fetched.path)
-    built_document = None
-    if built is not None:
-        built_document = FetchedRestorePointDocument(at=built.at, revision=built.revision, changes=built.changes)
-    document = SnapshotFetchDocument(
+        if (built := fetched.built) is not None:
+            moment = FetchedRestorePointDocument(at=built.at, revision=built.revision, changes=built.changes)
+    return SnapshotFetchDocument(
         snapshot=SnapshotDocument.of(snapshot),
         file=file,
         size_bytes=fetched.size_bytes if fetched is not None else None,
@@ -154,44 +116,33 @@ def _print_result(
         companions=tuple(map(str, extracted)),
         restore_command=restore.command if restore is not None else None,
         member_commands=restore.member_commands if restore is not None else {},
-        moment=built_document,
-        raised_by=revision_bump,
+        moment=moment,
+        raised_by=fetched.revision_bump if fetched is not None else 0,
     )
 
-    def rows() -> Iterator[tuple[str, Cell]]:
-        if built is not None:
-            yield "point in time", f"{format_timestamp(built.at)} (time of the last change)"
-            yield "built from", f"{snapshot.id} and {format_count(built.changes, 'later change')}"
-        else:
-            yield "snapshot", str(snapshot.id)
-        yield "revision", f"{revision}, bumped by {revision_bump}" if revision_bump else revision
-        if fetched is not None:
-            yield "file", f"{'standard output' if is_piped else fetched.path}, {format_size(fetched.size_bytes)}"
-            yield "checksum", f"{fetched.digest}{'' if built or revision_bump else ' (matches the manifest)'}"
-        if restore is not None:
-            for name, command in (restore.member_commands or {"": restore.command}).items():
-                yield f"restore {name}".rstrip(), (command, "whole")
-            yield "", restore.note
-        if built is not None and outgrows_default_quota(
-            built.size_bytes, snapshot_bytes=snapshot.summary.database_bytes
-        ):
-            yield "quota", _QUOTA_WARNING
-        yield from (("companion file", str(path)) for path in extracted)
 
-    invocation.print_result(document, lambda: key_value_table(rows()))
-
-
-def fetch_file(
-    access: ClusterAccess, snapshot: Snapshot, to: Path, *, overwrite: bool, files: FileSink | None = None
-) -> FetchedSnapshot:
-    return fetch_snapshot(
-        access.archive,
-        snapshot.manifest,
-        to.absolute(),
-        decoder=make_decoder(access.target.encryption, tools=access.target.tools),
-        files=files or AtomicFileSink(),
-        overwrite=overwrite,
-    )
+def _fetch_rows(
+    result: SnapshotFetchDocument, fetched: FetchedDatabase | None, restore: RestoreInstructions | None
+) -> Iterator[tuple[str, Cell]]:
+    snapshot = result.snapshot
+    if result.moment is not None:
+        yield "point in time", f"{format_timestamp(result.moment.at)} (time of the last change)"
+        yield "built from", f"{snapshot.id} and {format_count(result.moment.changes, 'later change')}"
+    else:
+        yield "snapshot", snapshot.id
+    revision = fetched.revision if fetched is not None else snapshot.revision
+    yield "revision", f"{revision}, bumped by {result.raised_by}" if result.raised_by else revision
+    if fetched is not None:
+        yield "file", f"{'standard output' if result.file == '-' else result.file}, {format_size(fetched.size_bytes)}"
+        yield "checksum", f"{fetched.digest}{'' if result.moment or result.raised_by else ' (matches the manifest)'}"
+    if restore is not None:
+        for name, command in (restore.member_commands or {"": restore.command}).items():
+            yield f"restore {name}".rstrip(), (command, "whole")
+        yield "", restore.note
+    built = fetched.built if fetched is not None else None
+    if built is not None and outgrows_default_quota(built.size_bytes, snapshot_bytes=snapshot.database_bytes):
+        yield "quota", _QUOTA_WARNING
+    yield from (("companion file", path) for path in result.companions)
 
 
 def _fetch_database(
@@ -202,143 +153,24 @@ def _fetch_database(
     *,
     files: FileSink,
     known: Sequence[Snapshot],
-) -> _FetchedDatabase:
-    """Download the database for a restore point, and write it to a file or to standard output.
-
-    When writing to standard output, any changes are first replayed in a temporary file. If the resulting database
-    covers the revision of a snapshot in `known`, it is verified against that snapshot's hash.
-    """
-    to = Path(options.to or "-")
-    overwrite = options.overwrite
-    needs_temporary_file = isinstance(files, _StandardOutput) and bool(access.archive.copies)
-    if not (restore_point.segments or options.raised or needs_temporary_file):
-        file = fetch_file(access, restore_point.snapshot, to, overwrite=overwrite, files=files)
-        return _FetchedDatabase(file.path, file.size_bytes, file.digest, restore_point.snapshot.summary.revision)
-    from etcd_dr.workflows.changes.build import fetch_restore_point, open_restore_point  # Loads numpy.
-
+) -> FetchedDatabase:
+    to = Path(options.to or "-").absolute()
     ports = ConfiguredToolset(access.target, access.context, access.archive, environ=invocation.environment)
     if options.raised:
         from etcd_dr.workflows.snapshots.bump_revision import fetch_bumped  # Loads numpy.
 
-        bumped = fetch_bumped(
-            restore_point, to.absolute(), dependencies=ports, files=files, overwrite=overwrite, known=known
+        return fetch_bumped(
+            restore_point, to, dependencies=ports, files=files, overwrite=options.overwrite, known=known
         )
-        return _FetchedDatabase(
-            bumped.path, bumped.size_bytes, bumped.digest, bumped.revision, bumped.built, bumped.bump
-        )
-    if not isinstance(files, _StandardOutput):
-        built = fetch_restore_point(
-            restore_point,
-            to.absolute(),
-            archive=ports.archive,
-            decoder=ports.decoder,
-            files=ports.files,
-            overwrite=overwrite,
-            known=known,
-        )
-        return _FetchedDatabase(built.path, built.size_bytes, built.digest, built.revision, built)
-    with open_restore_point(restore_point, dependencies=ports, known=known) as built, atomic_file(files, to) as part:
-        with access.context.phase("writing", total_bytes=built.size_bytes), built.path.open("rb") as plain:
-            for block in access.context.track_chunks(iter(lambda: plain.read(_BLOCK_BYTES), b"")):
-                part.write(block)
-        return _FetchedDatabase(
-            built.path, built.size_bytes, built.digest, built.revision, built if restore_point.segments else None
-        )
-
-
-@dataclass(frozen=True, slots=True)
-class _RestoreInstructions:
-    """Instructions for manually restoring a cluster from a snapshot file.
-
-    `command` restores a single-member cluster. If the original cluster had several voting members, `member_commands`
-    maps each member's name to its restore command. Together, these commands recreate the multi-member cluster.
-    """
-
-    command: str
-    note: str
-    member_commands: Mapping[str, str] = field(default_factory=dict)
-
-
-def _restore_instructions(
-    access: ClusterAccess, fetched: _FetchedDatabase, snapshot: Snapshot, catalog: Catalog
-) -> _RestoreInstructions:
-    file = quote(str(fetched.path))
-    if platform_restore := _platform_restore_command(fetched.path, snapshot, access.target.server):
-        command, note = platform_restore
-        return _RestoreInstructions(command, note if fetched.revision_bump else f"{_NO_REVISION_BUMP_WARNING} {note}")
-    version = EtcdVersion.parse(snapshot.summary.etcd_version or "")
-    bump = bump_for(fetched.revision, snapshots=catalog.snapshots, until=access.context.clock.now())
-    program, options = manual_restore_command(version, bump_revision=bump)
-    legacy_note = f" {ETCDCTL_34_RESTORE_WARNING}." if restore_tool(version) == "etcdctl" else ""
-    command = " ".join(
-        [f"{program} snapshot restore {file} --data-dir NEW-DIRECTORY", *(() if fetched.revision_bump else options)]
+    return fetch_database(
+        restore_point,
+        to,
+        dependencies=ports,
+        files=files,
+        is_stream=isinstance(files, _StandardOutput),
+        overwrite=options.overwrite,
+        known=known,
     )
-    if fetched.revision_bump:
-        note = "The revision in this file is already bumped."
-    elif options:
-        note = "The command bumps the revision to prevent Kubernetes watchers and caches from missing changes."
-    else:
-        note = (
-            f"etcd {version} cannot bump the revision, so Kubernetes watchers and caches will miss changes. Fetch the "
-            "file with --raised. Alternatively, restore it with etcd 3.4.27, 3.5.10 or later, and add "
-            f"--bump-revision {bump} --mark-compacted."
-        )
-    topology = snapshot.manifest.topology
-    token = f"restored-{access.context.clock.now():%Y%m%dT%H%M%SZ}"
-    if sum(not member.is_learner for member in topology) < 2:
-        return _RestoreInstructions(command, note + legacy_note)
-    member_commands = {name: " ".join([command, *flags]) for name, flags in membership_options(topology, token).items()}
-    cluster_steps = (
-        "Copy the file to every node. Stop etcd on all nodes and move the old data aside. On each node, run the "
-        "restore command for its member. Then start etcd on all nodes."
-    )
-    return _RestoreInstructions(command, f"{note}{legacy_note} {cluster_steps}", member_commands)
-
-
-def _platform_restore_command(
-    file: Path, snapshot: Snapshot, server: DistributionServer | None
-) -> tuple[str, str] | None:
-    """Return the restore command and a note for Talos, k0s, k3s or RKE2, or None for other platforms."""
-    manifest = snapshot.manifest
-    if manifest.source.platform == "talos":
-        return (
-            f"talosctl -e NODE -n NODE bootstrap --recover-from={quote(str(file))}",
-            (
-                "Run this command for one node only, after you have wiped etcd on all nodes. For the full "
-                "procedure, see `etcd-dr docs restore-talos-manually`."
-            ),
-        )
-    if "k0s_backup_" in (manifest.source.original_name or "") or (server is not None and server.distribution is K0S):
-        return (
-            (
-                f"cp {quote(str(file))} k0s/etcd-snapshot.db && (cd k0s && tar -czf ../raised.tar.gz *) && "
-                "k0s restore raised.tar.gz"
-            ),
-            (
-                "Run this command on a new controller, with the backup extracted to k0s/. Then rejoin the other "
-                "controllers. For the full procedure, see `etcd-dr docs restore-an-external-backup`."
-            ),
-        )
-    server = server or _detect_server(file, manifest)
-    if server is None:
-        return None
-    return (
-        server.restore_command(str(file)),
-        (
-            "Stop all servers, and run this command on one server only. Then rejoin the other servers. For the full "
-            "procedure, see `etcd-dr docs restore-an-external-backup`."
-        ),
-    )
-
-
-def _detect_server(file: Path, manifest: Manifest) -> DistributionServer | None:
-    is_k3s = manifest.source.platform == "k3s"
-    if not is_k3s and not any(_K3S_MEMBER_NAME.fullmatch(member.name) for member in manifest.topology):
-        return None
-    keys = [key for key, _ in boltdb.records_with(file, (b"/bootstrap/", b".node-password."))]
-    if not is_k3s and not keys:
-        return None
-    return DistributionServer(RKE2 if any(key.endswith(b".node-password.rke2") for key in keys) else K3S)
 
 
 def _reject_terminal(stream: TextIO) -> None:

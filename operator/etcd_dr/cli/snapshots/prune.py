@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime
 
 from pydantic import ValidationError
@@ -28,7 +28,7 @@ from etcd_dr.cli.snapshots.stores import (
 from etcd_dr.commands import (
     SnapshotPruneCommand,
 )
-from etcd_dr.config.cluster import ChangesSection, RetentionSection
+from etcd_dr.config.cluster import RetentionSection
 from etcd_dr.config.fields import format_field_errors
 from etcd_dr.config.target import Target
 from etcd_dr.documents.common import FailureDocument
@@ -41,62 +41,17 @@ from etcd_dr.documents.retention import (
     StorePruneDocument,
     UndoRemovalDocument,
 )
-from etcd_dr.domain.changes.retention import windows_lost_without
 from etcd_dr.domain.clock_skew import format_table_age
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.operator.copies import with_known_pins
 from etcd_dr.domain.retention.policy import RetentionDecision, RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.text import format_count, format_size
 from etcd_dr.errors import Failure, SnapshotDamaged, StoreError, UsageError
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalog import read_catalog
-from etcd_dr.workflows.snapshots.index import rebuild_index
 from etcd_dr.workflows.snapshots.other_pins import OtherStorePins
-from etcd_dr.workflows.snapshots.retention import RetentionOutcome, apply_retention
-from etcd_dr.workflows.snapshots.sweep import SweepOutcome, sweep_uploads
-
-
-@dataclass(slots=True)
-class _StorePrune:
-    """The planned deletions in one store. `execute` replaces them with the results."""
-
-    access: ClusterAccess
-    catalog: Catalog
-    policy: RetentionPolicy
-    outcome: RetentionOutcome
-    swept: SweepOutcome
-    other_pins: OtherStorePins
-
-    def execute(self) -> None:
-        archive = self.access.archive
-        target = self.access.target
-        self.outcome = apply_retention(
-            archive, self.catalog, policy=self.policy, changes=_change_log_settings(target), other_pins=self.other_pins
-        )
-        self.swept = sweep_uploads(archive, grace=target.upload_grace, dry_run=False)
-
-    @property
-    def has_deletions(self) -> bool:
-        return bool(self.outcome.removed or self.outcome.changes or self.outcome.undo_records or self.swept.removed)
-
-    @property
-    def failure(self) -> StoreError | None:
-        return self.outcome.failure or self.swept.failure
-
-    @property
-    def spared(self) -> dict[SnapshotId, str]:
-        return {snapshot.snapshot_id: snapshot.reason for snapshot in self.outcome.skipped}
-
-    @property
-    def uploads(self) -> list[InterruptedUploadDocument]:
-        groups = {"remove": self.swept.removed, "keep": self.swept.retained, "locked": self.swept.locked}
-        return [
-            InterruptedUploadDocument(name=upload.name, action=action, reason=upload.reason)
-            for action, uploads in groups.items()
-            for upload in uploads
-        ]
+from etcd_dr.workflows.snapshots.prune import StorePrune, plan_prune, remaining_copies
+from etcd_dr.workflows.snapshots.sweep import SweepOutcome
 
 
 def prune(invocation: Invocation, options: SnapshotPruneCommand) -> int:
@@ -113,10 +68,8 @@ def prune(invocation: Invocation, options: SnapshotPruneCommand) -> int:
         if not options.dry_run:
             _confirm(invocation, [run], yes=options.yes)
             run.execute()
-    invocation.print_result(
-        lambda: _prune_document(access.cluster, _store_document(run, {}), (), dry_run=options.dry_run),
-        lambda: _store_page(invocation, run, {}),
-    )
+    document = _prune_document(access.cluster, _store_document(run, {}), (), dry_run=options.dry_run)
+    invocation.print_result(document, _store_page(invocation, run, {}))
     return run.failure.exit_status if run.failure is not None else 0
 
 
@@ -157,37 +110,17 @@ def _prune_stores(
         for name, run in runs.items():
             with continue_on_error(name):
                 run.execute()
-    return _report_stores(invocation, combined, list(stores), runs, failures, dry_run=options.dry_run)
 
-
-def _report_stores(
-    invocation: Invocation,
-    combined: Catalog,
-    stores: Sequence[str],
-    runs: Mapping[str, _StorePrune],
-    failures: Mapping[str, Failure],
-    *,
-    dry_run: bool,
-) -> int:
-    remaining = _remaining_copies(combined, runs)
-
-    def document() -> SnapshotPruneDocument:
-        results = tuple(
-            StorePruneDocument(store=name, error=FailureDocument.of(failures[name]))
-            if name in failures
-            else _store_document(runs[name], remaining)
-            for name in stores
-        )
-        return _prune_document(combined.cluster, results[0], results, dry_run=dry_run)
-
-    def page() -> Page:
-        for index, name in enumerate(stores):
-            if index:
-                yield ""
-            yield f"store {name}:"
-            yield ("pruning failed", "bad") if name in failures else _store_page(invocation, runs[name], remaining)
-
-    invocation.print_result(document, page)
+    remaining = remaining_copies(combined, runs)
+    results = tuple(
+        StorePruneDocument(store=name, error=FailureDocument.of(failures[name]))
+        if name in failures
+        else _store_document(runs[name], remaining)
+        for name in stores
+    )
+    pages = {name: _store_page(invocation, run, remaining) for name, run in runs.items() if name not in failures}
+    document = _prune_document(combined.cluster, results[0], results, dry_run=options.dry_run)
+    invocation.print_result(document, _stores_page(list(stores), pages))
     deletion_failures = [Failure.of(run.failure) for run in runs.values() if run.failure is not None]
     return failure_status([failures[name] for name in stores if name in failures] + deletion_failures)
 
@@ -206,11 +139,6 @@ def _resolve_policy(target: Target, keep_rules: dict[str, int | str]) -> Retenti
     return section.policy
 
 
-def _change_log_settings(target: Target) -> ChangesSection | None:
-    """Return None if this configuration disables recording, because the log's retention period is then unknown."""
-    return target.changes if target.changes.enabled else None
-
-
 def _plan(
     invocation: Invocation,
     access: ClusterAccess,
@@ -218,30 +146,23 @@ def _plan(
     other_pins: OtherStorePins,
     *,
     pins_from: Sequence[Catalog],
-) -> _StorePrune:
-    archive = access.archive
-    rebuild_index(archive)
-    catalog = with_known_pins(read_catalog(archive), pins_from)
-    changes = _change_log_settings(access.target)
-    planned = apply_retention(archive, catalog, policy=policy, changes=changes, other_pins=other_pins, dry_run=True)
-    leftovers = sweep_uploads(archive, grace=access.target.upload_grace, dry_run=True)
-    if changes is None and planned.removed:
-        removed_ids = {decision.id for decision in planned.removed}
-        if lost_ranges := windows_lost_without(read_change_log(archive), catalog.snapshots, removed_ids):
-            invocation.warn(
-                f"{describe_lost_ranges(lost_ranges, archive)}. To keep the snapshots that the change log needs, "
-                "specify the operator's configuration with --config FILE"
-            )
-    return _StorePrune(access, catalog, policy, planned, leftovers, other_pins)
+) -> StorePrune:
+    run = plan_prune(access.archive, access.target, policy, other_pins, pins_from=pins_from)
+    if lost_ranges := run.find_lost_ranges():
+        invocation.warn(
+            f"{describe_lost_ranges(lost_ranges, access.archive)}. To keep the snapshots that the change log needs, "
+            "specify the operator's configuration with --config FILE"
+        )
+    return run
 
 
-def _confirm(invocation: Invocation, runs: Sequence[_StorePrune], *, yes: bool) -> None:
+def _confirm(invocation: Invocation, runs: Sequence[StorePrune], *, yes: bool) -> None:
     sentences = [_describe_plan(run) for run in runs if run.has_deletions]
     if sentences:
-        confirm(invocation, ". ".join(sentences), cluster=runs[0].access.cluster, yes=yes)
+        confirm(invocation, ". ".join(sentences), cluster=runs[0].archive.cluster, yes=yes)
 
 
-def _describe_plan(run: _StorePrune) -> str:
+def _describe_plan(run: StorePrune) -> str:
     planned = run.outcome
     text = f"{format_count(len(planned.removed), 'snapshot')} ({format_size(planned.freed_bytes)})"
     if run.swept.removed:
@@ -250,19 +171,7 @@ def _describe_plan(run: _StorePrune) -> str:
         text += f" and {format_count(len(planned.undo_records), 'undo record')}"
     if planned.changes:
         text += f" and {format_size(sum(removal.size_bytes for removal in planned.changes))} of the change log"
-    return f"{text} of cluster {run.access.cluster} will be permanently deleted{from_store(run.access.archive)}"
-
-
-def _remaining_copies(combined: Catalog, runs: Mapping[str, _StorePrune]) -> dict[SnapshotId, list[str]]:
-    """Return the stores that hold an undamaged copy of each snapshot after pruning."""
-    remaining = {
-        snapshot.id: [location.store for location in snapshot.locations if not location.damage]
-        for snapshot in combined.all_snapshots
-    }
-    for name, run in runs.items():
-        for decision in run.outcome.removed:
-            remaining[decision.id] = [store for store in remaining.get(decision.id, ()) if store != name]
-    return remaining
+    return f"{text} of cluster {run.archive.cluster} will be permanently deleted{from_store(run.archive)}"
 
 
 def _prune_document(
@@ -281,19 +190,19 @@ def _prune_document(
     )
 
 
-def _store_document(run: _StorePrune, remaining: Mapping[SnapshotId, list[str]]) -> StorePruneDocument:
+def _store_document(run: StorePrune, remaining: Mapping[SnapshotId, list[str]]) -> StorePruneDocument:
     outcome = run.outcome
     spared = run.spared
     removed = set() if outcome.dry_run else {decision.id for decision in outcome.removed}
     return StorePruneDocument(
-        store=run.access.archive.name,
+        store=run.archive.name,
         decisions=tuple(
             RetentionDecisionDocument.of(
                 decision, is_removed=decision.id in removed, spared_because=spared.get(decision.id)
             )
             for decision in reversed(outcome.plan.decisions)
         ),
-        uploads=tuple(run.uploads),
+        uploads=_upload_documents(run.swept),
         changes=tuple(map(SegmentRemovalDocument.of, outcome.changes)),
         undo_records=tuple(
             UndoRemovalDocument(id=undo.id, size_bytes=undo.size_bytes) for undo in outcome.undo_records
@@ -308,10 +217,27 @@ def _store_document(run: _StorePrune, remaining: Mapping[SnapshotId, list[str]])
     )
 
 
-def _store_page(invocation: Invocation, run: _StorePrune, remaining: Mapping[SnapshotId, list[str]]) -> Page:
+def _upload_documents(swept: SweepOutcome) -> tuple[InterruptedUploadDocument, ...]:
+    groups = {"remove": swept.removed, "keep": swept.retained, "locked": swept.locked}
+    return tuple(
+        InterruptedUploadDocument(name=upload.name, action=action, reason=upload.reason)
+        for action, uploads in groups.items()
+        for upload in uploads
+    )
+
+
+def _stores_page(stores: Sequence[str], pages: Mapping[str, Page]) -> Page:
+    for index, name in enumerate(stores):
+        if index:
+            yield ""
+        yield f"store {name}:"
+        yield pages.get(name, ("pruning failed", "bad"))
+
+
+def _store_page(invocation: Invocation, run: StorePrune, remaining: Mapping[SnapshotId, list[str]]) -> Page:
     outcome = run.outcome
     spared = run.spared
-    now = run.access.context.clock.now()
+    now = run.archive.context.clock.now()
     if outcome.plan.decisions:
         rows = (
             _decision_row(decision, spared.get(decision.id), remaining.get(decision.id, ()), now)
@@ -320,7 +246,7 @@ def _store_page(invocation: Invocation, run: _StorePrune, remaining: Mapping[Sna
         yield table(("ID", "AGE", "", "REASON"), rows, right=("AGE",))
     else:
         yield f"no snapshots found for cluster {outcome.plan.cluster}"
-    for upload in run.uploads:
+    for upload in _upload_documents(run.swept):
         yield f"{upload.name}: {upload.action}: {upload.reason}"
     for removal in outcome.changes:
         until = f"{removal.segments[-1].name.until:%Y-%m-%d %H:%M} UTC"

@@ -32,7 +32,7 @@ from etcd_dr.cli.snapshots.copying import (
     copy_document,
     raise_if_copying_was_cancelled,
 )
-from etcd_dr.cli.snapshots.fetch import fetch_file, reject_special_file
+from etcd_dr.cli.snapshots.fetch import reject_special_file
 from etcd_dr.cli.snapshots.formatting import format_snapshot_size, verification_cell, verification_table
 from etcd_dr.cli.snapshots.stores import warn_of_failure
 from etcd_dr.commands import SnapshotSaveCommand
@@ -72,6 +72,7 @@ from etcd_dr.workflows.copies.sync import StoreSync
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import check_can_store
 from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
+from etcd_dr.workflows.transfer import fetch_snapshot
 
 _EVENTS_SHOWN_IN_RESULT = (
     "snapshot.warning",
@@ -101,8 +102,16 @@ class _SaveDestination:
         if self.file is None:
             folder = self.access.layout.folder(snapshot.id)
             return self.access.store.url(folder), self.access.shell_url(folder)
-        path = str(fetch_file(self.access, snapshot, self.file, overwrite=self.overwrite).path)
-        return path, path
+        ports = self.access.toolset
+        file = fetch_snapshot(
+            ports.archive,
+            snapshot.manifest,
+            self.file,
+            decoder=ports.decoder,
+            files=ports.files,
+            overwrite=self.overwrite,
+        )
+        return str(file.path), str(file.path)
 
 
 @dataclass(frozen=True, slots=True)

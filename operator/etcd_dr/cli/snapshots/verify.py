@@ -6,47 +6,46 @@ The store tracks results per snapshot, so results for local files and restore po
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from copy import copy
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from etcd_dr.cli.cluster_access import ClusterAccess
 from etcd_dr.cli.error_reporting import exit_status_for_code
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.output import Page
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.inspection import examine_file, examine_restore_point
 from etcd_dr.cli.snapshots.selection import parse_choice, resolve_restore_point
 from etcd_dr.cli.snapshots.status import print_file_status
 from etcd_dr.cli.snapshots.stores import (
+    find_cluster_destination,
     open_stores,
+    store_failures,
     with_unselected_stores,
 )
 from etcd_dr.cli.snapshots.verify_output import (
-    outcome_document,
-    verification_page,
+    catalog_document,
+    catalog_page,
+    stores_document,
+    stores_page,
+    stores_status,
     verification_status,
 )
-from etcd_dr.cli.snapshots.verify_stores import report_stores, toolset_for_store, verify_stores
 from etcd_dr.commands import SnapshotVerifyCommand
-from etcd_dr.documents.snapshots import UnreadableEntryDocument
-from etcd_dr.documents.verification import (
-    SnapshotVerifyDocument,
-)
-from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.external_backups.file_kind import InspectedFile
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.selection import Latest, describe_skipped
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
-from etcd_dr.errors import Failure, MemberUnreachable, ProofFailed, SnapshotNotFound, StoreError, UsageError
+from etcd_dr.domain.snapshots.verification import VerificationLevel
+from etcd_dr.errors import MemberUnreachable, ProofFailed, SnapshotNotFound, UsageError
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.copies.verify import MultiStoreVerifier, StoreVerification
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.index import rebuild_index
-from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
+from etcd_dr.workflows.snapshots.verify import verify_snapshot
+from etcd_dr.workflows.snapshots.verify_change_log import add_change_log_results, add_change_log_results_by_store
 
 _EVENTS_SHOWN_IN_RESULT = ("snapshot.verified", "copy.repaired")
 
@@ -94,20 +93,26 @@ def verify(invocation: Invocation, options: SnapshotVerifyCommand) -> int:
         up_to = VerificationLevel(options.level) if options.level else highest
         if archive.copies:
             verifier = MultiStoreVerifier(
-                snapshots, options.everything, up_to, options.record, partial(toolset_for_store, ports)
+                snapshots, options.everything, up_to, options.record, partial(_toolset_for_store, ports)
             )
-            stores = verify_stores(invocation, access, catalog, verifier, repair=options.repair)
+            stores = _verify_stores(invocation, access, catalog, verifier, repair=options.repair)
             if up_to is not VerificationLevel.STORED:
-                _add_change_log_results(stores, catalog, _list_change_log(access.archive), ports)
-            status = report_stores(invocation, stores, snapshots, options)
+                add_change_log_results_by_store([store.outcomes for store in stores], catalog, dependencies=ports)
+            selection = "--all" if options.everything else str(snapshots[0].id)
+            page = stores_page(invocation, stores, repair_selection=None if options.repair else selection)
+            invocation.print_result(stores_document(stores, snapshots), page)
+            status = stores_status(stores, must_reach=options.level is not None)
         else:
             outcomes = [
                 verify_snapshot(snapshot, up_to=up_to, dependencies=ports, record=options.record)
                 for snapshot in snapshots
             ]
             if up_to is not VerificationLevel.STORED:
-                outcomes = _verify_change_log(outcomes, catalog, _list_change_log(access.archive), ports)
-            status = _report(invocation, catalog, outcomes, options)
+                outcomes = add_change_log_results(outcomes, catalog, dependencies=ports)
+            invocation.print_result(catalog_document(catalog, outcomes), catalog_page(invocation, catalog, outcomes))
+            status = verification_status(outcomes, must_reach=options.level is not None)
+            if options.everything and catalog.unreadable:
+                status = ProofFailed.exit_status
     if options.everything and (skipped := describe_skipped(catalog, after=snapshots[-1])):
         invocation.warn_about_selection(invocation.hints.complete(skipped))
     if status == 0 and isinstance(selector, Latest):
@@ -123,39 +128,41 @@ def _status_for_newer_snapshots(catalog: Catalog, verified: Snapshot) -> int:
     return SnapshotNotFound.exit_status if any(snapshot.taken_at >= verified.taken_at for snapshot in hidden) else 0
 
 
-def _report(
-    invocation: Invocation, catalog: Catalog, outcomes: Sequence[VerifyOutcome], options: SnapshotVerifyCommand
-) -> int:
-    def page() -> Page:
-        yield from verification_page(invocation, outcomes)
-        for entry in catalog.unreadable:
-            yield f"unreadable: {entry.name}: {entry.reason}"
-
-    def document() -> SnapshotVerifyDocument:
-        return SnapshotVerifyDocument(
-            cluster=catalog.cluster,
-            verified=tuple(map(outcome_document, outcomes)),
-            unreadable=tuple(map(UnreadableEntryDocument.of, catalog.unreadable)),
-        )
-
-    invocation.print_result(document, page)
-    if options.everything and catalog.unreadable:
-        return ProofFailed.exit_status
-    return verification_status(outcomes, must_reach=options.level is not None)
+def _toolset_for_store(ports: ConfiguredToolset, archive: Archive) -> ConfiguredToolset:
+    """Return a toolset for one store. It shares the loaded keys, because a key in a pipe can be read only once."""
+    toolset = copy(ports)
+    toolset.archive = archive
+    return toolset
 
 
-def _add_change_log_results(
-    stores: Sequence[StoreVerification], catalog: Catalog, log: ChangeLog | Failure, ports: ConfiguredToolset
-) -> None:
-    """Replay the change log once for each snapshot, and add the result to the first store with an intact copy."""
-    replayed: set[str] = set()
+def _verify_stores(
+    invocation: Invocation, access: ClusterAccess, catalog: Catalog, verifier: MultiStoreVerifier, *, repair: bool
+) -> list[StoreVerification]:
+    """Verify the selected stores. Any other stores in the archive serve only as sources for repairs."""
+    failures = store_failures(catalog)
+    selected = access.target.stores
+    stores = [
+        StoreVerification(archive, failures.get(archive.name)) for archive in access.archive.per_store[: len(selected)]
+    ]
     for store in stores:
-        names = [
-            name for name, outcome in store.outcomes.items() if name not in replayed and outcome.verifications[0].passed
-        ]
-        outcomes = _verify_change_log([store.outcomes[name] for name in names], catalog, log, ports)
-        store.outcomes.update(zip(names, outcomes, strict=True))
-        replayed.update(names)
+        if store.failure is None:
+            verifier.verify(store)
+    if not repair:
+        return stores
+
+    def sources_for(store: StoreVerification) -> list[Archive]:
+        return [archive for archive in access.archive.per_store if archive.name not in (store.archive.name, *failures)]
+
+    for name, failure in failures.items():
+        invocation.warn(f"cannot use {name} as a source for repairs: {failure.message}")
+    for store in stores:
+        if store.failure is None and store.has_damage and (sources := sources_for(store)):
+            verifier.repair(store, sources)
+    for settings, store in zip(selected, stores, strict=True):
+        destination = find_cluster_destination(invocation, settings.section, store.archive)
+        if store.failure is None and destination is not None and (sources := sources_for(store)):
+            verifier.refill(store, sources, destination)
+    return stores
 
 
 def _reject_conflicting_options(options: SnapshotVerifyCommand) -> None:
@@ -175,32 +182,3 @@ def _reject_repair(options: SnapshotVerifyCommand, reason: str, next_step: str) 
 def _report_inspection(invocation: Invocation, inspected: InspectedFile) -> int:
     print_file_status(invocation, inspected)
     return 0 if inspected.examination.is_intact else ProofFailed.exit_status
-
-
-def _list_change_log(archive: Archive) -> ChangeLog | Failure:
-    try:
-        return read_change_log(archive)
-    except StoreError as error:
-        return Failure.of(error)
-
-
-def _verify_change_log(
-    outcomes: Sequence[VerifyOutcome], catalog: Catalog, log: ChangeLog | Failure, ports: ConfiguredToolset
-) -> list[VerifyOutcome]:
-    if isinstance(log, ChangeLog) and not log.spans:
-        return list(outcomes)
-    from etcd_dr.workflows.changes.build import ChangeLogVerification, restore_point_for, verify_changes  # Loads numpy.
-
-    def verify_up_to(outcome: VerifyOutcome) -> ChangeLogVerification | None:
-        snapshot = outcome.snapshot
-        if outcome.is_damaged or any(skipped.level is VerificationLevel.INTACT for skipped in outcome.skipped):
-            return None
-        if isinstance(log, ChangeLog):
-            before = restore_point_for(snapshot, catalog, log)
-            return verify_changes(snapshot, before, dependencies=ports) if before is not None else None
-        if (recorded := snapshot.summary.changes) is None:  # Without a change log, credentials need no access to it.
-            return None
-        detail = f"cannot list the change log: {log.message}"
-        return ChangeLogVerification(VerificationResult.INCONCLUSIVE, detail, recorded.stretch, store_failure=log)
-
-    return [replace(outcome, changes=verify_up_to(outcome)) for outcome in outcomes]

@@ -9,6 +9,7 @@ from etcd_dr.cli.error_reporting import exit_status_for_code
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Cell, Page, hint_block, table
 from etcd_dr.cli.snapshots.formatting import key_file_warning_page, result_cell
+from etcd_dr.cli.snapshots.stores import failure_status
 from etcd_dr.documents.common import FailureDocument
 from etcd_dr.documents.copy_commands import CopyProblemDocument
 from etcd_dr.documents.records import KeyFileCheckDocument, VerificationDocument
@@ -16,12 +17,16 @@ from etcd_dr.documents.snapshots import SnapshotDocument, UnreadableEntryDocumen
 from etcd_dr.documents.verification import (
     ChangeLogVerificationDocument,
     SkippedVerificationDocument,
+    SnapshotVerifyDocument,
     StoreVerifyDocument,
     VerifiedSnapshotDocument,
 )
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.domain.text import format_count, format_duration
-from etcd_dr.errors import Busy, Failure, ProofFailed
+from etcd_dr.errors import Busy, Failure, ProofFailed, SnapshotNotFound
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.copies.verify import StoreVerification
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome
 
@@ -46,12 +51,29 @@ def verification_status(outcomes: Sequence[VerifyOutcome], *, must_reach: bool) 
     return 0
 
 
+def stores_status(stores: Sequence[StoreVerification], *, must_reach: bool) -> int:
+    if any(store.has_damage or store.repair_problems for store in stores):
+        return ProofFailed.exit_status
+    outcomes = [outcome for store in stores for outcome in store.outcomes.values()]
+    failures = [store.failure for store in stores if store.failure is not None]
+    status = verification_status(outcomes, must_reach=must_reach) or failure_status(failures)
+    return status or (0 if outcomes else SnapshotNotFound.exit_status)
+
+
 def _obstacles(outcomes: Sequence[VerifyOutcome]) -> list[Failure]:
     """Return the errors that prevented checks. Damage is excluded, because it can look like a wrong key."""
     return [outcome.obstacle for outcome in outcomes if outcome.obstacle is not None and not outcome.is_damaged]
 
 
-def outcome_document(outcome: VerifyOutcome) -> VerifiedSnapshotDocument:
+def catalog_document(catalog: Catalog, outcomes: Sequence[VerifyOutcome]) -> SnapshotVerifyDocument:
+    return SnapshotVerifyDocument(
+        cluster=catalog.cluster,
+        verified=tuple(map(_outcome_document, outcomes)),
+        unreadable=tuple(map(UnreadableEntryDocument.of, catalog.unreadable)),
+    )
+
+
+def _outcome_document(outcome: VerifyOutcome) -> VerifiedSnapshotDocument:
     changes = None
     if outcome.changes is not None:
         changes = ChangeLogVerificationDocument(
@@ -81,7 +103,13 @@ def skipped_verification_documents(outcome: VerifyOutcome) -> tuple[SkippedVerif
     )
 
 
-def verification_page(invocation: Invocation, outcomes: Sequence[VerifyOutcome]) -> Page:
+def catalog_page(invocation: Invocation, catalog: Catalog, outcomes: Sequence[VerifyOutcome]) -> Page:
+    yield from _verification_page(invocation, outcomes)
+    for entry in catalog.unreadable:
+        yield f"unreadable: {entry.name}: {entry.reason}"
+
+
+def _verification_page(invocation: Invocation, outcomes: Sequence[VerifyOutcome]) -> Page:
     obstacles = _obstacles(outcomes)
     if len(outcomes) == 1:
         [only] = outcomes
@@ -137,10 +165,28 @@ def _summary_row(outcome: VerifyOutcome) -> tuple[Cell, ...]:
     return str(outcome.snapshot.id), result, "; ".join([*inconclusive, *skip_reasons])
 
 
-def store_document(store: StoreVerification) -> StoreVerifyDocument:
+def stores_document(stores: Sequence[StoreVerification], snapshots: Sequence[Snapshot]) -> SnapshotVerifyDocument:
+    worst = []  # A script that reads only `verified` must see the damage in any store.
+    for name in (snapshot.summary.id for snapshot in snapshots):
+        results = [store.outcomes[name] for store in stores if name in store.outcomes]
+        if results:
+            worst.append(max(results, key=_severity))
+    return SnapshotVerifyDocument(
+        cluster=stores[0].archive.cluster,
+        verified=tuple(map(_outcome_document, worst)),
+        unreadable=tuple(UnreadableEntryDocument.of(entry) for store in stores for entry in store.unreadable),
+        stores=tuple(map(_store_document, stores)),
+    )
+
+
+def _severity(outcome: VerifyOutcome) -> tuple[bool, bool, bool]:
+    return outcome.is_damaged, outcome.has_damaged_companions, outcome.obstacle is not None
+
+
+def _store_document(store: StoreVerification) -> StoreVerifyDocument:
     return StoreVerifyDocument(
         store=store.archive.name,
-        verified=tuple(map(outcome_document, store.outcomes.values())),
+        verified=tuple(map(_outcome_document, store.outcomes.values())),
         absent=store.absent,
         unreadable=tuple(map(UnreadableEntryDocument.of, store.unreadable)),
         problems=tuple(
@@ -152,29 +198,38 @@ def store_document(store: StoreVerification) -> StoreVerifyDocument:
     )
 
 
-def stores_page(invocation: Invocation, stores: Sequence[StoreVerification]) -> Page:
+def stores_page(invocation: Invocation, stores: Sequence[StoreVerification], *, repair_selection: str | None) -> Page:
+    """Yield each store's results. If a store is damaged and `repair_selection` is set, suggest repairing it."""
     for index, store in enumerate(stores):
         if index:
             yield ""
         yield f"store {store.archive.name}:"
-        for path in store.repaired:
-            yield f"repaired: {path}"
-        if store.outcomes:
-            yield from verification_page(
-                invocation, sorted(store.outcomes.values(), key=lambda outcome: outcome.snapshot.order)
-            )
-        if store.absent:
-            absent = f"snapshot {store.absent[0]}" if len(store.absent) == 1 else f"{len(store.absent)} snapshots"
-            yield f"not in this store: {absent}"
-        for entry in store.unreadable:
-            yield f"unreadable: {entry.name}: {entry.reason}"
-        for problem in store.damaged_segments.values():
-            yield f"DAMAGED: {problem.item}: {problem.error.message}", "bad"
-        for problem in store.repair_problems:
-            yield f"cannot repair {problem.item}: {problem.error.message}", "bad"
-        if store.repair_problems and (next_step := store.repair_problems[0].error.next_step):
-            yield hint_block(invocation.hints.complete(next_step))
-        if store.failure is not None:
-            yield f"FAILED: {store.failure.message}", "bad"
-            if store.failure.next_step:
-                yield hint_block(invocation.hints.complete(store.failure.next_step))
+        yield from _store_page(invocation, store)
+    if repair_selection is not None and any(store.has_damage for store in stores):
+        command = ShellCommand(f"etcd-dr snapshot verify --repair {repair_selection}")
+        yield ""
+        yield hint_block(invocation.hints.complete(hint("Replace the damaged objects from another store:", command)))
+
+
+def _store_page(invocation: Invocation, store: StoreVerification) -> Page:
+    for path in store.repaired:
+        yield f"repaired: {path}"
+    if store.outcomes:
+        yield from _verification_page(
+            invocation, sorted(store.outcomes.values(), key=lambda outcome: outcome.snapshot.order)
+        )
+    if store.absent:
+        absent = f"snapshot {store.absent[0]}" if len(store.absent) == 1 else f"{len(store.absent)} snapshots"
+        yield f"not in this store: {absent}"
+    for entry in store.unreadable:
+        yield f"unreadable: {entry.name}: {entry.reason}"
+    for problem in store.damaged_segments.values():
+        yield f"DAMAGED: {problem.item}: {problem.error.message}", "bad"
+    for problem in store.repair_problems:
+        yield f"cannot repair {problem.item}: {problem.error.message}", "bad"
+    if store.repair_problems and (next_step := store.repair_problems[0].error.next_step):
+        yield hint_block(invocation.hints.complete(next_step))
+    if store.failure is not None:
+        yield f"FAILED: {store.failure.message}", "bad"
+        if store.failure.next_step:
+            yield hint_block(invocation.hints.complete(store.failure.next_step))

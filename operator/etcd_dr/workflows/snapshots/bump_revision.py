@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
@@ -40,6 +39,7 @@ from etcd_dr.ports.programs import MemberRestoreRequest, Restorer
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.build import RestorePointFile, estimate_database_bytes, fetch_restore_point
 from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.snapshots.fetch import FetchedDatabase
 from etcd_dr.workflows.transfer import fetch_snapshot
 
 _BLOCK_BYTES = 1 << 20
@@ -69,22 +69,6 @@ class RevisionBumpDependencies(SingleMemberRestoreDependencies, Protocol):
     def files(self) -> FileSink: ...
 
 
-@dataclass(frozen=True, slots=True)
-class BumpedSnapshotFile:
-    """An unencrypted snapshot file with a bumped revision.
-
-    `bump` is the increment, and `revision` is the new revision. `built` describes the source database if it was built
-    from the change log.
-    """
-
-    path: Path
-    size_bytes: int
-    digest: Digest
-    revision: int
-    bump: int
-    built: RestorePointFile | None
-
-
 def fetch_bumped(
     restore_point: RestorePoint,
     destination: Path,
@@ -93,7 +77,7 @@ def fetch_bumped(
     files: FileSink,
     overwrite: bool = False,
     known: Sequence[Snapshot] = (),
-) -> BumpedSnapshotFile:
+) -> FetchedDatabase:
     """Write a restore point's database to `destination` with a bumped revision.
 
     `known` lists the cluster's snapshots, oldest first. Raises ToolMissing or ToolFailed, and propagates errors from
@@ -141,8 +125,8 @@ def fetch_bumped(
                 sha256.update(block)
                 written_bytes += len(block)
                 part.write(block)
-    return BumpedSnapshotFile(
-        destination, written_bytes, Digest.of_sha256(sha256.digest()), expected.revision, bump, built
+    return FetchedDatabase(
+        destination, written_bytes, Digest.of_sha256(sha256.digest()), expected.revision, built, revision_bump=bump
     )
 
 

@@ -1,0 +1,121 @@
+"""Builds the commands that restore a cluster from a fetched snapshot file without etcd-dr."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+from shlex import quote
+
+from etcd_dr import boltdb
+from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion, manual_restore_command, restore_tool
+from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, DistributionServer
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.manifest import Manifest, membership_options
+from etcd_dr.domain.snapshots.revision_bump import bump_for
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.workflows.snapshots.fetch import FetchedDatabase
+
+_K3S_MEMBER_NAME = re.compile(r".+-[0-9a-f]{8}", re.ASCII)
+"""k3s and RKE2 name each member after its node, followed by eight hexadecimal digits."""
+_NO_REVISION_BUMP_WARNING = (
+    "This restore command does not bump the revision, so Kubernetes controllers would silently miss changes. Fetch "
+    "the file with --raised first."
+)
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreInstructions:
+    """Instructions for manually restoring a cluster from a snapshot file.
+
+    `command` restores a single-member cluster. If the original cluster had several voting members, `member_commands`
+    maps each member's name to its restore command. Together, these commands recreate the multi-member cluster.
+    """
+
+    command: str
+    note: str
+    member_commands: Mapping[str, str] = field(default_factory=dict)
+
+
+def restore_instructions(
+    fetched: FetchedDatabase, snapshot: Snapshot, catalog: Catalog, *, server: DistributionServer | None, now: datetime
+) -> RestoreInstructions:
+    file = quote(str(fetched.path))
+    if platform_restore := _platform_restore_command(fetched.path, snapshot, server):
+        command, note = platform_restore
+        return RestoreInstructions(command, note if fetched.revision_bump else f"{_NO_REVISION_BUMP_WARNING} {note}")
+    version = EtcdVersion.parse(snapshot.summary.etcd_version or "")
+    bump = bump_for(fetched.revision, snapshots=catalog.snapshots, until=now)
+    program, options = manual_restore_command(version, bump_revision=bump)
+    legacy_note = f" {ETCDCTL_34_RESTORE_WARNING}." if restore_tool(version) == "etcdctl" else ""
+    command = " ".join(
+        [f"{program} snapshot restore {file} --data-dir NEW-DIRECTORY", *(() if fetched.revision_bump else options)]
+    )
+    if fetched.revision_bump:
+        note = "The revision in this file is already bumped."
+    elif options:
+        note = "The command bumps the revision to prevent Kubernetes watchers and caches from missing changes."
+    else:
+        note = (
+            f"etcd {version} cannot bump the revision, so Kubernetes watchers and caches will miss changes. Fetch the "
+            "file with --raised. Alternatively, restore it with etcd 3.4.27, 3.5.10 or later, and add "
+            f"--bump-revision {bump} --mark-compacted."
+        )
+    topology = snapshot.manifest.topology
+    token = f"restored-{now:%Y%m%dT%H%M%SZ}"
+    if sum(not member.is_learner for member in topology) < 2:
+        return RestoreInstructions(command, note + legacy_note)
+    member_commands = {name: " ".join([command, *flags]) for name, flags in membership_options(topology, token).items()}
+    cluster_steps = (
+        "Copy the file to every node. Stop etcd on all nodes and move the old data aside. On each node, run the "
+        "restore command for its member. Then start etcd on all nodes."
+    )
+    return RestoreInstructions(command, f"{note}{legacy_note} {cluster_steps}", member_commands)
+
+
+def _platform_restore_command(
+    file: Path, snapshot: Snapshot, server: DistributionServer | None
+) -> tuple[str, str] | None:
+    """Return the restore command and a note for Talos, k0s, k3s or RKE2, or None for other platforms."""
+    manifest = snapshot.manifest
+    if manifest.source.platform == "talos":
+        return (
+            f"talosctl -e NODE -n NODE bootstrap --recover-from={quote(str(file))}",
+            (
+                "Run this command for one node only, after you have wiped etcd on all nodes. For the full "
+                "procedure, see `etcd-dr docs restore-talos-manually`."
+            ),
+        )
+    if "k0s_backup_" in (manifest.source.original_name or "") or (server is not None and server.distribution is K0S):
+        return (
+            (
+                f"cp {quote(str(file))} k0s/etcd-snapshot.db && (cd k0s && tar -czf ../raised.tar.gz *) && "
+                "k0s restore raised.tar.gz"
+            ),
+            (
+                "Run this command on a new controller, with the backup extracted to k0s/. Then rejoin the other "
+                "controllers. For the full procedure, see `etcd-dr docs restore-an-external-backup`."
+            ),
+        )
+    server = server or _detect_server(file, manifest)
+    if server is None:
+        return None
+    return (
+        server.restore_command(str(file)),
+        (
+            "Stop all servers, and run this command on one server only. Then rejoin the other servers. For the full "
+            "procedure, see `etcd-dr docs restore-an-external-backup`."
+        ),
+    )
+
+
+def _detect_server(file: Path, manifest: Manifest) -> DistributionServer | None:
+    is_k3s = manifest.source.platform == "k3s"
+    if not is_k3s and not any(_K3S_MEMBER_NAME.fullmatch(member.name) for member in manifest.topology):
+        return None
+    keys = [key for key, _ in boltdb.records_with(file, (b"/bootstrap/", b".node-password."))]
+    if not is_k3s and not keys:
+        return None
+    return DistributionServer(RKE2 if any(key.endswith(b".node-password.rke2") for key in keys) else K3S)
