@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, wait
 from dataclasses import replace
 from datetime import timedelta
 from itertools import count
@@ -14,6 +14,7 @@ import pytest
 
 from builders.operator import OperatorHarness
 from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.config.model import KubernetesSection
 from etcd_dr.domain.operator.requests import (
     RequestKind,
@@ -36,7 +37,7 @@ TTL = timedelta(days=1)
 API_UNREACHABLE = ApiUnreachable("connection refused", subject="https://api")
 
 
-class TrackingPool(ThreadPoolExecutor):
+class TrackingPool(DaemonThreadPool):
     """Keeps its futures, so that a test can wait for them."""
 
     def __init__(self) -> None:

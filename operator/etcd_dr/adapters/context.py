@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any, Literal, TextIO
 
+from etcd_dr.concurrency import start_task
 from etcd_dr.domain.clock_skew import MAX_CLOCK_SKEW
 from etcd_dr.domain.json_text import dump_json, needs_ascii
 from etcd_dr.errors import Cancelled
@@ -104,7 +105,7 @@ class CancellationSwitch:
         if self._reason:
             return
         self._reason = reason or "cancelled"
-        threading.Thread(target=self._run_callbacks, name="cancel", daemon=True).start()
+        start_task(self._run_callbacks)
 
     @contextmanager
     def on_cancel(self, callback: Callable[[], object]) -> Iterator[None]:
@@ -113,7 +114,7 @@ class CancellationSwitch:
             self._next_callback_id += 1
             self._callbacks[callback_id] = callback
         if self.is_cancelled:
-            threading.Thread(target=self._run_callback, args=(callback_id,), name="cancel", daemon=True).start()
+            start_task(self._run_callback, callback_id)
         try:
             yield
         finally:
@@ -123,7 +124,7 @@ class CancellationSwitch:
     def _run_callbacks(self) -> None:
         for callback_id in list(self._callbacks):
             try:
-                threading.Thread(target=self._run_callback, args=(callback_id,), name="cancel", daemon=True).start()
+                start_task(self._run_callback, callback_id)
             except RuntimeError:  # no more threads can be started
                 self._run_callback(callback_id)
 

@@ -13,13 +13,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from threading import Event
 
 from etcd_dr.adapters.local_files import write_all
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.linux import copy_file_range
 from etcd_dr.ports.files import FileSink, PartialFile
 
@@ -46,7 +46,7 @@ def copy_while_writing(files: FileSink, copies: Sequence[Path]) -> Iterator[File
     Background threads copy the data until the `with` block ends.
     """
     stop = Event()
-    with ThreadPoolExecutor(max(1, len(copies)), thread_name_prefix="copy") as pool:
+    with DaemonThreadPool(max(1, len(copies))) as pool:
 
         def follow(file: Path) -> None:
             for copy in copies:

@@ -13,8 +13,8 @@ import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from threading import Thread
 
+from etcd_dr.concurrency import start_task
 from etcd_dr.errors import EtcdDrError, FileExists, FileUnreadable, LocalStorageFull, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.linux import copy_file_range, memfd_create
@@ -259,7 +259,7 @@ class AtomicFileWriter:
         if self._is_durable:
             with translate_file_errors(self._destination.parent, next_step=_DESTINATION_FULL_HINT):
                 descriptor = os.open(self._temp_path, os.O_RDONLY | os.O_CLOEXEC)
-            Thread(target=_flush, args=(descriptor,), daemon=True).start()
+            start_task(_flush, descriptor)
 
     def commit(self) -> Path:
         with translate_file_errors(self._destination.parent, next_step=_DESTINATION_FULL_HINT):

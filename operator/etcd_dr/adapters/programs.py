@@ -14,11 +14,12 @@ import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
+from etcd_dr.concurrency import start_call
 from etcd_dr.errors import ToolMissing
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 
@@ -39,6 +40,7 @@ if os.getppid() != int(sys.argv[1]):
     sys.exit(1)
 os.execvpe(sys.argv[2], sys.argv[2:], os.environ)
 """
+# `DaemonThreadPool` does not keep idle threads, and the exit of this thread would kill the children that it started.
 _starter = ThreadPoolExecutor(max_workers=1, thread_name_prefix="child-starter")
 # These ports are below Linux's ephemeral range (ip(7), ip_local_port_range), so outgoing connections never use them.
 _PORTS = range(10_240, 32_768)
@@ -103,17 +105,15 @@ def run_program(
                 next_step=f"Install {command[0]}, or add its directory to PATH.",
             ) from error
         with _ProcessGuard(process, seconds=deadline) as guard, cancellation.on_cancel(guard.kill):
-            feeder = _StdinFeeder(process, feed, kill=guard.kill)
-            feeder.start()
+            feeding = start_call(_feed_stdin, process, feed, kill=guard.kill)
             output = _read_all(process, write)
-            feeder.join()
+            wait([feeding])
             status = process.wait()
         if status != 0:
             raise_if_cancelled(cancellation)
         if guard.timed_out:
             raise ProgramTimeout(_read_tail(stderr_file))
-        if feeder.error is not None:
-            raise feeder.error
+        feeding.result()
         return ProgramResult(status, output, _read_tail(stderr_file))
 
 
@@ -157,27 +157,18 @@ class _ProcessGuard:
                     stream.close()
 
 
-class _StdinFeeder(threading.Thread):
-    """Writes a program's stdin in a separate thread, so that its output can be read concurrently."""
-
-    def __init__(self, process: subprocess.Popen[bytes], feed: StdinFeed | None, *, kill: Callable[[], None]) -> None:
-        super().__init__(name="program-input", daemon=True)
-        self.error: BaseException | None = None
-        self._stdin = process.stdin
-        self._feed = feed
-        self._kill = kill
-
-    def run(self) -> None:
-        if self._stdin is None or self._feed is None:
-            return
-        try:
-            self._feed(self._stdin.write)
-            self._stdin.close()
-        except BrokenPipeError:
-            pass  # the program exited early, and its status reports the cause
-        except BaseException as error:  # noqa: BLE001 - re-raised in the calling thread
-            self.error = error
-            self._kill()  # the program must not mistake partial input for complete input
+def _feed_stdin(process: subprocess.Popen[bytes], feed: StdinFeed | None, *, kill: Callable[[], None]) -> None:
+    """Write a program's stdin. Call this in the background, so that the program's output can be read concurrently."""
+    if process.stdin is None or feed is None:
+        return
+    try:
+        feed(process.stdin.write)
+        process.stdin.close()
+    except BrokenPipeError:
+        pass  # the program exited early, and its status reports the cause
+    except BaseException:
+        kill()  # the program must not mistake partial input for complete input
+        raise
 
 
 def _read_all(process: subprocess.Popen[bytes], write: Write | None) -> bytes:

@@ -13,7 +13,6 @@ import shutil
 import signal
 import struct
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -24,6 +23,7 @@ from etcd_dr.adapters.etcd_programs import choose_program
 from etcd_dr.adapters.local_files import copy_file, sync_directory, translate_file_errors
 from etcd_dr.adapters.programs import ProgramResult, run_program
 from etcd_dr.boltdb.single_pages import BUCKET_HEADER, MAGIC, PAGE_HEADER, VERSION, fnv1a
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 from etcd_dr.domain.etcd_version import EtcdVersion, restore_tool, without_etcd_variables
@@ -120,7 +120,7 @@ def _flush_in_background(database: Path, *, directory: Path) -> Iterator[None]:
             with contextlib.suppress(FileNotFoundError), database.open("rb") as file:
                 os.fdatasync(file.fileno())
 
-    with ThreadPoolExecutor(1, thread_name_prefix="flush") as pool:
+    with DaemonThreadPool() as pool:
         flushing = pool.submit(flush)
         try:
             yield

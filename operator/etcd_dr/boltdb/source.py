@@ -17,13 +17,14 @@ import mmap
 import os
 import shlex
 import stat
-import threading
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import repeat
 from pathlib import Path
 
+from etcd_dr.concurrency import start_call
 from etcd_dr.domain.database import Trailer
 from etcd_dr.errors import Cancelled, FileUnreadable
 from etcd_dr.hints import ShellCommand, hint
@@ -173,46 +174,35 @@ class TrailerCheck:
     def __init__(self, source: OpenedSource, *, enabled: bool) -> None:
         self._source = source
         self._enabled = enabled
-        self._thread: threading.Thread | None = None
+        self._verification: Future[Trailer] | None = None
         self._is_canceled = False
-        self._result: Trailer | None = None
-        self._failure: Exception | None = None
 
     def __enter__(self) -> TrailerCheck:
         if self._enabled:
-            self._thread = threading.Thread(target=self._run, name="trailer")
-            self._thread.start()
+            self._verification = start_call(_verify_trailer, self._source, stop=self._raise_if_canceled)
         return self
 
     def __exit__(self, exc_type: object, *_: object) -> None:
-        if exc_type is not None and self._thread is not None:
+        if exc_type is not None and self._verification is not None:
             self._is_canceled = True
-            self._thread.join()
+            wait([self._verification])
 
     def result(self, stop: Callable[[], object] | None = None) -> Trailer:
         """Wait for the checksum verification to finish, and return its result.
 
         Exceptions from the background thread or the `stop` callback are re-raised.
         """
-        if self._thread is None:
+        if self._verification is None:
             return _read_trailer(self._source)
         try:
-            while self._thread.is_alive():
+            while not self._verification.done():
                 if stop is not None:
                     stop()
-                self._thread.join(_POLL_INTERVAL_SECONDS)
+                wait([self._verification], _POLL_INTERVAL_SECONDS)
         except BaseException as error:
             self.__exit__(type(error))
             raise
-        if self._failure is not None:
-            raise self._failure
-        return self._result or _read_trailer(self._source)
-
-    def _run(self) -> None:
-        try:
-            self._result = _verify_trailer(self._source, stop=self._raise_if_canceled)
-        except Exception as error:  # noqa: BLE001 - re-raised in the calling thread
-            self._failure = error
+        return self._verification.result()
 
     def _raise_if_canceled(self) -> None:
         if self._is_canceled:

@@ -10,9 +10,9 @@
 
 from __future__ import annotations
 
-import time
-from threading import Thread
+from concurrent.futures import wait
 
+from etcd_dr.concurrency import start_task
 from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.maintenance.plan import (
     DefragmentationBlocker,
@@ -92,16 +92,8 @@ class DefragmentationJob:
 
     def _find_recovery_in_copies(self) -> MonitoredRecovery | None:
         """Return the unfinished recovery, if any. For a copy that is slow to respond, its last known state applies."""
-        read = self._scope.try_read_catalog
         idle = [store for store in self._scope.stores[1:] if store.reading_since is None]
-        threads = [
-            Thread(target=read, args=(store,), name=f"recovery-check-{store.name}", daemon=True) for store in idle
-        ]
-        deadline = time.monotonic() + _COPY_READ_SECONDS
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join(max(0.0, deadline - time.monotonic()))
+        wait([start_task(self._scope.try_read_catalog, store) for store in idle], _COPY_READ_SECONDS)
         recovery = self._scope.state.recovery.value
         return recovery if recovery is not None and not recovery.state.is_over else None
 

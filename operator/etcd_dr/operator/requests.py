@@ -15,7 +15,6 @@ resource. It also runs every few seconds to handle expired TTLs, leadership chan
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from itertools import product
@@ -23,6 +22,7 @@ from threading import Lock
 
 from prometheus_client import CollectorRegistry
 
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.config.model import Config, KubernetesSection
 from etcd_dr.domain.operator.requests import (
     INTERRUPTED,
@@ -260,7 +260,7 @@ class RequestRunner:
         self._active_uids: set[str] = set()
         self._pending_results: dict[str, tuple[RequestResource, RequestStatus]] = {}
         self._logged_errors: dict[str, str] = {}  # the last logged error code by request UID
-        self._pool = ThreadPoolExecutor(parts.workers, thread_name_prefix="requests")
+        self._pool = DaemonThreadPool(parts.workers)
 
     def active_uids(self) -> frozenset[str]:
         with self._lock:

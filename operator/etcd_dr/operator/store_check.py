@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future
 from contextlib import suppress
 from datetime import datetime, timedelta
 from hashlib import sha256
@@ -47,7 +47,7 @@ class StoreCheck:
         self._latest: Future[Failure | None] | None = None
         self._finished_at = 0.0
 
-    def start(self, pool: ThreadPoolExecutor) -> Future[Failure | None]:
+    def start(self, pool: Executor) -> Future[Failure | None]:
         """Start a check of the store in `pool`, and return its future.
 
         If a check is still running or finished recently, its future is returned and no new check is started.

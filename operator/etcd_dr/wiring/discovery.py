@@ -7,7 +7,6 @@ take precedence over detected values.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Any
@@ -21,6 +20,7 @@ from etcd_dr.adapters.platforms.shell import NodeSession, Shell, SshShell
 from etcd_dr.adapters.platforms.ssh_tunnel import SshTunnel, allows_forwarding, try_direct_connection
 from etcd_dr.adapters.platforms.this_host import is_container, open_shell
 from etcd_dr.boltdb.single_pages import PeekFailed
+from etcd_dr.concurrency import run_all
 from etcd_dr.config.connections import (
     ControlPlaneSection,
     EtcdSection,
@@ -129,8 +129,7 @@ class ClusterDetector:
             except (EtcdError, ConfigError):
                 return ()  # the command itself connects to this member later, and reports the cause
 
-        with ThreadPoolExecutor(_PARALLEL_CONNECTIONS, thread_name_prefix="member-list") as pool:
-            return [members for members in pool.map(query, etcd.endpoints) if members]
+        return [members for members in run_all(query, etcd.endpoints, limit=_PARALLEL_CONNECTIONS) if members]
 
     def target_for(self, discovery: NodeDiscoveryResult, *, adds_endpoints: bool = True) -> Target:
         """Return a copy of the target that includes the discovered nodes.
@@ -200,12 +199,8 @@ class ClusterDetector:
         return self._tls or ClientTls()
 
     def _with_tunnels(self, etcd: EtcdSection, nodes: Sequence[DiscoveredNode]) -> EtcdSection:
-        with ThreadPoolExecutor(_PARALLEL_CONNECTIONS, thread_name_prefix="route") as pool:
-            tunneled = [
-                node
-                for node, needs_tunnel in zip(nodes, pool.map(self._needs_tunnel, nodes), strict=True)
-                if needs_tunnel
-            ]
+        needs_tunnel = run_all(self._needs_tunnel, nodes, limit=_PARALLEL_CONNECTIONS)
+        tunneled = [node for node, is_needed in zip(nodes, needs_tunnel, strict=True) if is_needed]
         shells: dict[str, SshShell] = {}
         for node in tunneled:
             shell = self._shell(node)

@@ -30,13 +30,13 @@ import hashlib
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Mapping
-from concurrent import futures
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Generic, TypeVar
 
 from pydantic import BaseModel
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import Record, StoredRecord, canonical_json, parse_record
 from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck, SignatureStatus, SignedRecord
@@ -337,7 +337,7 @@ class ParallelReader:
         for done, item in enumerate(items, start=1):
             results.append(read(item))
             if self.is_store_slow and len(items) - done > 1:
-                return [*results, *_read_in_parallel(read, items[done:])]
+                return [*results, *run_all(read, items[done:], limit=_PARALLEL_READS)]
         return results
 
 
@@ -397,12 +397,6 @@ def read_object_start(store: ObjectStore, key: str, *, max_bytes: int) -> bytes:
             if b"\n" in chunk or len(head) >= max_bytes:
                 break
     return head
-
-
-def _read_in_parallel(read: Callable[[ItemT], ResultT], items: Iterable[ItemT]) -> list[ResultT]:
-
-    with futures.ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="catalogue") as pool:
-        return list(pool.map(read, items))
 
 
 def _read_newest(archive: Archive) -> NewestSnapshots:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent import futures
 from contextlib import closing, suppress
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.layout import FORMAT_VERSION, ClusterLayout, is_cluster_name
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
@@ -120,8 +120,8 @@ def _query_cluster_id(connector: EtcdConnector, *, deadline: float) -> int | Non
             except EtcdError:
                 return None
 
-    with futures.ThreadPoolExecutor(_PARALLEL_MEMBERS, thread_name_prefix="cluster-id") as pool:
-        cluster_ids = {cluster_id for cluster_id in pool.map(query, connector.endpoints) if cluster_id is not None}
+    responses = run_all(query, connector.endpoints, limit=_PARALLEL_MEMBERS)
+    cluster_ids = {cluster_id for cluster_id in responses if cluster_id is not None}
     return cluster_ids.pop() if len(cluster_ids) == 1 else None
 
 
@@ -133,8 +133,8 @@ def _find_by_cluster_id(
         marker, _ = try_read_marker(Archive(store, ClusterLayout(prefix=prefix, cluster=name), context))
         return marker is not None and etcd_cluster_id in marker.etcd_cluster_ids
 
-    with futures.ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="markers") as pool:
-        return tuple(name for name, is_owner in zip(names, pool.map(owns, names), strict=True) if is_owner)
+    ownership = run_all(owns, names, limit=_PARALLEL_READS)
+    return tuple(name for name, is_owner in zip(names, ownership, strict=True) if is_owner)
 
 
 def _ambiguous_cluster_error(store: ObjectStore, prefix: str, names: tuple[str, ...], reason: str = "") -> UsageError:

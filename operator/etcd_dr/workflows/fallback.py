@@ -9,12 +9,11 @@ For an archive without copies, `try_each_store` only calls the given function.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+from etcd_dr.concurrency import start_call
 from etcd_dr.domain.copies.foreign import OwnerEvidence, foreign_store_error, is_foreign_store
 from etcd_dr.errors import (
     EtcdDrError,
@@ -83,7 +82,7 @@ def read_all_stores(
     """
     _forget_total_outage(archive)
     stores = archive.per_store
-    pending = [_start(store, lambda store: (_read_owner(store), read(store))) for store in stores]
+    pending = [start_call(call_store, store, lambda store: (_read_owner(store), read(store))) for store in stores]
     results: list[StoreReadResult[_ResultT]] = []
     owner = OwnerEvidence()
     for store, future in zip(stores, pending, strict=True):
@@ -133,20 +132,6 @@ def _forget_total_outage(archive: Archive) -> None:
     if all(_known_outage(store) is not None for store in archive.per_store):
         for store in archive.per_store:
             store.availability.outage = None
-
-
-def _start(store: Archive, read: Callable[[Archive], _ResultT]) -> Future[_ResultT]:
-    """Read in a daemon thread. The threads of an executor would delay the exit of an interrupted command."""
-    future: Future[_ResultT] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(call_store(store, read))
-        except BaseException as error:  # noqa: BLE001 - raised again by `Future.result`
-            future.set_exception(error)
-
-    threading.Thread(target=run, name=f"read {store.name}", daemon=True).start()
-    return future
 
 
 def _read_owner(store: Archive) -> OwnerEvidence:

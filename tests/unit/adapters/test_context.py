@@ -35,15 +35,16 @@ def test_switch_keeps_the_first_reason_and_calls_back_from_another_thread() -> N
     """A callback that is registered after the cancellation still runs. An unregistered callback does not."""
     switch = CancellationSwitch()
     called = queue.SimpleQueue[str]()
+    caller = threading.current_thread()
     assert switch.is_cancelled is False
     assert switch.reason == ""
     with switch.on_cancel(lambda: called.put("unregistered")):
         pass
 
-    with switch.on_cancel(lambda: called.put(threading.current_thread().name)):
+    with switch.on_cancel(lambda: called.put("inline" if threading.current_thread() is caller else "background")):
         switch.cancel("SIGTERM")
         switch.cancel("SIGINT")
-        assert called.get(timeout=60) == "cancel"
+        assert called.get(timeout=60) == "background"
     with switch.on_cancel(lambda: called.put("late")):
         assert called.get(timeout=60) == "late"
 

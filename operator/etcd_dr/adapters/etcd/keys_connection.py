@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 
@@ -17,6 +16,7 @@ from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.adapters.etcd.connection import MemberConnection
 from etcd_dr.adapters.etcd.keys_errors import is_transient, mixed_clusters_error
 from etcd_dr.adapters.etcd.proto import rpc_pb2
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.errors import AccessDenied, EtcdError, TlsRefused
 from etcd_dr.ports.context import Context, raise_if_cancelled
 
@@ -74,7 +74,7 @@ class ClusterConnection:
                 self._members = [*self._members[1:], failed_member]
 
     def _identify_cluster(self, key: bytes) -> None:
-        with ThreadPoolExecutor(self.member_count) as pool:
+        with DaemonThreadPool() as pool:
             futures = {member: pool.submit(self._read_cluster_id, member, key) for member in self._members}
         raise_if_cancelled(self.context.cancellation)
         errors = {member: error for member, future in futures.items() if (error := future.exception())}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, wait
 from itertools import chain, islice, pairwise
 from queue import SimpleQueue
 
@@ -12,6 +12,7 @@ import grpc
 from etcd_dr.adapters.etcd.connection import MemberConnection, RpcDeadline
 from etcd_dr.adapters.etcd.failures import CHECK_HEALTH_HINT
 from etcd_dr.adapters.etcd.proto import rpc_pb2
+from etcd_dr.concurrency import start_call
 from etcd_dr.domain.protobuf import field_offsets
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable, RevisionUnavailable
 
@@ -52,7 +53,6 @@ class PolledWatch:
         except ValueError as error:
             raise member.closed_error("Watch") from error
         self._responses = chain.from_iterable(map(parse_in_fragments, self._call))
-        self._reader = ThreadPoolExecutor(1, thread_name_prefix="watch")
         self._pending: Future[rpc_pb2.WatchResponse] | None = None
 
     def request_progress(self) -> None:
@@ -61,7 +61,7 @@ class PolledWatch:
     def poll(self, seconds: float) -> rpc_pb2.WatchResponse | None:
         """Return the next response, or None if it does not arrive in time. Raises EtcdError if the watch has failed."""
         if self._pending is None:
-            self._pending = self._reader.submit(self._receive)
+            self._pending = start_call(self._receive)
             self._silent_seconds = 0.0
         try:
             response = self._pending.result(seconds)
@@ -81,7 +81,8 @@ class PolledWatch:
     def close(self) -> None:
         self._call.cancel()
         self._requests.put(None)
-        self._reader.shutdown()
+        if self._pending is not None:
+            wait([self._pending])
 
     def _receive(self) -> rpc_pb2.WatchResponse:
         try:

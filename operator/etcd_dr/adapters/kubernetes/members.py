@@ -21,13 +21,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import cache, cached_property
-from queue import Empty, SimpleQueue
 
 from etcd_dr.adapters.connections import Endpoint, parse_endpoint
 from etcd_dr.adapters.etcd_settings import EtcdConfigFile, EtcdSettings
 from etcd_dr.adapters.kubernetes.port_forward import PortForward
 from etcd_dr.adapters.kubernetes.secrets import CredentialFinder
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi, open_statefulset
+from etcd_dr.concurrency import UniqueTasks, start_call
 from etcd_dr.config.connections import EtcdInPods, EtcdSection
 from etcd_dr.domain.members.urls import is_loopback, url_host_port
 from etcd_dr.domain.nodes.pod_clients import PodEtcd
@@ -72,7 +72,7 @@ class StatefulSetMembers:
     def __init__(self, configured: EtcdInPods, *, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._configured = configured
         self._monotonic = monotonic
-        self._refresh_lock = threading.Lock()
+        self._tasks = UniqueTasks()
         self._is_direct = False
         self._discovery = _MemberDiscovery(configured)
         self.refresh()
@@ -158,15 +158,8 @@ class StatefulSetMembers:
             raise
 
     def _current_discovery(self) -> _MemberDiscovery:
-
-        def read() -> None:
-            try:
-                self.refresh()
-            finally:
-                self._refresh_lock.release()
-
-        if self._monotonic() - self._refreshed_at > _REFRESH_SECONDS and self._refresh_lock.acquire(blocking=False):
-            threading.Thread(target=read, name=f"read {self._configured.pods.statefulset}", daemon=True).start()
+        if self._monotonic() - self._refreshed_at > _REFRESH_SECONDS:
+            self._tasks.start("refresh", self.refresh)
         return self._discovery
 
     def _discover(self) -> _MemberDiscovery:
@@ -350,7 +343,6 @@ def _is_directly_reachable(members: Sequence[PodEtcd], report: StatefulSetReport
 
     The check runs in a thread with a short timeout, because a DNS lookup can take a minute to fail.
     """
-    result: SimpleQueue[bool] = SimpleQueue()
 
     def is_reachable(etcd: PodEtcd) -> bool:
         addresses = _pod_ips(etcd, report)
@@ -364,8 +356,7 @@ def _is_directly_reachable(members: Sequence[PodEtcd], report: StatefulSetReport
                 return True
         return False
 
-    threading.Thread(target=lambda: result.put(any(map(is_reachable, members))), daemon=True).start()
     try:
-        return result.get(timeout=_DIRECT_PROBE_SECONDS)
-    except Empty:
+        return start_call(any, map(is_reachable, members)).result(_DIRECT_PROBE_SECONDS)
+    except TimeoutError:
         return False

@@ -15,12 +15,12 @@ number (Kubernetes: kubelet/pkg/cri/streaming/portforward/websocket.go).
 from __future__ import annotations
 
 import socket
-import threading
 import time
 from contextlib import closing
 
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.kubernetes.stream import STREAM_ERRORS, PodStream
+from etcd_dr.concurrency import start_task
 from etcd_dr.domain.nodes.statefulset import Document, container_status
 from etcd_dr.errors import ApiDenied, EtcdError, KubernetesError, MemberNotAsked, MemberUnreachable, ResourceMissing
 from etcd_dr.hints import ShellCommand, hint
@@ -75,9 +75,7 @@ class PortForward:
         client_socket.settimeout(seconds)
         self._requested_at = self._requested_at or time.monotonic()
         self._timeout_error = self._timeout_error or self._forward_error("the request timed out")
-        threading.Thread(
-            target=self._serve, args=(relay_socket, seconds), name=f"forward {self._url}", daemon=True
-        ).start()
+        start_task(self._serve, relay_socket, seconds)
         return client_socket
 
     def _serve(self, local: socket.socket, seconds: float) -> None:

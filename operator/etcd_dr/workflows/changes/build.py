@@ -20,7 +20,7 @@ import errno
 import hashlib
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -31,6 +31,7 @@ from etcd_dr import boltdb
 from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
 from etcd_dr.boltdb.records import CompactionPlan, NewRecords, OldRecords, RecordRows, leases_in_use, plan_compaction
 from etcd_dr.boltdb.source import open_source
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.changes.payload import revision_key
 from etcd_dr.domain.digest import Digest
@@ -228,7 +229,7 @@ def _read_in_background(
         records.seal()
 
     try:
-        with NewRecords(directory, with_digest=with_digest) as records, ThreadPoolExecutor(1, "moment") as thread:
+        with NewRecords(directory, with_digest=with_digest) as records, DaemonThreadPool(1) as thread:
             try:
                 yield _PendingChanges(
                     changes, records, times, thread.submit(gather), lambda: thread.submit(records.close)
@@ -391,7 +392,7 @@ def _hash_in_background(
             start = end
         return sha256
 
-    with ThreadPoolExecutor(1, "trailer") as thread:
+    with DaemonThreadPool(1) as thread:
         try:
             yield thread.submit(run)
         except BaseException:

@@ -18,8 +18,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from threading import Event, Lock, Thread
+from threading import Event, Lock
 
+from etcd_dr.concurrency import start_call
 from etcd_dr.domain.changes.change_log import ChangeLog, PreviousSegment
 from etcd_dr.domain.changes.payload import PayloadWriter
 from etcd_dr.domain.changes.recording import IDLE_SEGMENT_INTERVAL, RecordedEnd, fingerprint_revision
@@ -360,7 +361,6 @@ class FeedReader:
         exits.
         """
         receiver_stopped = Event()
-        errors = list[Exception]()
 
         def receive() -> None:
             try:
@@ -371,22 +371,20 @@ class FeedReader:
                         # The disk cannot keep up. The remaining changes can be read from the member later.
                         if self.recorder.is_full:
                             feed.cancel()
-            except Exception as error:  # noqa: BLE001 - Re-raised below.
-                errors.append(error)
-            receiver_stopped.set()
-            self.wake.set()
+            finally:
+                receiver_stopped.set()
+                self.wake.set()
 
-        thread = Thread(target=receive, name="changes", daemon=True)
-        thread.start()
+        receiver = start_call(receive)
         try:
             yield receiver_stopped
         finally:
             feed.cancel()
-            thread.join()
-        if errors and not isinstance(errors[0], Cancelled):
+            error = receiver.exception()  # Waits for the thread.
+        if error is not None and not isinstance(error, Cancelled):
             self.recorder.finish_batch()
             self.flush()
-            raise errors[0]
+            raise error
 
     def _poll(self, feed: ChangeFeed, receiver_stopped: Event) -> None:
         now = self.clock.monotonic

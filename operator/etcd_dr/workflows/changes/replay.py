@@ -10,10 +10,11 @@ from __future__ import annotations
 import gc
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import TypeVar
 
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.domain.changes.change_log import RestorePoint, Segment, SegmentRecord
 from etcd_dr.domain.changes.payload import ChangeBatch, ChangeEvent, parse_payload
 from etcd_dr.domain.protobuf import MalformedProtobuf
@@ -51,7 +52,7 @@ def read_ahead(
     """
     in_flight: deque[tuple[Segment, Future[_ResultT]]] = deque()
     remaining = deque(segments)
-    with ThreadPoolExecutor(_PREFETCH_SEGMENTS, thread_name_prefix="changes") as pool:
+    with DaemonThreadPool(_PREFETCH_SEGMENTS) as pool:
         try:
             while in_flight or remaining:
                 while remaining and len(in_flight) < _PREFETCH_SEGMENTS:

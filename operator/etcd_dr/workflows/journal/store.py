@@ -21,10 +21,10 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple, Protocol
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.recovery.journal import (
     MAX_ENTRY_BYTES,
     MAX_PLAN_BYTES,
@@ -342,8 +342,7 @@ class StoreJournal:
                 f"the journal has too many entries ({len(numbered)})",
                 subject=self._store.url(folder),
             )
-        with ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="journal") as pool:
-            return list(pool.map(partial(self._read_entry, recovery_id), numbered))
+        return run_all(partial(self._read_entry, recovery_id), numbered, limit=_PARALLEL_READS)
 
     def recovery_ids(self) -> Sequence[str]:
         names = self._store.list_folders(self._layout.recoveries)

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from importlib import import_module
 from pathlib import Path
 from typing import Protocol
 
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.layout import SnapshotId
@@ -219,7 +220,7 @@ class SnapshotAttempt:
         key = dependencies.archive.layout.data(self.snapshot_id)
         upload = SnapshotUploader(dependencies.archive, key, encoder=dependencies.encoder)
         is_done = False
-        with ThreadPoolExecutor(3, thread_name_prefix="snapshot") as pool:  # one worker requests the early hash
+        with DaemonThreadPool() as pool:
             stored = pool.submit(upload.run, relay)
             pool.submit(import_module, "etcd_dr.boltdb.examination")  # load numpy during the transfer
             try:
@@ -270,7 +271,7 @@ class SnapshotAttempt:
                 reason=f"{error.message}. The object will be cleaned up later",
             )
 
-    def _receive(self, relay: BlockRelay, pool: ThreadPoolExecutor, stored: Future[StoredCopy]) -> CheckedStream:
+    def _receive(self, relay: BlockRelay, pool: DaemonThreadPool, stored: Future[StoredCopy]) -> CheckedStream:
         limits = self.dependencies.limits
         endpoint = self.candidate.observed.endpoint
         database_bytes = self.candidate.status.db_size_bytes
@@ -314,7 +315,7 @@ class SnapshotAttempt:
             connection.pin(None)
         return connection.status(deadline=deadline)
 
-    def _request_early_hash(self, pool: ThreadPoolExecutor, revision: int) -> None:
+    def _request_early_hash(self, pool: DaemonThreadPool, revision: int) -> None:
         """Request a member's hash while the snapshot is still streaming. The snapshot must contain `revision`.
 
         The snapshot's contents are already fixed. The member catches up with the leader before hashing, so it has

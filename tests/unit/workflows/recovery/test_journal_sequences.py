@@ -10,10 +10,9 @@ import itertools
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from enum import Enum
-from types import SimpleNamespace
 from typing import NamedTuple
 
 import pytest
@@ -208,18 +207,16 @@ def explore(
 def read_without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
     """Starting threads would take most of the time of the search."""
 
-    def read_now(store: Archive, read: Callable[[Archive], object]) -> Future[object]:
+    def call_now(function: Callable[..., object], *arguments: object) -> Future[object]:
         future: Future[object] = Future()
         try:
-            future.set_result(fallback.call_store(store, read))
+            future.set_result(function(*arguments))
         except EtcdDrError as error:
             future.set_exception(error)
         return future
 
-    monkeypatch.setattr(fallback, "_start", read_now)
-    monkeypatch.setattr(
-        "etcd_dr.workflows.journal.store.ThreadPoolExecutor", lambda *_, **__: nullcontext(SimpleNamespace(map=map))
-    )
+    monkeypatch.setattr(fallback, "start_call", call_now)
+    monkeypatch.setattr("etcd_dr.workflows.journal.store.run_all", lambda read, items, limit: list(map(read, items)))
 
 
 def check_lag(machine: Machine, step: Step, *, waits: bool) -> None:

@@ -193,12 +193,12 @@ def explore(stores: Stores, processes: Sequence[Process]) -> Iterator[tuple[Stor
 def read_stores_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
     """Replace the parallel reads of several stores, because a replay needs a fixed order of requests."""
 
-    def read_now(store: Archive, read: Callable[[Archive], object]) -> Future[object]:
+    def read_now(_call_store: object, store: Archive, read: Callable[[Archive], object]) -> Future[object]:
         future: Future[object] = Future()
         future.set_result(read(store))
         return future
 
-    monkeypatch.setattr(fallback, "_start", read_now)
+    monkeypatch.setattr(fallback, "start_call", read_now)
 
 
 STORES_THAT_DENY_DELETION = {
