@@ -16,6 +16,7 @@ from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.releases import MinorVersion, parse_minor
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.upgrades.inspection import UpgradeInspection
 from etcd_dr.domain.upgrades.status import (
     MemberVersions,
     RollbackFacts,
@@ -27,6 +28,8 @@ from etcd_dr.domain.upgrades.status import (
     evaluate_rollback_paths,
     find_reappeared_members,
 )
+from etcd_dr.domain.upgrades.status_report import UpgradeStatusReport
+from etcd_dr.errors import UsageError
 from fakes.catalog import catalog_of, snapshot
 from fakes.clock import START_TIME
 from fakes.observations import healthy, member_id, member_list_entry, with_member_list, with_responses, with_unreachable
@@ -253,6 +256,35 @@ def test_rollback_snapshot_records_the_program_of_each_node() -> None:
     )
 
     assert rollback.programs == {"m1": "registry.k8s.io/etcd:3.5.30-0"}
+
+
+def status_report(observation: Observation, *snapshots: Snapshot) -> UpgradeStatusReport:
+    inspection = UpgradeInspection("prod", ClusterCheck(observation), catalog_of(*snapshots))
+    return UpgradeStatusReport.of(inspection, nodes={}, target=None)
+
+
+def test_infers_the_rollback_target_if_the_only_upgraded_member_is_down() -> None:
+    report = status_report(with_unreachable(running(UPGRADED, OLD, OLD), "m1"), pinned_snapshot(hour=1))
+
+    assert report.require_target() == V35
+    assert not report.can_unpin_snapshot
+
+
+def test_infers_no_rollback_target_before_the_upgrade_has_started() -> None:
+    report = status_report(running(OLD, OLD, OLD), pinned_snapshot(hour=1))
+
+    assert not report.can_unpin_snapshot
+    with pytest.raises(UsageError):
+        report.require_target()
+
+
+def test_uses_the_snapshot_of_the_rollback_target_instead_of_a_newer_one() -> None:
+    before = pinned_snapshot(hour=1)
+    during = pinned_snapshot(hour=2, version="3.6.17")
+
+    report = status_report(running(UPGRADED, OLD, OLD), before, during)
+
+    assert report.rollback_snapshot == RollbackSnapshot.of(before)
 
 
 OLD_PROGRAM = RollbackPathName.OLD_PROGRAM
