@@ -10,7 +10,8 @@ import inspect
 import re
 from collections.abc import Iterator
 
-from etcd_dr.commands import ROOT
+from etcd_dr.cli.command import load_command
+from etcd_dr.cli.command_table import RUNNABLE_COMMANDS
 from etcd_dr.errors import STATUSES, EtcdDrError
 
 from .commands_page import help_paragraphs
@@ -63,10 +64,10 @@ def _table(header: str, rows: Iterator[str]) -> str:
 
 
 def _command_rows() -> Iterator[str]:
-    for command in ROOT.runnable_commands():
+    for command in map(load_command, RUNNABLE_COMMANDS):
         for paragraph in help_paragraphs(command):
             if paragraph.startswith("Exit status"):
-                yield f"`{command.full_name}` | {re.sub('^Exit status:? ', '', _one_line(paragraph))}"
+                yield f"`{command.name}` | {re.sub('^Exit status:? ', '', _one_line(paragraph))}"
 
 
 def _error_rows(base: type[EtcdDrError]) -> Iterator[str]:

@@ -10,6 +10,7 @@ separate line. A two-space indent marks a line as a command.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 
 _COMMAND_INDENT = "  "
@@ -25,6 +26,24 @@ class ShellCommand:
 
     def __init__(self, text: str) -> None:
         self.text = text
+
+
+def format_flags(values: Mapping[str, object]) -> str:
+    """Format options for a `ShellCommand`, each preceded by a space.
+
+    `values` maps each flag to its value. True prints the flag alone, and a list or tuple repeats the flag. None and
+    False omit it.
+    """
+    words: list[str] = []
+    for flag, value in values.items():
+        if value is True:
+            words.append(flag)
+        elif isinstance(value, list | tuple):
+            for item in value:
+                words += [flag, str(item)]
+        elif value is not None and value is not False:
+            words += [flag, str(value)]
+    return "".join(f" {shlex.quote(word)}" for word in words)
 
 
 def hint(*parts: str | ShellCommand | None) -> str:

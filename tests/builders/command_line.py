@@ -14,9 +14,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
+import click
+
+from etcd_dr.cli.command import ProgramCall
+from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.process import Process
-from etcd_dr.cli.program import run
+from etcd_dr.cli.program import execute, run
 
 
 class FakeStream(io.StringIO):
@@ -86,3 +91,20 @@ class CommandLine:
         )
         status = run([str(argument) for argument in arguments], process)
         return CommandResult(status, out.getvalue(), err.getvalue())
+
+
+@dataclass(frozen=True, slots=True)
+class ParsedCommandLine:
+    name: str
+    values: Mapping[str, Any]
+    """The values of the command's own parameters, by name."""
+    global_options: GlobalOptions
+
+
+def parse_command_line(*args: str) -> ParsedCommandLine:
+    """Parse the arguments as the program does, but do not run the command."""
+    call = ProgramCall(Process({}, FakeStream(), FakeStream(), FakeStream(), ()), args)
+    with patch.object(click.Context, "invoke"):
+        status = execute(call)
+    assert status == 0, call.process.stderr.getvalue()
+    return ParsedCommandLine(call.command.name, call.context.params, call.options)

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import urlencode
 
+from etcd_dr.cli.hint_completion import add_cluster_option
 from etcd_dr.config.model import PageSection
 from etcd_dr.operator.status import StatusBoard
 from etcd_dr.web.site import StatusPage
@@ -71,7 +72,9 @@ def serve_status_page(
     board = board or default_board
     events = RecordingEvents()
     settings = PageSection(enabled=True, **{"listen": "127.0.0.1:0", **page_settings})
-    site = StatusPage(settings, board, leadership or FakeLeadership(), fake_context(clock=clock, events=events))
+    site = StatusPage(
+        settings, board, leadership or FakeLeadership(), fake_context(clock=clock, events=events), add_cluster_option
+    )
     site.start()
     try:
         yield PageClient(site, clock, board, events)

@@ -17,10 +17,10 @@ from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.adapters.programs import free_ports
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.report import HealthReport, MemberRole
 from etcd_dr.domain.members.quorum import QuorumVerdict
-from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions

@@ -15,10 +15,11 @@ from unittest.mock import Mock
 import pytest
 
 from builders.command_line import CommandLine
+from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.keys.parameters import KeySourceOptions
 from etcd_dr.cli.keys.sources import KeySources
 from etcd_dr.cli.process import Process
-from etcd_dr.commands import GlobalOptions, KeySourceOptions
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.errors import (

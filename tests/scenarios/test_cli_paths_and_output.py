@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from builders.command_line import CommandLine, FakeStream
+from etcd_dr.cli.command_table import RUNNABLE_COMMANDS
 from etcd_dr.cli.process import Process
 from etcd_dr.cli.program import run
-from etcd_dr.commands import ROOT
 from fakes.backup_files import snapshot_bytes
 from scenarios.documented_json import differences, examples
 
@@ -241,7 +241,7 @@ def test_json_output_has_the_documented_keys(cli: CommandLine, manifest: Path) -
 
 
 def test_every_command_has_a_documented_example() -> None:
-    names = {command.full_name for command in ROOT.runnable_commands()} - {"completion", "demo", "operator"}
+    names = set(RUNNABLE_COMMANDS) - {"completion", "demo", "operator"}
     names |= {"keys list --deleted", "keys undo without an ID"}
 
     assert set(examples()) == names | {"error", "doctor over ssh", "docs page", "report file", "restore --dry-run"}

@@ -20,10 +20,10 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryUpload
 from etcd_dr.cli.cluster_access import open_cluster
+from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.undo_access import open_undo_store
 from etcd_dr.cli.process import Process
-from etcd_dr.commands import GlobalOptions
 from etcd_dr.domain.changes.change_log import SegmentName
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.history import PastQuery

@@ -14,6 +14,7 @@ import pytest
 
 from builders.recovery import NODES, RecoveryHarness
 from etcd_dr import boltdb
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.wizard import plan_interactively
@@ -28,7 +29,6 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, TakeSnapshot
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
 from etcd_dr.errors import Cancelled, IdentityMissing, UsageError
-from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader

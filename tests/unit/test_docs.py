@@ -20,9 +20,9 @@ from pydantic import ValidationError
 from builders.command_line import FakeStream
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.cli import program
+from etcd_dr.cli.command import load_command
+from etcd_dr.cli.command_table import COMMANDS, subcommands_of
 from etcd_dr.cli.process import Process
-from etcd_dr.command_parser import Group
-from etcd_dr.commands import ROOT as PROGRAM
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.model import Config
 from etcd_dr.domain.health.findings.evaluation import finding_codes
@@ -91,7 +91,7 @@ USER_FACING_FILES = [*PAGES, RULES, *SOURCES]
 COMMAND_MENTION = re.compile(
     r"(?:(?P<code>`|\$ )|: |, |\(|^)(?:kubectl )?etcd-dr (?P<words>[^`\n;|()\"\\]+)", re.MULTILINE
 )
-COMMAND_LINE = re.compile(rf"etcd-dr (?:{'|'.join(PROGRAM.subcommands)})(?![\w:])")
+COMMAND_LINE = re.compile(rf"etcd-dr (?:{'|'.join(subcommands_of(''))})(?![\w:])")
 NOT_COMMAND_LINES = {"etcd-dr request", "etcd-dr recover \0 \0", r"etcd-dr recover (resume|abort) [\w-]+"}
 """A client name, a command with a variable subcommand, and a pattern."""
 DOCS_COMMAND = re.compile(r"etcd-dr docs (?![A-Z]+\b)([\w/-]+)(?=[\"`,.);{]| \|)")
@@ -123,18 +123,19 @@ def command_problem(words: list[str], *, is_code: bool) -> str:
     """Describe an unknown command or option. Return an empty string if the words are valid or may be prose."""
     if not words or not words[0][:1].isalpha() or words[0].isupper():
         return ""
-    entry = PROGRAM.subcommands.get(words[0])
-    if entry is None:
-        return f"no command {words[0]}" if is_code else ""
+    name = words[0]
+    if name not in COMMANDS:
+        return f"no command {name}" if is_code else ""
     subcommand = "".join(words[1:2])
-    if isinstance(entry, Group) and (not entry.handler or subcommand in entry.subcommands):
+    if not COMMANDS[name].is_runnable or subcommand in subcommands_of(name):
         if not re.fullmatch(r"[a-z]+", subcommand):
             return ""
-        entry = entry.subcommands.get(subcommand)
-        if entry is None:
-            return f"no command {words[0]} {words[1]}"
-    known = {"--help", *(name for param in entry.all_params for name in (*param.opts, *param.secondary_opts))}
-    unknown = {match for word in words for match in OPTION.findall(word) if word.startswith("--")} - known
+        name += f" {subcommand}"
+        if name not in COMMANDS:
+            return f"no command {name}"
+    entry = load_command(name)
+    flags = {match for word in words for match in OPTION.findall(word) if word.startswith("--")}
+    unknown = {flag for flag in flags - {"--help"} if entry.find_option(flag) is None}
     return f"{entry.name} has no {', '.join(sorted(unknown))}" if unknown else ""
 
 

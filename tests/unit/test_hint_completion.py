@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from etcd_dr.cli.global_options import GlobalOptions
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.request import wrap_in_kubectl_exec
-from etcd_dr.commands import GlobalOptions
 from etcd_dr.domain.operator.requests import RequestKind, RequestResource
-from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import ShellCommand, hint
 from fakes.clock import START_TIME
 

@@ -10,12 +10,15 @@ from __future__ import annotations
 from contextlib import ExitStack
 from dataclasses import replace
 
+import click
+
 from etcd_dr.cli.cluster_access import open_cluster, suggest_copies
+from etcd_dr.cli.command import Command
 from etcd_dr.cli.health import SnapshotFactsReader
-from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import Page, Table, hint_cell, key_value_table, table
+from etcd_dr.cli.parameters import dry_run_option, yes_option
 from etcd_dr.cli.process import cancel_on_signals, whoami
-from etcd_dr.commands import MembersDefragmentCommand
 from etcd_dr.documents.defragmentation import (
     DefragmentationBlockerDocument,
     DefragmentationDocument,
@@ -37,7 +40,34 @@ from etcd_dr.workflows.store_writes import with_more_stores
 _WRITES_BLOCKED_EXIT_STATUS = 1
 
 
-def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int:
+@click.command("members defragment", cls=Command)
+@click.option(
+    "--when-needed",
+    is_flag=True,
+    help="Defragment only the members that exceed the thresholds for automatic defragmentation.",
+)
+@dry_run_option
+@yes_option
+@pass_invocation
+def defragment(invocation: Invocation, *, when_needed: bool, dry_run: bool, yes: bool) -> int:
+    """Defragment the members to free disk space.
+
+    Defragments one member at a time, ending with the leader. A member does not serve requests while it is being
+    defragmented. The command does not compact the key history.
+
+    Every voting member must be responding, and the cluster must be able to keep quorum while one member is unavailable.
+    The command does not run during a snapshot, a recovery or an upgrade.
+
+    Exit status: 75 if a precondition is not met (see the output for details), 69 if defragmentation failed on a member,
+    or 1 if the NOSPACE alarm still blocks writes.
+
+    Examples:
+      # Show the plan
+      etcd-dr members defragment --dry-run
+
+      # Defragment only the members that need it, without a prompt
+      etcd-dr members defragment --when-needed --yes
+    """
     target = invocation.target()
     context = invocation.context(with_events=False)
     check_members(target, context)
@@ -58,7 +88,7 @@ def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int
             snapshot_facts = SnapshotFactsReader(access.target, access.archive).read()
             cluster = access.cluster
         defragmenter = Defragmenter(
-            maintenance_ports(target, context, archive, snapshot_facts), by=whoami(), when_needed=options.when_needed
+            maintenance_ports(target, context, archive, snapshot_facts), by=whoami(), when_needed=when_needed
         )
         with suggest_copies(target):
             plan = defragmenter.plan()
@@ -70,12 +100,12 @@ def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int
                 "note: cannot check the free disk space. Each member needs free space of at least the size shown in "
                 "the IN USE column, plus 256 MiB."
             )
-        if blocker is None and plan.due and not options.dry_run:
+        if blocker is None and plan.due and not dry_run:
             prompt = (
                 f"This will defragment {comma_separated(planned.member for planned in plan.due)}. A member does not "
                 "serve requests while it is being defragmented"
             )
-            confirm(invocation, prompt, cluster=cluster, yes=options.yes)
+            confirm(invocation, prompt, cluster=cluster, yes=yes)
             with cancel_on_signals() as cancellation:
                 defragmenter.ports = maintenance_ports(
                     target, context.with_cancellation(cancellation), archive, snapshot_facts
@@ -97,7 +127,7 @@ def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int
 
     document = DefragmentationRunDocument(
         cluster=cluster,
-        dry_run=options.dry_run,
+        dry_run=dry_run,
         plan=[PlannedDefragmentationDocument.of(planned) for planned in plan.members],
         defragmented=[DefragmentationDocument.of(result) for result in defragmenter.done],
         freed_bytes=sum(result.freed_bytes or 0 for result in defragmenter.done),
@@ -106,7 +136,7 @@ def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int
     )
     invocation.print_result(document, _summary_page(document))
     if blocker is None:
-        can_proceed = options.dry_run and bool(plan.due)
+        can_proceed = dry_run and bool(plan.due)
         return 0 if alarm is None or can_proceed else _WRITES_BLOCKED_EXIT_STATUS
     return EtcdError.exit_status if any(result.failure for result in defragmenter.done) else Busy.exit_status
 

@@ -7,12 +7,12 @@ import traceback
 from dataclasses import dataclass
 from typing import TextIO
 
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import Page, ReaderGone, Screen, draw, hint_block
 from etcd_dr.documents.errors import command_error_document
 from etcd_dr.domain.json_text import dump_json
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, LocalStorageFull
-from etcd_dr.hint_completion import HintCompleter
 
 
 @dataclass(frozen=True, slots=True)

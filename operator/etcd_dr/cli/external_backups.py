@@ -15,12 +15,16 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 
-from etcd_dr.cli.invocation import Invocation
+import click
+
+from etcd_dr.cli.command import NAGIOS_UNKNOWN, Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, hint_block, key_value_table, table
+from etcd_dr.cli.parameters import PATH, PATH_TEXT, POSITIVE
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.progress import NoProgress
 from etcd_dr.cli.snapshots.formatting import verification_cell
-from etcd_dr.commands import WatchCommand
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.config.cluster import WatchSection
 from etcd_dr.config.stores.argument import parse_store_url, resolve_store
 from etcd_dr.config.stores.directory import exists, is_directory
@@ -91,28 +95,70 @@ class _BackupLocation:
         return part
 
 
-def watch(invocation: Invocation, options: WatchCommand) -> int:
+@click.command("watch", cls=Command, when_stopped=READ_ONLY_HINT, failure_status=NAGIOS_UNKNOWN)
+@click.argument(
+    "place",
+    metavar="[LOCATION]",
+    type=PATH_TEXT,
+    required=False,
+    help="Location of the backups: /DIRECTORY, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX. "
+    "Defaults to the configured external backups. If none are configured, searches the standard k3s, RKE2, RKE "
+    "and OpenShift locations on this machine.",
+)
+@click.option(
+    "--newest",
+    type=POSITIVE,
+    metavar="N",
+    show_default="watch.newest in the configuration, or 10",
+    help="Number of backup files to read, starting with the latest.",
+)
+@click.option("--drill", is_flag=True, help="Also restore the latest valid backup to a temporary etcd instance.")
+@click.option(
+    "--token-file",
+    type=PATH,
+    metavar="FILE",
+    help="File that contains the k3s or RKE2 server token. Verifies that the token is valid for restoring the backups.",
+)
+@pass_invocation
+def watch(
+    invocation: Invocation, *, place: str | None, newest: int | None, drill: bool, token_file: Path | None
+) -> int:
+    """Verify backups created by other tools.
+
+    Supports backups from k3s, RKE2, Rancher, OpenShift, Talos, kops, etcd-backup-restore and etcdctl cron jobs. The
+    backups are read in place, and nothing is written to their location.
+
+    Exit status: 0 for OK, 1 for warning, 2 for critical, or 3 for unknown or an error. The result is unknown if the
+    store is unreachable, no available key can decrypt the files, or all files are still being written.
+
+    Examples:
+      # Verify the backups in a directory
+      etcd-dr watch /var/backups/etcd
+
+      # Verify the three latest backups in a bucket, and test a restore
+      etcd-dr watch s3://backups/k3s --newest 3 --drill
+    """
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         progress = _FileProgress(
             invocation.context(cancellation, with_events=False).progress if invocation.stderr.isatty() else NoProgress()
         )
         context = replace(invocation.context(cancellation, with_events=False), progress=progress)
-        location = _resolve_location(invocation, options.place, stack)
+        location = _resolve_location(invocation, place, stack)
         target = location.target
         result_store = open_store(target.require_store(), context, target.trust)
         store = stack.enter_context(closing(with_external_backups(result_store, target, context)))
         archive = Archive(store, layout_of(target.require_store(), target.name or ""), context)
         ports = ConfiguredToolset(target, context, archive, environ=invocation.environment).with_identities()
-        limit = options.newest or (
+        limit = newest or (
             target.watch.newest if location.saves_results and target.watch is not None else _DEFAULT_FILE_LIMIT
         )
         request = make_scan_request(
-            target, taken_by=whoami(), newest=limit, at_once=len(NameGroup) * limit, token_file=options.token_file
+            target, taken_by=whoami(), newest=limit, at_once=len(NameGroup) * limit, token_file=token_file
         )
         # If the results are saved, reading etcd-dr's own snapshots could add them to the same store a second time.
-        request = replace(request, reads_own=options.place is not None and not location.saves_results)
+        request = replace(request, reads_own=place is not None and not location.saves_results)
         report = check_backups(
-            target, request, store.files, with_drill=options.drill, dependencies=ports, on_file=progress.show_file
+            target, request, store.files, with_drill=drill, dependencies=ports, on_file=progress.show_file
         )
     invocation.print_result(_report_document(report, location), _report_page(invocation, report, location))
     return report.evaluation.severity.exit_status

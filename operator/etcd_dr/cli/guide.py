@@ -11,10 +11,13 @@ from pathlib import Path
 from shutil import which
 from typing import TYPE_CHECKING
 
+import click
+
 from etcd_dr import __version__
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Page, hint_block, table
-from etcd_dr.commands import DocsCommand
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.guide import ManualEntryDocument, ManualIndexDocument, ManualPageDocument, VersionDocument
 from etcd_dr.hints import ShellCommand, hint
 
@@ -24,7 +27,17 @@ if TYPE_CHECKING:
 _SHELL_FAILURE_STATUSES = (126, 127)  # The shell's exit statuses for "not executable" and "not found".
 
 
+@click.command("version", cls=Command, when_stopped=READ_ONLY_HINT)
+@pass_invocation
 def version(invocation: Invocation) -> None:
+    """Print version information.
+
+    Shows the versions of etcd-dr, Python and the main libraries.
+
+    Examples:
+      # Print the versions as JSON
+      etcd-dr version -o json
+    """
     document = VersionDocument(
         version=__version__,
         python=platform.python_version(),
@@ -66,16 +79,39 @@ def _read_metadata_version(file: Path) -> str:
         return ""
 
 
-def docs(invocation: Invocation, options: DocsCommand) -> None:
+@click.command("docs", cls=Command, when_stopped=READ_ONLY_HINT)
+@click.argument(
+    "words", metavar="[WORD]...", nargs=-1, help="Page name, alert name, code, option, error message or question."
+)
+@pass_invocation
+def docs(invocation: Invocation, *, words: tuple[str, ...]) -> None:
+    """Read or search the manual.
+
+    Shows the page or section that best matches your search terms. Without arguments, lists all pages. The manual is
+    included in the program, so no network access is required.
+
+    On a terminal, the page is shown with $PAGER, or with `less` if $PAGER is not set. Set PAGER=cat to disable paging.
+    If the output is redirected, the page is printed as Markdown.
+
+    Examples:
+      # List all pages
+      etcd-dr docs
+
+      # Search by keywords
+      etcd-dr docs lost key
+
+      # Show the runbook for an alert
+      etcd-dr docs EtcdDRQuorumLost
+    """
     # Deferred because `version` must not load any adapters.
     from etcd_dr.adapters.manual import Manual
 
     manual = Manual.installed()
-    if not options.words:
+    if not words:
         invocation.print_result(_index_document(manual.pages), _table_of_contents(manual))
         return
 
-    query = " ".join(options.words)
+    query = " ".join(words)
     matches = manual.find(query)
     if len(matches) > 1:
         rows = [

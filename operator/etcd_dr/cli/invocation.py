@@ -12,9 +12,15 @@ import shlex
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
+from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TextIO, TypeVar
 
+import click
+
+from etcd_dr.cli.command import ProgramCall
+from etcd_dr.cli.global_options import GlobalOptions
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import (
     BATCH_SIZE,
     Document,
@@ -30,11 +36,9 @@ from etcd_dr.cli.output import (
 )
 from etcd_dr.cli.process import STOP_WORDS, Process, read_user_input
 from etcd_dr.cli.progress import NoProgress, StoreFallbackPrinter, StoreRetryPrinter, create_progress
-from etcd_dr.commands import GlobalOptions
 from etcd_dr.config.variables import RESERVED_VARIABLES
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, UsageError
-from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import hint
 from etcd_dr.linux import memfd_create
 
@@ -44,6 +48,9 @@ if TYPE_CHECKING:
     from etcd_dr.ports.context import Cancellation, Context, EventSink
     from etcd_dr.workflows.archive import StoreAvailability
 
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 CONFIG_VARIABLE = "ETCD_DR_CONFIG"
 _PLANNING_COMMANDS = ("restore", "recover assess", "recover plan", "recover run")
@@ -78,7 +85,7 @@ class Invocation:
     _cache: _InvocationCache = field(default_factory=_InvocationCache, repr=False, compare=False)
 
     def with_cluster(self, name: str) -> Invocation:
-        return replace(self, options=self.options.replace(cluster=name), _cache=_InvocationCache())
+        return replace(self, options=replace(self.options, cluster=name), _cache=_InvocationCache())
 
     @property
     def environment(self) -> Mapping[str, str]:
@@ -466,3 +473,16 @@ def confirm(
                 next_step=hint(f"To confirm, run the command again and type {cluster}.", preview_hint),
             )
         screen.write(f"That does not match the cluster name. Type {cluster} to continue, or q to quit: ")
+
+
+def pass_invocation(handler: Callable[Concatenate[Invocation, P], R]) -> Callable[P, R]:
+    """Decorate a command's function, so that it receives an `Invocation` as its first argument."""
+
+    @wraps(handler)
+    def call_with_invocation(*args: P.args, **values: P.kwargs) -> R:
+        call: ProgramCall = click.get_current_context().obj
+        invocation = Invocation(call.options, call.process)
+        with invocation.cleanup:
+            return handler(invocation, *args, **values)
+
+    return call_with_invocation

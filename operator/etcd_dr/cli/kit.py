@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
-from etcd_dr import __version__, commands
+import click
+
+from etcd_dr import __version__
 from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.adapters.release_archive import find_release
 from etcd_dr.adapters.signatures import trusted_signers
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import STATUS_STYLES, Page, hint_block, key_value_table, table
+from etcd_dr.cli.parameters import PATH
 from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.config.export import (
     describe_store_credentials,
     export_cluster_yaml,
@@ -51,9 +57,30 @@ _RESULT_LABELS = {KitResult.FAILED: "FAILED", KitResult.SKIPPED: "skipped"}
 _CHECK_TITLES = {"log of changes": "change log"}
 """Maps check names from the JSON output to the titles shown to users, if the two differ."""
 
+_INCOMPLETE_KIT_HINT = "The kit is incomplete. Delete the directory and create the kit again."
 
-def create(invocation: Invocation, options: commands.KitCreateCommand) -> None:
-    program = find_release(options.archive)
+
+@click.command("kit create", cls=Command, when_stopped=_INCOMPLETE_KIT_HINT)
+@click.argument("directory", metavar="DIRECTORY", type=PATH, help="New directory for the kit.")
+@click.option(
+    "--archive",
+    type=PATH,
+    metavar="FILE",
+    show_default="the running etcd-dr archive",
+    help="etcd-dr archive to include for offline use.",
+)
+@pass_invocation
+def create(invocation: Invocation, *, directory: Path, archive: Path | None) -> None:
+    """Create a break-glass kit for a cluster.
+
+    The kit contains the configuration without secrets, one page of instructions, etcd-dr itself, and checksums. Keep it
+    outside the cluster, together with the age identity.
+
+    Examples:
+      # Create a kit for the cluster prod
+      etcd-dr kit create ./prod-kit --cluster prod
+    """
+    program = find_release(archive)
     invocation.configured_target()  # Resolve the members too, because the kit lists them.
     with open_cluster(invocation, all_stores=True) as access:
         kit = _collect_kit_facts(access)
@@ -62,10 +89,10 @@ def create(invocation: Invocation, options: commands.KitCreateCommand) -> None:
         invocation.note(f"adding {program.archive.name} to the kit")
     script = Manual.pitr_script() if kit.covered_until is not None else b""
     written = create_kit(
-        kit, configuration, options.directory.absolute(), sink=AtomicFileSink(), program=program, script=script
+        kit, configuration, directory.absolute(), sink=AtomicFileSink(), program=program, script=script
     )
 
-    document = CreatedKitDocument.of(kit, options.directory.absolute(), written)
+    document = CreatedKitDocument.of(kit, directory.absolute(), written)
     rows: list[tuple[str, str]] = [
         ("cluster", kit.cluster),
         *(("written", str(path)) for path in written),
@@ -87,7 +114,7 @@ def create(invocation: Invocation, options: commands.KitCreateCommand) -> None:
         yield hint_block(
             hint(
                 "Test the kit on the machine that you would recover from:",
-                ShellCommand(f"etcd-dr kit check {shlex.quote(str(options.directory))}"),
+                ShellCommand(f"etcd-dr kit check {shlex.quote(str(directory))}"),
             )
         )
 
@@ -152,10 +179,30 @@ def _describe_stores(access: ClusterAccess) -> Iterator[KitStore]:
         )
 
 
-def check(invocation: Invocation, options: commands.KitCheckCommand) -> int:
-    kit = options.directory.absolute()
+@click.command("kit check", cls=Command, when_stopped=READ_ONLY_HINT)
+@click.argument(
+    "directory",
+    metavar="[DIRECTORY]",
+    type=PATH,
+    default=Path(),
+    help="Path to the break-glass kit. Defaults to the current directory.",
+)
+@pass_invocation
+def check(invocation: Invocation, *, directory: Path) -> int:
+    """Test a break-glass kit.
+
+    Run this command on the machine where you would use the kit. It checks the files, store, key, tools and nodes that a
+    recovery requires. Nothing is changed.
+
+    Exit status: 1 if there are warnings, or 2 if a recovery could not start with this kit.
+
+    Examples:
+      # Test a kit and its key
+      etcd-dr kit check ./prod-kit --identity etcd-dr.key
+    """
+    kit = directory.absolute()
     kit_invocation = Invocation(
-        invocation.options.replace(config=kit / CONFIG_NAME), invocation.process, invocation.cleanup
+        replace(invocation.options, config=kit / CONFIG_NAME), invocation.process, invocation.cleanup
     )
     checks = list(_run_kit_checks(kit_invocation, kit))
     result = worst_result(checks)

@@ -9,13 +9,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import timedelta
 
+import click
+
 from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.cli.cluster_access import open_cluster
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import NAGIOS_UNKNOWN, Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import STATUS_STYLES, Cell, HintBlock, Page, hint_block, key_value_table
+from etcd_dr.cli.parameters import NON_NEGATIVE
 from etcd_dr.cli.snapshots.drill import drill_table
 from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
-from etcd_dr.commands import ObjectivesCommand
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.readiness import ObjectivesDocument, ReadinessDocument
 from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
@@ -47,11 +51,28 @@ _WEIGHT_LABELS = {
 _FactRows = Iterator[tuple[Cell, Cell]]
 
 
-def objectives(invocation: Invocation, options: ObjectivesCommand) -> int:
+@click.command("objectives", cls=Command, when_stopped=READ_ONLY_HINT, failure_status=NAGIOS_UNKNOWN)
+@click.option(
+    "--drills", type=NON_NEGATIVE, metavar="N", default=5, show_default=True, help="Number of recent drills to show."
+)
+@pass_invocation
+def objectives(invocation: Invocation, *, drills: int) -> int:
+    """Check whether the cluster meets its RPO and RTO.
+
+    Shows the expected data loss and recovery time next to their objectives, and how well the objectives were met in the
+    past. The command reads only the store. If no objectives are configured, the values are shown without an evaluation.
+
+    Exit status: 0 if the objectives are met or none are set, 1 if they are at risk, or 2 if they are missed. The status
+    is 3 if no drill has measured the RTO or an error occurred.
+
+    Examples:
+      # Show the objectives and the last 10 drills
+      etcd-dr objectives --drills 10
+    """
     with open_cluster(invocation, all_stores=True) as access:
         reading = read_store(access.target, access.archive)
     report = reading.objectives()
-    recent_drills = reading.catalog.drills[: options.drills]
+    recent_drills = reading.catalog.drills[:drills]
 
     def page() -> Page:
         for name, objective in (("RPO", report.rpo), ("RTO", report.rto)):
@@ -118,7 +139,22 @@ def _history_rows(history: RpoHistory) -> _FactRows:
         )
 
 
+@click.command("readiness", cls=Command, when_stopped=READ_ONLY_HINT, failure_status=NAGIOS_UNKNOWN)
+@pass_invocation
 def readiness(invocation: Invocation) -> int:
+    """Check whether the cluster could be recovered now.
+
+    Reports how much data a recovery would lose and how long it would take. The command reads the store and checks
+    access to the nodes, so it works while etcd is down. If etcd responds, the command also checks that the snapshots
+    belong to this cluster.
+
+    Exit status: 0 if the cluster is recoverable, 1 if it is recoverable with warnings, 2 if it is not recoverable, or 3
+    if the result is unknown or an error occurred.
+
+    Examples:
+      # Check the configured cluster
+      etcd-dr readiness
+    """
     nodes: tuple[NodeAccess, ...] = ()
     try:
         invocation.target(needs_nodes=True)

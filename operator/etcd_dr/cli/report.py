@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
+
+import click
 
 from etcd_dr import __version__
 from etcd_dr.adapters.local_files import AtomicFileSink, make_directory, translate_file_errors, write_atomically
 from etcd_dr.adapters.signatures import signer_for_key
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
+from etcd_dr.cli.command import Command
 from etcd_dr.cli.config import describe_retention
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import STATUS_STYLES, OutputFormat, Page, document_text, hint_block, key_value_table
+from etcd_dr.cli.parameters import READABLE_PATH
 from etcd_dr.cli.process import whoami
-from etcd_dr.commands import ReportCommand
 from etcd_dr.config.fields import check_time_zone
 from etcd_dr.config.layers import CLUSTER_VARIABLE, STORE_VARIABLE
 from etcd_dr.documents.monthly_report import (
@@ -30,6 +33,10 @@ from etcd_dr.domain.signatures import ALLOWED_SIGNERS_NAME, principal
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.web.monthly_report import render_report
 from etcd_dr.workflows.monthly_report import read_month, report_settings, write_report
+
+_PARTIAL_REPORTS_HINT = (
+    "The reports that were already written are complete. Run the same command again with --overwrite."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,19 +62,53 @@ class ReportRun:
         return next((result.signer for result in self.written if result.signer is not None), None)
 
 
-def report(invocation: Invocation, options: ReportCommand) -> int:
-    month = _parse_month(options.month, options.time_zone, invocation)
+@click.command("report", cls=Command, when_stopped=_PARTIAL_REPORTS_HINT)
+@click.option(
+    "--month", "month_text", metavar="YYYY-MM", show_default="the last complete month", help="Month to report on."
+)
+@click.option(
+    "--to",
+    type=READABLE_PATH,
+    metavar="DIRECTORY",
+    default=Path("etcd-dr-reports"),
+    show_default=True,
+    help="Output directory. It is created if it does not exist.",
+)
+@click.option(
+    "--time-zone",
+    metavar="NAME",
+    default="UTC",
+    show_default=True,
+    help="Time zone of the reporting period, such as Europe/Berlin.",
+)
+@click.option("--overwrite", is_flag=True, help="Overwrite existing reports.")
+@pass_invocation
+def report(invocation: Invocation, *, month_text: str | None, to: Path, time_zone: str, overwrite: bool) -> int:
+    """Write a signed monthly backup report for each cluster.
+
+    A report covers the snapshots, verifications and restores of one month. By default, every configured cluster gets a
+    report. To select clusters, specify --cluster NAME,NAME. With --store, the report covers the cluster whose snapshots
+    are in that store.
+
+    The command does not modify the store. The exit status indicates only whether the reports were written.
+
+    Examples:
+      # Write the reports for last month
+      etcd-dr report
+
+      # Write the report of one cluster for August 2026
+      etcd-dr report --cluster prod --month 2026-08 --to ./reports
+    """
+    month = _parse_month(month_text, time_zone, invocation)
     written: list[WrittenReport] = []
     failures: list[tuple[str, EtcdDrError]] = []
     clusters = _select_clusters(invocation)
     for name in clusters:
-        cluster_invocation = Invocation(invocation.options.replace(cluster=name), invocation.process)
+        cluster_invocation = Invocation(replace(invocation.options, cluster=name), invocation.process)
         try:
             with open_cluster(cluster_invocation, all_stores=True) as access:
                 written.append(
-                    _write_cluster_report(
-                        cluster_invocation, access, month, options.to.absolute(), overwrite=options.overwrite
-                    )
+                    _write_cluster_report(cluster_invocation, access, month, to.absolute(), overwrite=overwrite)
                 )
         except Cancelled:
             raise
@@ -75,7 +116,7 @@ def report(invocation: Invocation, options: ReportCommand) -> int:
             if len(clusters) == 1:
                 raise
             failures.append((name or "", error))
-    run = ReportRun(month, options.to, written, failures)
+    run = ReportRun(month, to, written, failures)
     invocation.print_result(_run_document(run), _run_page(invocation, run))
     return failures[0][1].exit_status if failures else 0
 

@@ -5,12 +5,16 @@ from __future__ import annotations
 import re
 import shlex
 from contextlib import closing
+from dataclasses import dataclass
 from pathlib import Path
 
-from etcd_dr.cli.invocation import Invocation
+import click
+
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Page, key_value_table
+from etcd_dr.cli.parameters import PATH_TEXT, SECONDS, Option, collect_options, kube_context_option
 from etcd_dr.cli.process import home_directory
-from etcd_dr.commands import RequestDrillCommand, RequestSnapshotCommand
 from etcd_dr.config.model import NAMESPACE_PATTERN
 from etcd_dr.documents.operator import OperatorRequestDocument
 from etcd_dr.domain.operator.requests import DrillRequestResult, RequestKind, RequestPhase, RequestResource, RequestSpec
@@ -19,8 +23,84 @@ from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.wiring.clients import open_request_api
 from etcd_dr.workflows.operator_requests import await_request
 
+_REQUEST_PENDING_HINT = hint(
+    "The request was not canceled. To check its status, run:", ShellCommand("kubectl get etcd-dr --all-namespaces")
+)
 
-def snapshot(invocation: Invocation, options: RequestSnapshotCommand) -> int:
+
+@dataclass(frozen=True, kw_only=True)
+class RequestOptions:
+    """Options for creating the custom resource that sends a request to the operator."""
+
+    name: str = ""
+    namespace: str | None = None
+    kubeconfig: str | None = None
+    kube_context: str | None = None
+    wait: bool = True
+
+
+_resource_options = collect_options(
+    "resource",
+    RequestOptions,
+    click.option(
+        "--name", metavar="NAME", default="", show_default="generated", help="Name of the resource to create."
+    ),
+    click.option(
+        "--namespace",
+        "-n",
+        metavar="NAME",
+        show_default="the namespace of the kubeconfig context",
+        help="Namespace of the operator.",
+    ),
+    click.option(
+        "--kubeconfig",
+        cls=Option,
+        type=PATH_TEXT,
+        metavar="FILE",
+        env="KUBECONFIG",
+        help="kubeconfig file for connecting to the API server.",
+    ),
+    kube_context_option,
+    click.option("--wait/--no-wait", default=True, show_default=True, help="Wait for the result."),
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class RequestSnapshotOptions:
+    note: str
+    pin: bool
+    resource: RequestOptions
+    timeout: float
+
+
+@dataclass(frozen=True, kw_only=True)
+class RequestDrillOptions:
+    snapshot: str
+    resource: RequestOptions
+    timeout: float
+
+
+@click.command("request snapshot", cls=Command, when_stopped=_REQUEST_PENDING_HINT)
+@click.option("--note", metavar="TEXT", default="", help="Reason to record in the manifest.")
+@click.option("--pin", is_flag=True, help="Pin the snapshot, so that the retention policy keeps it.")
+@_resource_options
+@click.option(
+    "--timeout", type=SECONDS, metavar="SECONDS", default=1800, show_default=True, help="Time to wait for the result."
+)
+@collect_options("options", RequestSnapshotOptions)
+@pass_invocation
+def snapshot(invocation: Invocation, options: RequestSnapshotOptions) -> int:
+    """Request a snapshot from the operator.
+
+    Creates an EtcdSnapshot resource. If the kubectl-etcd_dr plugin is on your PATH, you can also run
+    `kubectl etcd-dr request snapshot`.
+
+    Exit status: 1 if the snapshot failed or is not verified, or 75 if the wait timed out.
+
+    Examples:
+      # Request a pinned snapshot and wait for the result
+      etcd-dr request snapshot --cluster prod --pin --note "before upgrade"
+    """
     spec = RequestSpec(
         RequestKind.SNAPSHOT,
         _resolve_cluster_name(invocation),
@@ -31,7 +111,35 @@ def snapshot(invocation: Invocation, options: RequestSnapshotCommand) -> int:
     return _submit_request(invocation, spec, options)
 
 
-def drill(invocation: Invocation, options: RequestDrillCommand) -> int:
+@click.command("request drill", cls=Command, when_stopped=_REQUEST_PENDING_HINT)
+@click.option(
+    "--snapshot",
+    metavar="ID",
+    default="",
+    show_default="selected by the operator",
+    help="Snapshot to test: an ID, `latest-verified` or `fresh`.",
+)
+@_resource_options
+@click.option(
+    "--timeout", type=SECONDS, metavar="SECONDS", default=3600, show_default=True, help="Time to wait for the result."
+)
+@collect_options("options", RequestDrillOptions)
+@pass_invocation
+def drill(invocation: Invocation, options: RequestDrillOptions) -> int:
+    """Request a drill from the operator.
+
+    Creates an EtcdDrill resource. By default, the operator tests the latest verified snapshot. If it cannot decrypt that
+    snapshot, it takes a new snapshot for the drill.
+
+    Exit status: 1 if the drill could not run or did not pass, or 75 if the wait timed out.
+
+    Examples:
+      # Request a drill and wait for the result
+      etcd-dr request drill --cluster prod
+
+      # Request a drill of a new snapshot without waiting
+      etcd-dr request drill --cluster prod --snapshot fresh --no-wait
+    """
     spec = RequestSpec(
         RequestKind.DRILL, _resolve_cluster_name(invocation), options.resource.name, selector=options.snapshot
     )
@@ -54,7 +162,7 @@ def _resolve_cluster_name(invocation: Invocation) -> str:
 
 
 def _submit_request(
-    invocation: Invocation, spec: RequestSpec, options: RequestSnapshotCommand | RequestDrillCommand
+    invocation: Invocation, spec: RequestSpec, options: RequestSnapshotOptions | RequestDrillOptions
 ) -> int:
     kubeconfig = options.resource.kubeconfig
     kube_context = options.resource.kube_context

@@ -9,7 +9,11 @@ from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 
-from etcd_dr.cli.invocation import Invocation
+import click
+
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.config.model import Config
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
@@ -57,7 +61,19 @@ WantedBy=multi-user.target
 """
 
 
+@click.command("config unit", cls=Command, when_stopped=READ_ONLY_HINT)
+@pass_invocation
 def unit(invocation: Invocation) -> None:
+    """Print a systemd unit that runs the operator.
+
+    The service uses the current configuration. It runs as root, because root owns etcd's client keys. It can write only
+    to the directories in the configuration and to a private /var/tmp. If you add a directory to the configuration,
+    regenerate the unit.
+
+    Examples:
+      # Install the unit
+      etcd-dr config unit | sudo tee /etc/systemd/system/etcd-dr.service
+    """
     config = invocation.config()
     file = invocation.config_file
     if config is None or file is None:

@@ -12,16 +12,21 @@ from dataclasses import dataclass, replace
 from math import inf
 from pathlib import Path
 
+import click
+
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
+from etcd_dr.cli.command import NAGIOS_UNKNOWN, Command
 from etcd_dr.cli.health import complete_finding_hints, finding_block, parse_duration_option
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, Table, hint_block, hint_cell, key_value_table, table
+from etcd_dr.cli.parameters import PATH_TEXT
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.progress import NoProgress
 from etcd_dr.cli.snapshots.copying import copy_between_stores, raise_if_copying_was_cancelled
 from etcd_dr.cli.snapshots.drill import CHECK_RESULT_CELLS
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice, read_trusted_catalog, resolve_snapshot
-from etcd_dr.commands import RestorePointOptions, UpgradeBackCommand, UpgradeCheckCommand, UpgradeRehearseCommand
+from etcd_dr.cli.stop_hints import LIST_SNAPSHOTS_HINT, READ_ONLY_HINT
 from etcd_dr.config.target import Target
 from etcd_dr.documents.rehearsal import UpgradeRehearsalDocument
 from etcd_dr.documents.upgrades import UpgradeCheckDocument, UpgradeStatusDocument
@@ -79,6 +84,18 @@ _ROLLBACK_PATH_TITLES = {
     RollbackPathName.SNAPSHOT: "restore the pre-upgrade snapshot",
 }
 
+_UNPINNED_SNAPSHOT_HINT = hint(
+    "No member was changed. If you used --keep, a snapshot may have been saved but not pinned.",
+    LIST_SNAPSHOTS_HINT,
+)
+_target_version_option = click.option(
+    "--to",
+    metavar="RELEASE",
+    required=True,
+    help="Target version. Specify an etcd version (3.6), a kubeadm or Talos version (1.34), or a k3s or RKE2 "
+    "release (v1.34.3+k3s1).",
+)
+
 
 @dataclass(frozen=True, slots=True)
 class OpenedCluster:
@@ -113,35 +130,58 @@ def open_and_inspect(invocation: Invocation, stack: ExitStack, context: Context)
     return OpenedCluster(inspection, target, UpgradeToolset(target, context), access=None)
 
 
-def check(invocation: Invocation, options: UpgradeCheckCommand) -> int:
-    platform = get_platform(invocation.target(queries_members=options.from_ is None).runs_on)
-    target_release = parse_upgrade_target(options.to, platform=platform)
-    if options.from_ is not None and options.keep:
+@click.command("upgrade check", cls=Command, when_stopped=_UNPINNED_SNAPSHOT_HINT, failure_status=NAGIOS_UNKNOWN)
+@_target_version_option
+@click.option(
+    "--from", "from_", type=PATH_TEXT, metavar="SNAPSHOT", help="Check only this snapshot, file or data directory."
+)
+@click.option("--keep", is_flag=True, help="If the upgrade can proceed, take a snapshot and pin it for rollback.")
+@click.option("--timeout", "timeout_text", metavar="TIME", show_default="20s", help="Timeout for inspecting the nodes.")
+@pass_invocation
+def check(invocation: Invocation, *, to: str, from_: str | None, keep: bool, timeout_text: str | None) -> int:
+    """Check for problems that would break an etcd upgrade.
+
+    Inspects the members and their databases. If access to the nodes is configured, also inspects their logs and
+    settings. Checks that could not be run are listed.
+
+    Exit status: 0 if the cluster is ready, 1 if a problem should be fixed first, or 2 if the upgrade would fail. The
+    status is 3 if an error occurred. It is also 3 if no blocking problem was found but some checks could not be run.
+
+    Examples:
+      # Check the cluster, then take and pin a snapshot for a rollback
+      etcd-dr upgrade check --to 3.6 --keep
+
+      # Check only the latest snapshot
+      etcd-dr upgrade check --to 3.6 --from latest
+    """
+    platform = get_platform(invocation.target(queries_members=from_ is None).runs_on)
+    target_release = parse_upgrade_target(to, platform=platform)
+    if from_ is not None and keep:
         raise UsageError(
             "taking a rollback snapshot requires a running cluster",
             subject="--keep",
             next_step="Remove --from or --keep.",
         )
-    timeout = _parse_timeout_seconds("20s" if options.timeout is None else options.timeout, maximum=3600, example="2m")
+    timeout = _parse_timeout_seconds("20s" if timeout_text is None else timeout_text, maximum=3600, example="2m")
     with cancel_on_signals() as cancellation, ExitStack() as stack:
-        context = invocation.context(cancellation, with_events=False, fail_fast=not options.keep)
+        context = invocation.context(cancellation, with_events=False, fail_fast=not keep)
         started_at = context.clock.monotonic()
-        if options.from_ is not None:
-            member = _inspect_offline_source(invocation, options.from_, stack, context)
-            name = invocation.target_for_files().name or options.from_
-            report = check_file(target_release, member, name=name, requested_version=options.to, commands=platform)
+        if from_ is not None:
+            member = _inspect_offline_source(invocation, from_, stack, context)
+            name = invocation.target_for_files().name or from_
+            report = check_file(target_release, member, name=name, requested_version=to, commands=platform)
         else:
             opened = open_and_inspect(invocation, stack, context)
-            if options.keep:
+            if keep:
                 opened.inspection.require_store()  # Fail before the slow checks.
             report = check_cluster(
                 target_release,
                 opened.inspection,
-                requested_version=options.to,
+                requested_version=to,
                 deadline=timeout,
                 dependencies=opened.toolset,
             )
-            if options.keep and opened.access is not None:
+            if keep and opened.access is not None:
                 report = take_rollback_snapshot(
                     report,
                     dependencies=ConfiguredToolset(opened.target, context, opened.access.archive.without_copies),
@@ -228,16 +268,41 @@ def _format_unchecked_items(report: UpgradeReport) -> list[str]:
     ]
 
 
-def rehearse(invocation: Invocation, options: UpgradeRehearseCommand) -> int:
-    target = invocation.target(queries_members=options.from_ is None)
-    target_release = parse_upgrade_target(options.to, platform=get_platform(target.runs_on))
-    timeout = _parse_timeout_seconds("5m" if options.timeout is None else options.timeout, example="10m")
+@click.command("upgrade rehearse", cls=Command)
+@_target_version_option
+@click.option("--member", metavar="NAME", show_default="a follower", help="Member to copy the data from.")
+@click.option(
+    "--from", "from_", type=PATH_TEXT, metavar="DIR", help="Copy this local data directory instead of a member."
+)
+@click.option("--timeout", "timeout_text", metavar="TIME", show_default="5m", help="Time to wait for etcd to start.")
+@pass_invocation
+def rehearse(
+    invocation: Invocation, *, to: str, member: str | None, from_: str | None, timeout_text: str | None
+) -> int:
+    """Test the target etcd version on an isolated copy of a member.
+
+    The original member keeps running during the test. The command starts the copy twice: first with the etcd settings
+    from the member's node, and then as a single-member cluster. It then compares the copy's data with the original
+    data. The target version of etcd must be installed on this machine.
+
+    Exit status: 1 if the target version fails to start, the data differs, or the result is inconclusive.
+
+    Examples:
+      # Test etcd 3.6 on a copy of a follower
+      etcd-dr upgrade rehearse --to 3.6
+
+      # Test etcd 3.6 on a copy of a local data directory
+      etcd-dr upgrade rehearse --to 3.6 --from /var/lib/etcd --timeout 30m
+    """
+    target = invocation.target(queries_members=from_ is None)
+    target_release = parse_upgrade_target(to, platform=get_platform(target.runs_on))
+    timeout = _parse_timeout_seconds("5m" if timeout_text is None else timeout_text, example="10m")
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         context = invocation.context(cancellation, with_events=False)
         ports = rehearsal_ports(target, context, environ=invocation.environment)
         choose_release(target_release, ports.programs)  # Fail before copying data if the release is unavailable.
-        if options.from_ is not None:
-            directory = open_directory(Path(options.from_), context, wal=invocation.environment.get("ETCD_WAL_DIR"))
+        if from_ is not None:
+            directory = open_directory(Path(from_), context, wal=invocation.environment.get("ETCD_WAL_DIR"))
             local_target = invocation.target_for_files()
             rehearsal = rehearse_directory(
                 target_release,
@@ -252,15 +317,13 @@ def rehearse(invocation: Invocation, options: UpgradeRehearseCommand) -> int:
             rehearsal = rehearse_cluster(
                 target_release,
                 opened.inspection,
-                member_name=options.member,
+                member_name=member,
                 drill=opened.target.drill,
                 dependencies=opened.toolset,
                 ports=ports,
                 deadline=timeout,
             )
-    invocation.print_result(
-        UpgradeRehearsalDocument.of(rehearsal), _rehearsal_page(invocation, rehearsal, to=options.to)
-    )
+    invocation.print_result(UpgradeRehearsalDocument.of(rehearsal), _rehearsal_page(invocation, rehearsal, to=to))
     return 0 if rehearsal.passed else ProofFailed.exit_status
 
 
@@ -281,7 +344,21 @@ def _rehearsal_page(invocation: Invocation, rehearsal: UpgradeRehearsal, *, to: 
     yield hint_block(invocation.hints.complete(rehearsal.limitations), label="limitations: ")
 
 
+@click.command("upgrade status", cls=Command, when_stopped=READ_ONLY_HINT)
+@pass_invocation
 def status(invocation: Invocation) -> int:
+    """Show the progress of an etcd upgrade.
+
+    Shows the version of each member, the rollback paths that are still available, and when each path stops being
+    available.
+
+    Exit status: 1 if a member is not responding or removed members have reappeared. In that case, do not continue the
+    upgrade. The status is 77 if the members are running but deny access.
+
+    Examples:
+      # Check the cluster before you upgrade the next member
+      etcd-dr upgrade status
+    """
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         opened = open_and_inspect(invocation, stack, invocation.context(cancellation, with_events=False))
         report = read_upgrade_status(opened.inspection, dependencies=opened.toolset)
@@ -289,10 +366,26 @@ def status(invocation: Invocation) -> int:
     return _PROBLEM_EXIT_STATUS if report.has_problem else 0
 
 
-def back(invocation: Invocation, options: UpgradeBackCommand) -> int:
+@click.command("upgrade back", cls=Command, when_stopped=READ_ONLY_HINT)
+@click.option(
+    "--to", metavar="RELEASE", show_default="the previous version", help="Minor version to roll back to, such as 3.5."
+)
+@pass_invocation
+def back(invocation: Invocation, *, to: str | None) -> int:
+    """Show how to roll back an etcd upgrade.
+
+    Shows the rollback path that is available now, the data that it would lose, and the commands to run. Nothing is
+    changed.
+
+    Exit status: 1 if no rollback path is available, or 77 if the members are running but deny access.
+
+    Examples:
+      # Show how to return to etcd 3.5
+      etcd-dr upgrade back --to 3.5
+    """
     target = None
-    if options.to is not None:
-        target = parse_upgrade_target(options.to, platform=get_platform(invocation.target().runs_on)).minor
+    if to is not None:
+        target = parse_upgrade_target(to, platform=get_platform(invocation.target().runs_on)).minor
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         opened = open_and_inspect(invocation, stack, invocation.context(cancellation, with_events=False))
         report = find_rollback_paths(opened.inspection, target=target, dependencies=opened.toolset)

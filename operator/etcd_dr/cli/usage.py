@@ -7,8 +7,8 @@ from itertools import pairwise
 
 import click
 
-from etcd_dr.command_aliases import KEYGEN_HINT, OUTPUT_FLAGS, expand_alias
-from etcd_dr.command_parser import Command, Group
+from etcd_dr.cli.aliases import KEYGEN_HINT, OUTPUT_FLAGS, expand_alias
+from etcd_dr.cli.command import Command, Group, load_command
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -133,19 +133,19 @@ def _unknown_option_hint(flag: str, command: Command, args: Sequence[str]) -> st
     intended = _intended_command(command, args)
     option = intended.find_option(flag)
     if option is not None and not (flag == "-n" and _is_namespace_given_as_limit(option.opts, args)):
-        return f"Specify {flag} after the command name `{intended.full_name}`."
+        return f"Specify {flag} after the command name `{intended.name}`."
     if flag == "-v" and intended.find_option("--verbose"):
         return "For more details, use --verbose."
-    return _command_specific_hint(flag, intended.full_name) or OPTION_HINTS.get(flag, "")
+    return _command_specific_hint(flag, intended.name) or OPTION_HINTS.get(flag, "")
 
 
 def _intended_command(command: Command, args: Sequence[str]) -> Command:
     for index in range(len(args)):
         if isinstance(command, Group):
-            for word in expand_alias(args[index:], group=command.full_name)[:2]:
+            for word in expand_alias(args[index:], group=command.name)[:2]:
                 if not isinstance(command, Group) or word not in command.subcommands:
                     break
-                command = command.subcommands[word]
+                command = load_command(f"{command.name} {word}".lstrip())
     return command
 
 
@@ -158,7 +158,7 @@ def _command_specific_hint(flag: str, words: str) -> str:
 
 
 def _value_hint(error: click.UsageError, command: Command, args: Sequence[str]) -> str:
-    if command.full_name == "keys":
+    if command.name == "keys":
         return KEYGEN_HINT
     if isinstance(error, click.BadOptionUsage) and error.option_name == "--prefix":
         return (
@@ -176,7 +176,7 @@ def _value_hint(error: click.UsageError, command: Command, args: Sequence[str]) 
     # click has no class for extra arguments. A group that is also a command reports them as an unknown subcommand.
     if type(error) not in (click.UsageError, click.NoSuchCommand):
         return ""
-    if command.full_name == "snapshot fetch" and not _value_of(args, "--to"):
+    if command.name == "snapshot fetch" and not _value_of(args, "--to"):
         return _TO_FILE
     if _value_of(args, "--endpoints") and ":" in _value_of(args, _value_of(args, "--endpoints")):
         return "Separate the endpoints with commas: --endpoints URL,URL."
@@ -194,7 +194,7 @@ def _output_hint(command: Command, args: Sequence[str]) -> str:
             "To extract single values, filter the JSON output. For example:",
             ShellCommand("etcd-dr snapshot list -o json | jq -r '.snapshots[].id'"),
         )
-    return _DESTINATION_HINTS.get(command.full_name, "")
+    return _DESTINATION_HINTS.get(command.name, "")
 
 
 def _value_of(args: Sequence[str], *flags: str) -> str:

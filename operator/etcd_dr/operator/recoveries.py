@@ -25,7 +25,6 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.adapters.kubernetes.requests import require_recovery_permissions
 from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
-from etcd_dr.commands import RecoveryPlanOptions
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails
@@ -74,9 +73,10 @@ from etcd_dr.ports.context import Context
 from etcd_dr.wiring.copies import open_or_defer, with_copies
 from etcd_dr.wiring.members import open_control_plane
 from etcd_dr.wiring.recovery import recoveries_dir
-from etcd_dr.wiring.session import ConfiguredSessionDependencies, parse_plan_choice
+from etcd_dr.wiring.session import ConfiguredSessionDependencies
 from etcd_dr.wiring.stores import layout_of, open_target_store
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.recovery.choice import RecoveryPlanOptions, parse_plan_choice
 from etcd_dr.workflows.recovery.run import (
     RecoveryOutcome,
     abort_recovery,
@@ -338,7 +338,7 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
         If `spec.hold` is set, pod scheduling is blocked first. The resource's status is updated incrementally, so
         partial results are available even if planning fails.
         """
-        choice = parse_plan_choice(RecoveryPlanOptions(**self._spec.plan_options))
+        choice = parse_plan_choice(RecoveryPlanOptions(**self._spec.plan_options), now=session.context.clock.now())
         require_tls_verification(session.target)
         _raise_if_locked(session)
         if self._spec.hold and session.control_plane is not None:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
-from typing import Any
+from typing import Any, TypeAlias
 
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from markupsafe import Markup
@@ -18,7 +18,6 @@ from markupsafe import Markup
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.text import escape_unprintable, format_age, format_duration, format_prose_duration, format_size
 from etcd_dr.domain.timestamps import format_rfc3339
-from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 DASH = "\N{EN DASH}"
@@ -30,8 +29,12 @@ _LABELS = {
 }
 
 
+AddCluster: TypeAlias = Callable[[str, str], str]
+"""Takes a hint and a cluster name, and returns the hint with commands that select that cluster."""
+
+
 @cache
-def _environment() -> Environment:
+def _environment(add_cluster: AddCluster | None) -> Environment:
     environment = Environment(
         loader=PackageLoader("etcd_dr.web", "templates"),
         autoescape=True,
@@ -42,17 +45,22 @@ def _environment() -> Environment:
         auto_reload=False,
     )
     environment.filters |= _FILTERS
+    if add_cluster is not None:
+        environment.filters["split_hint"] = lambda text, cluster: split_hint(add_cluster(text, cluster))
     return environment
 
 
-def load_template(name: str) -> Template:
-    """Return a template. Templates are compiled once per process and can be rendered from any thread."""
-    return _environment().get_template(name)
+def load_template(name: str, add_cluster: AddCluster | None = None) -> Template:
+    """Return a template. Templates are compiled once per process and can be rendered from any thread.
+
+    A template that shows hints requires `add_cluster`.
+    """
+    return _environment(add_cluster).get_template(name)
 
 
-def split_hint(text: str, cluster: str = "") -> list[tuple[str, str]]:
-    """Split a hint into (text, CSS class) pairs, adding the `--cluster` option to its commands."""
-    parts = hint_parts(HintCompleter({"cluster": cluster or None}).complete(text))
+def split_hint(text: str) -> list[tuple[str, str]]:
+    """Split a hint into (text, CSS class) pairs."""
+    parts = hint_parts(text)
     return [(part.text, "command") if isinstance(part, ShellCommand) else (f"{part} ", "") for part in parts]
 
 
@@ -108,7 +116,6 @@ _FILTERS: dict[str, Any] = {
     "with_command": with_command,
     "ago": format_relative_time,
     "to_minute": format_to_minute,
-    "split_hint": split_hint,
     "is_future": lambda timestamp, now: is_in_future(timestamp, now=now),
     "duration": format_optional_duration,
     "long_duration": partial(format_optional_duration, formatter=format_prose_duration),

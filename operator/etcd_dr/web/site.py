@@ -28,7 +28,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Leadership
 from etcd_dr.web.access import SESSION_COOKIE, SESSION_SECONDS, PageAuthenticator, Visitor
 from etcd_dr.web.api import cluster_document, clusters_document, error_document
-from etcd_dr.web.rendering import load_template
+from etcd_dr.web.rendering import AddCluster, load_template
 from etcd_dr.web.views import cluster_view, describe_leadership, overview, replica_view
 
 _MAX_FORM_BYTES = 8192
@@ -61,6 +61,7 @@ class StatusPageApp:
         authenticator: PageAuthenticator,
         leadership: Leadership,
         context: Context,
+        add_cluster: AddCluster,
     ) -> None:
         self._base = page.base_path
         self._board = board
@@ -73,7 +74,8 @@ class StatusPageApp:
         self._asset_hashes = {name: sha256(body).hexdigest()[:12] for name, body in self._assets.items()}
         addresses = {name: f"{self._base}/static/{name}?v={digest}" for name, digest in self._asset_hashes.items()}
         self._template_globals = {"base": self._base, "assets": addresses, "version": __version__}
-        self._pages = {name: load_template(name) for name in _PAGES}  # Compile now to detect errors at startup.
+        # The templates are compiled here, so that errors are detected at startup.
+        self._pages = {name: load_template(name, add_cluster) for name in _PAGES}
         routes = [
             Route("/", self.overview),
             Route("/clusters/{name}", self.cluster),
@@ -262,13 +264,17 @@ class StatusPage(HttpServer):
     Raises ConfigError if the listen address is unavailable or the token file is unusable.
     """
 
-    def __init__(self, page: PageSection, board: StatusBoard, leadership: Leadership, context: Context) -> None:
+    def __init__(
+        self, page: PageSection, board: StatusBoard, leadership: Leadership, context: Context, add_cluster: AddCluster
+    ) -> None:
         self._events = context.events
         authenticator = PageAuthenticator(
             page, now=lambda: context.clock.now().timestamp(), on_token_error=self._report_lost_token
         )
         authenticator.validate_token_file()
-        site = StatusPageApp(page, board, authenticator=authenticator, leadership=leadership, context=context)
+        site = StatusPageApp(
+            page, board, authenticator=authenticator, leadership=leadership, context=context, add_cluster=add_cluster
+        )
         super().__init__(site, page.listen, setting="page.listen", path=f"{page.base_path}/")
 
     def start(self) -> None:

@@ -1,4 +1,4 @@
-"""Builds a recovery session's dependencies and inputs from the command options."""
+"""Builds a recovery session's dependencies."""
 
 from __future__ import annotations
 
@@ -6,24 +6,15 @@ import os
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
-from datetime import UTC, datetime
 
 from etcd_dr.adapters.identity_files import known_keys
-from etcd_dr.commands import RecoveryPlanOptions
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
-from etcd_dr.domain.nodes.kubeadm import parse_api_endpoint
-from etcd_dr.domain.recovery.assessment import UserDeclaration
-from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.keys import AvailableKeys
-from etcd_dr.domain.snapshots.selection import selector_from_options
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import (
-    UsageError,
-)
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
@@ -46,7 +37,6 @@ from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.plan import AssessPorts
 from etcd_dr.workflows.recovery.session import (
-    RecoveryChoice,
     RecoverySession,
 )
 
@@ -121,60 +111,3 @@ class ConfiguredSessionDependencies:
         return find_differences(
             snapshot, target, archive, control_plane=control_plane, restores=restores, put_back=put_back
         )
-
-
-def parse_statements(lost: Sequence[str], intact: Sequence[str]) -> Mapping[str, UserDeclaration]:
-    lost_names = _split_names(lost)
-    intact_names = _split_names(intact)
-    if both := set(lost_names) & set(intact_names):
-        raise UsageError(
-            "a member cannot be declared both lost and intact",
-            subject=min(both),
-            next_step="Specify the member with either --lost or --intact.",
-        )
-    return dict.fromkeys(lost_names, UserDeclaration.LOST) | dict.fromkeys(intact_names, UserDeclaration.INTACT)
-
-
-def _split_names(values: Sequence[str]) -> list[str]:
-    names = (name.strip() for name in ",".join(values).split(","))
-    return [name for name in names if name]
-
-
-def parse_plan_choice(flags: RecoveryPlanOptions) -> RecoveryChoice:
-    names_snapshot = any(value is not None for value in (flags.snapshot, flags.at, flags.revision))
-    method = None
-    if flags.way:
-        method = RecoveryMethod(flags.way)
-    elif flags.volume:
-        method = RecoveryMethod.RESERVE
-    if names_snapshot and method not in (None, RecoveryMethod.RESTORE):
-        subject = f"--method {flags.way}" if flags.way else "--volume"
-        raise UsageError(
-            f"{subject} cannot be combined with a snapshot or restore point",
-            subject=subject,
-            next_step="Remove one of the conflicting options.",
-        )
-    if flags.volume and method is not RecoveryMethod.RESERVE:
-        raise UsageError(
-            "this recovery method cannot be combined with --volume",
-            subject=f"--method {method}",
-            next_step="Remove one of the conflicting options.",
-        )
-    options = PlanOptions(
-        method=RecoveryMethod.RESTORE
-        if names_snapshot or (flags.roll_back and method is not RecoveryMethod.RESERVE)
-        else method,
-        member=flags.member or "",
-        selector=selector_from_options(flags.snapshot, at=flags.at, revision=flags.revision, now=datetime.now(UTC)),
-        foreign_snapshot=flags.foreign_snapshot,
-        roll_back=flags.roll_back,
-        other_minor=flags.other_minor,
-        no_bump=flags.no_bump,
-        put_back=tuple(flags.put_back),
-        trust_unsigned=tuple(flags.trust_unsigned),
-        volumes=tuple(dict.fromkeys(flags.volume)),
-        control_plane_endpoint=""
-        if flags.control_plane_endpoint is None
-        else parse_api_endpoint(flags.control_plane_endpoint),
-    )
-    return RecoveryChoice(parse_statements(flags.lost, flags.intact), options, flags.format_args())

@@ -8,10 +8,10 @@ from datetime import timedelta
 import pytest
 
 from builders.planning import ALL_MEMBERS, CLUSTER_ID, PlanningHarness
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import PageElement, Screen, draw
 from etcd_dr.cli.recovery.pages import assessment_page, assessment_sentences, candidate_page, plan_page
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, RecoveryMethod
-from etcd_dr.hint_completion import HintCompleter
 
 RESTORED_ID = 0xDD
 RESTORED_REVISION = 1_069_886

@@ -7,13 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from builders.command_line import CommandLine
+from builders.command_line import CommandLine, parse_command_line
 from etcd_dr import __version__
+from etcd_dr.cli.aliases import ALIASES, COMMAND_HINTS
 from etcd_dr.cli.output import OutputFormat
 from etcd_dr.cli.usage import OPTION_HINTS
-from etcd_dr.command_aliases import ALIASES, COMMAND_HINTS
-from etcd_dr.command_parser import ParseState
-from etcd_dr.commands import ROOT, GlobalOptions
 from etcd_dr.errors import UsageError
 from fakes.loopback import closed_port
 
@@ -151,11 +149,13 @@ def test_other_usage_errors_get_only_the_generic_hint(cli: CommandLine, command_
 
 
 def test_later_options_override_earlier_ones_and_lists_are_concatenated() -> None:
-    earlier = GlobalOptions(store="/a", recipient=["one"], output=OutputFormat.JSON, no_encryption=True)
+    earlier = "--store /a --recipient one -o json --no-encryption --endpoints a"
+    later = "--store /b --recipient two --endpoints b --endpoints c"
 
-    options = GlobalOptions(store="/b", recipient=["two"]).merged_with(earlier)
+    options = parse_command_line(*f"{earlier} snapshot list {later}".split()).global_options
 
     assert options.store == "/b"
+    assert options.endpoints == "b,c"
     assert options.recipient == ["one", "two"]
     assert options.output == OutputFormat.JSON
     assert options.no_encryption
@@ -236,6 +236,6 @@ def test_output_path_can_be_a_dangling_symlink(tmp_path: Path) -> None:
     """Only an existing file has to be readable."""
     (tmp_path / "key").symlink_to(tmp_path / "later")
 
-    _, options = ROOT.parse(["keygen", "--to", str(tmp_path / "key")], ParseState())
+    parsed = parse_command_line("keygen", "--to", str(tmp_path / "key"))
 
-    assert options.file == tmp_path / "key"
+    assert parsed.values["file"] == tmp_path / "key"

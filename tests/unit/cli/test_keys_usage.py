@@ -6,12 +6,12 @@ import shlex
 
 import pytest
 
-from builders.command_line import CommandLine
+from builders.command_line import CommandLine, parse_command_line
+from etcd_dr.cli.command_table import subcommands_of
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.keys.options import parse_key_range
-from etcd_dr.command_parser import ParseState
-from etcd_dr.commands import KEYS, ROOT
+from etcd_dr.cli.keys.parameters import KeySelectionOptions
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.hint_completion import HintCompleter
 
 
 @pytest.mark.parametrize(
@@ -25,9 +25,10 @@ from etcd_dr.hint_completion import HintCompleter
     ],
 )
 def test_printed_arguments_select_the_same_range(key_range):
-    _, options = ROOT.parse(["keys", "list", *shlex.split(key_range.format_args())], ParseState())
+    values = parse_command_line("keys", "list", *shlex.split(key_range.format_args())).values
+    selection = KeySelectionOptions(**{name: values[name] for name in ("key", "prefix", "everything", "escaped")})
 
-    assert parse_key_range(options.selection) == key_range
+    assert parse_key_range(selection) == key_range
 
 
 @pytest.mark.parametrize(
@@ -66,7 +67,7 @@ def test_mistake_is_rejected_with_advice(tmp_path, command, advice):
     assert advice in result.err
 
 
-@pytest.mark.parametrize("verb", KEYS.subcommands)
+@pytest.mark.parametrize("verb", subcommands_of("keys"))
 def test_suggested_commands_keep_connection_and_encryption_options_but_no_password(verb):
     completer = HintCompleter(
         {"endpoints": "http://etcd:2379", "user": "app:secret", "recipient": ["age1x"], "identity": ["a.key"]}

@@ -10,11 +10,11 @@ import pytest
 import yaml
 
 from etcd_dr.adapters.context import EventLog
+from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import LongDocument, OutputFormat, document_text, stream_text
 from etcd_dr.cli.process import Process
 from etcd_dr.cli.program import run
-from etcd_dr.commands import GlobalOptions
 from fakes.context import FakeClock
 
 TEXT = "Renée 東京 \U0001f600"

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Document, LongDocument, Page
 from etcd_dr.cli.process import Process
-from etcd_dr.commands import GlobalOptions
 
 
 def invocation_on(stdout: io.StringIO, output: str) -> Invocation:

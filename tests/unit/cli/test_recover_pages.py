@@ -5,13 +5,14 @@ from __future__ import annotations
 import io
 import re
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
 
 from builders.planning import PlanningHarness
 from builders.recovery import RecoveryHarness
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.pages import (
     assessment_page,
@@ -30,7 +31,6 @@ from etcd_dr.cli.recovery.result_pages import (
     status_page,
 )
 from etcd_dr.cli.recovery.run import format_plan_flags
-from etcd_dr.commands import RecoveryPlanOptions
 from etcd_dr.documents.recovery import AssessmentDocument, RecoveryStatusDocument
 from etcd_dr.domain.recovery.assessment import CurrentClusterState, QuorumStatus, RevisionRegression
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
@@ -39,9 +39,8 @@ from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.errors import PlanStale
-from etcd_dr.hint_completion import HintCompleter
-from etcd_dr.wiring.session import parse_plan_choice
 from etcd_dr.workflows.journal.status import read_recovery
+from etcd_dr.workflows.recovery.choice import RecoveryPlanOptions, parse_plan_choice
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, read_recovery_outcome
 from scenarios.documented_json import examples
 
@@ -228,8 +227,10 @@ def test_doing_nothing_has_no_time_estimate() -> None:
 
 def test_run_command_repeats_the_options_that_selected_the_plan() -> None:
     """Other options would create another plan. The snapshot is specified by ID, because a newer one may appear."""
-    point_in_time = parse_plan_choice(RecoveryPlanOptions(at="2026-12-21T10:42:13Z", roll_back=True, lost=["cp 2"]))
-    member = parse_plan_choice(RecoveryPlanOptions(way=RecoveryMethod.REBUILD, member="cp3"))
+    point_in_time = parse_plan_choice(
+        RecoveryPlanOptions(at="2026-12-21T10:42:13Z", roll_back=True, lost=["cp 2"]), now=datetime.now(UTC)
+    )
+    member = parse_plan_choice(RecoveryPlanOptions(way=RecoveryMethod.REBUILD, member="cp3"), now=datetime.now(UTC))
     restores = Candidate(
         way=RecoveryMethod.RESTORE, target="2026-12-21T104000Z-00000000000a", summary="restore it", loss=NO_LOSS
     )
@@ -237,12 +238,15 @@ def test_run_command_repeats_the_options_that_selected_the_plan() -> None:
 
     assert format_plan_flags(point_in_time, restores) == " --at 2026-12-21T10:42:13Z --roll-back --lost 'cp 2'"
     assert format_plan_flags(member, rebuilds) == " --method rebuild --member cp3"
-    assert format_plan_flags(parse_plan_choice(RecoveryPlanOptions()), rebuilds) == ""
+    assert format_plan_flags(parse_plan_choice(RecoveryPlanOptions(), now=datetime.now(UTC)), rebuilds) == ""
     for choice in (
         RecoveryPlanOptions(roll_back=True),
         RecoveryPlanOptions(roll_back=True, snapshot="latest-verified"),
     ):
-        assert format_plan_flags(parse_plan_choice(choice), restores) == f" --snapshot {restores.target} --roll-back"
+        assert (
+            format_plan_flags(parse_plan_choice(choice, now=datetime.now(UTC)), restores)
+            == f" --snapshot {restores.target} --roll-back"
+        )
 
 
 def headline(planning: PlanningHarness) -> str:

@@ -16,12 +16,13 @@ import pytest
 from builders.command_line import CommandLine, FakeStream
 from builders.environment import FakeEnvironment
 from etcd_dr.cli import program
+from etcd_dr.cli.command import ProgramCall
+from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.health import SnapshotFactsReader
 from etcd_dr.cli.invocation import Invocation, confirm
 from etcd_dr.cli.process import Process, StopHandler, cancel_on_signals, read_user_input, whoami
-from etcd_dr.cli.program import ProgramCall, execute
+from etcd_dr.cli.program import execute
 from etcd_dr.cli.recovery.session_setup import default_state_dir
-from etcd_dr.commands import GlobalOptions
 from etcd_dr.errors import Busy, Cancelled, ConfigError, StoreUnreachable, UsageError
 
 CONFIG_TEMPLATE = """
@@ -232,7 +233,7 @@ def test_signal_during_startup_is_reported_as_a_cancellation(
     process: Process, monkeypatch: pytest.MonkeyPatch, interrupted_parse: Any
 ) -> None:
     """Regression test: about 1% of the runs that were interrupted at startup reported a bug in etcd-dr."""
-    monkeypatch.setattr(program, "parse", interrupted_parse)
+    monkeypatch.setattr(program, "_normalize_arguments", interrupted_parse)
 
     assert program.run(["version"], process) == Cancelled.exit_status
     assert process.stderr.getvalue().startswith("error: the operation was canceled (SIGINT)\n")
@@ -249,7 +250,7 @@ def test_signal_that_a_library_converts_to_an_error_is_a_cancellation(
             stop_handler(signal.SIGTERM, None)
         raise LookupError("Error building validator")
 
-    monkeypatch.setattr(program, "parse", build)
+    monkeypatch.setattr(program, "_normalize_arguments", build)
 
     assert execute(ProgramCall(process, ["version"]), stop_handler) == Cancelled.exit_status
     assert process.stderr.getvalue().startswith("error: the operation was canceled (SIGTERM)\n")
@@ -265,7 +266,7 @@ def test_reports_an_error_with_a_cyclic_cause_chain(process: Process, monkeypatc
         inner.__context__ = outer
         raise outer
 
-    monkeypatch.setattr(program, "parse", fail)
+    monkeypatch.setattr(program, "_normalize_arguments", fail)
 
     assert program.run(["version"], process) == Busy.exit_status
     assert process.stderr.getvalue().startswith("error: another operation is running\n")

@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 
+from etcd_dr.cli.hint_completion import add_cluster_option
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.web.rendering import format_number, format_optional_duration, split_hint
@@ -25,7 +26,7 @@ def test_commands_are_separate_from_sentences_and_get_the_cluster() -> None:
         ShellCommand("timeout 60 systemctl restart kubelet; journalctl -u kubelet -n 50"),
     )
 
-    assert split_hint(text, "prod") == [
+    assert split_hint(add_cluster_option(text, "prod")) == [
         ("Take a snapshot: ", ""),
         ("etcd-dr snapshot save --cluster prod", "command"),
         ("Then restart the kubelet (see `etcd-dr doctor`): ", ""),
@@ -34,7 +35,7 @@ def test_commands_are_separate_from_sentences_and_get_the_cluster() -> None:
 
 
 def test_empty_hint_has_no_parts() -> None:
-    assert split_hint("", "prod") == []
+    assert split_hint("") == []
 
 
 def test_unknown_values_are_shown_as_a_dash() -> None:

@@ -17,10 +17,10 @@ from etcd_dr.cli.keys.formatting import (
     value_block,
     with_query,
 )
+from etcd_dr.cli.keys.parameters import KeysListOptions
 from etcd_dr.cli.keys.sources import KeySources
 from etcd_dr.cli.output import LongDocument, Page, hint_block, long_table
 from etcd_dr.cli.process import cancel_on_signals
-from etcd_dr.commands import KeysListCommand
 from etcd_dr.documents.key_inspection import (
     DeletedKeyDocument,
     DeletedKeysDocument,
@@ -40,7 +40,7 @@ from etcd_dr.hints import ShellCommand, hint
 _MAX_COMMANDS = 5
 
 
-def list_deleted_keys(invocation: Invocation, key_range: KeyRange, options: KeysListCommand) -> None:
+def list_deleted_keys(invocation: Invocation, key_range: KeyRange, options: KeysListOptions) -> None:
     if options.source.before_deletion:
         raise UsageError(
             "these options cannot be used together",

@@ -4,13 +4,25 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import dataclass
 
-from etcd_dr.cli.invocation import Invocation
+import click
+
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.keys.formatting import VALUES_BATCH_SIZE, describe_version, source_document
 from etcd_dr.cli.keys.options import parse_key_range
+from etcd_dr.cli.keys.parameters import (
+    KeySelectionOptions,
+    KeySourceOptions,
+    selection_options,
+    show_values_option,
+    source_options,
+)
 from etcd_dr.cli.keys.reading import no_keys_hint, read_past
 from etcd_dr.cli.output import LongDocument, Page, key_value_table, long_table
-from etcd_dr.commands import KeysDiffCommand, KeySourceOptions
+from etcd_dr.cli.parameters import PATH_TEXT, collect_options
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.key_inspection import KeyComparisonDocument, KeyDiffDocument
 from etcd_dr.documents.key_values import KeyRangeDocument
 from etcd_dr.domain.keys.comparison import KeyComparison, KeyDiffState, compare_keys
@@ -23,7 +35,45 @@ _RUNNING_CLUSTER = "now"
 _COMPARE_OFFLINE = "To compare with a snapshot or a file instead of the running cluster, specify --to SNAPSHOT."
 
 
-def diff_keys(invocation: Invocation, options: KeysDiffCommand) -> None:
+@dataclass(frozen=True, kw_only=True)
+class KeysDiffOptions:
+    selection: KeySelectionOptions
+    source: KeySourceOptions
+    to: str | None
+    show_values: bool
+
+
+@click.command("keys diff", cls=Command, when_stopped=READ_ONLY_HINT)
+@selection_options
+@source_options
+@click.option(
+    "--to",
+    type=PATH_TEXT,
+    metavar="SNAPSHOT",
+    show_default="the running cluster",
+    help="Compare with this source. Accepts the same values as --from.",
+)
+@show_values_option
+@collect_options("options", KeysDiffOptions)
+@pass_invocation
+def diff_keys(invocation: Invocation, options: KeysDiffOptions) -> None:
+    """Compare keys at a point in time with the running cluster.
+
+    Lists the keys that were created, changed or deleted since then. The default source is the latest verified
+    snapshot. For a single KEY, or with --show-values, the command also prints a line diff of the values.
+
+    To compare two snapshots without a running etcd, specify --from and --to.
+
+    Examples:
+      # List the keys that changed after 10:42 UTC
+      etcd-dr keys diff --prefix /apisix/routes/ --at 10:42
+
+      # Show how a value changed in the last 10 minutes
+      etcd-dr keys diff /apisix/routes/1 --at 10m
+
+      # Compare two snapshot files
+      etcd-dr keys diff --all --from monday.db --to tuesday.db
+    """
     key_range = parse_key_range(options.selection)
     other_source = KeySourceOptions(
         from_=_choose_other_source(invocation, options), trust_unsigned=options.source.trust_unsigned
@@ -58,7 +108,7 @@ def diff_keys(invocation: Invocation, options: KeysDiffCommand) -> None:
     )
 
 
-def _choose_other_source(invocation: Invocation, options: KeysDiffCommand) -> str:
+def _choose_other_source(invocation: Invocation, options: KeysDiffOptions) -> str:
     """Return the source to compare with, as a value of `--from`."""
     if options.to == "":
         raise UsageError("the value is empty", subject="--to", next_step=_COMPARE_OFFLINE)

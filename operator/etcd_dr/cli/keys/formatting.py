@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 
+from etcd_dr.cli.keys.parameters import KeySourceOptions
 from etcd_dr.cli.output import Page, hint_block
-from etcd_dr.commands import KEYS, KeySourceOptions
 from etcd_dr.documents.key_inspection import KeySourceDocument
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.history import HistoryGap, PastQuery
@@ -32,13 +33,13 @@ def source_document(past: PastRange) -> KeySourceDocument:
 
 def keys_command(verb: str, key_range: KeyRange, source: KeySourceOptions, *flags: str) -> ShellCommand:
     arguments = key_range.format_args() + source.format_args()
-    return ShellCommand(" ".join(["etcd-dr", KEYS.subcommands[verb].full_name, arguments, *flags]))
+    return ShellCommand(" ".join(["etcd-dr keys", verb, arguments, *flags]))
 
 
 def with_query(source: KeySourceOptions, query: PastQuery) -> KeySourceOptions:
     """Return options that select `query`, and that trust the same snapshots as `source`."""
-    return source.replace(
-        from_=query.from_, at=query.at, revision=query.revision, before_deletion=query.before_deletion
+    return replace(
+        source, from_=query.from_, at=query.at, revision=query.revision, before_deletion=query.before_deletion
     )
 
 

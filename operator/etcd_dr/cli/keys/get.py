@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from etcd_dr.cli.invocation import Invocation
+import click
+
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.keys.formatting import describe_version, keys_command, source_document, with_query
 from etcd_dr.cli.keys.options import parse_key
+from etcd_dr.cli.keys.parameters import KeySourceOptions, escaped_option, key_argument, source_options
 from etcd_dr.cli.keys.reading import no_keys_hint, read_past
 from etcd_dr.cli.output import OutputFormat, draw
-from etcd_dr.commands import KeysGetCommand, KeySourceOptions
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.key_inspection import KeyListDocument
 from etcd_dr.documents.key_values import KeyRangeDocument, KeyValueDocument
 from etcd_dr.domain.database import KeyVersion
@@ -18,24 +22,49 @@ from etcd_dr.hints import hint
 from etcd_dr.workflows.keys.past import PastRange
 
 
-def get_key(invocation: Invocation, options: KeysGetCommand) -> None:
-    key = parse_key(options.key, escaped=options.escaped)
-    if options.print_value_only and invocation.output is not OutputFormat.TABLE:
+@click.command("keys get", cls=Command, when_stopped=READ_ONLY_HINT)
+@key_argument
+@escaped_option
+@source_options
+@click.option(
+    "--print-value-only",
+    is_flag=True,
+    help="Write only the exact bytes of the value, without a trailing newline. Binary values must be redirected "
+    "to a file or a pipe.",
+)
+@pass_invocation
+def get_key(
+    invocation: Invocation, *, key_text: str, escaped: bool, source: KeySourceOptions, print_value_only: bool
+) -> None:
+    """Print the value that a key had at a point in time.
+
+    The default source is the latest verified snapshot, or the running cluster if no store is configured. Binary data
+    is escaped. In JSON output, the key and the value are encoded in base64.
+
+    Examples:
+      # Print a key as it was at 10:42 UTC
+      etcd-dr keys get /apisix/routes/1 --at 10:42
+
+      # Save the exact value of a deleted key to a file
+      etcd-dr keys get /app/config --before-deletion --print-value-only > config
+    """
+    key = parse_key(key_text, escaped=escaped)
+    if print_value_only and invocation.output is not OutputFormat.TABLE:
         raise UsageError(
             "these options cannot be used together",
             subject=f"--print-value-only and -o {invocation.output}",
             next_step="Specify only one of the two options.",
         )
-    past = read_past(invocation, KeyRange(key, is_single_key=True), options.source)
+    past = read_past(invocation, KeyRange(key, is_single_key=True), source)
     version = past.keys.get(key)
     if version is None:
         raise KeyNotFound(
             f"key not found in {past.headline}",
             subject=format_line(key),
-            next_step=no_keys_hint(invocation, past, options.source),
+            next_step=no_keys_hint(invocation, past, source),
         )
-    if options.print_value_only:
-        _write_exact_value(invocation, past, version, options.source)
+    if print_value_only:
+        _write_exact_value(invocation, past, version, source)
         return
     document = KeyListDocument(
         range=KeyRangeDocument.of(past.key_range),

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from etcd_dr.cli.invocation import Invocation
+from dataclasses import replace
+
+import click
+
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.keys.formatting import (
     VALUES_BATCH_SIZE,
     format_change_revision,
@@ -13,11 +18,13 @@ from etcd_dr.cli.keys.formatting import (
     value_block,
 )
 from etcd_dr.cli.keys.options import parse_key
+from etcd_dr.cli.keys.parameters import KeySourceOptions, escaped_option, from_option, key_argument, show_values_option
 from etcd_dr.cli.keys.reading import prefix_hint
 from etcd_dr.cli.keys.sources import KeySources
 from etcd_dr.cli.output import LongDocument, Page, hint_block, long_table
+from etcd_dr.cli.parameters import NON_NEGATIVE, POSITIVE, TIME_FORMATS, revision_option, trust_unsigned_option
 from etcd_dr.cli.process import cancel_on_signals
-from etcd_dr.commands import KeysHistoryCommand, KeySourceOptions
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.key_inspection import HistoryGapDocument, KeyEventDocument, KeyHistoryDocument
 from etcd_dr.domain.keys.history import KeyHistoryEntry, KeyHistoryResult
 from etcd_dr.domain.keys.ranges import KeyRange
@@ -27,13 +34,48 @@ from etcd_dr.errors import KeyNotFound
 from etcd_dr.hints import hint
 
 
-def show_history(invocation: Invocation, options: KeysHistoryCommand) -> None:
-    key = parse_key(options.key, escaped=options.escaped)
-    source = KeySourceOptions(
-        from_=options.from_, at=options.at, revision=options.revision, trust_unsigned=options.trust_unsigned
-    )
+@click.command("keys history", cls=Command, when_stopped=READ_ONLY_HINT)
+@key_argument
+@escaped_option
+@from_option
+@click.option("--at", metavar="TIME", help=f"List the versions up to this time, {TIME_FORMATS}.")
+@revision_option("List the versions up to this etcd revision.", POSITIVE)
+@trust_unsigned_option
+@click.option(
+    "--limit",
+    type=NON_NEGATIVE,
+    metavar="N",
+    default=20,
+    show_default=True,
+    help="List at most N versions. Use 0 for no limit.",
+)
+@show_values_option
+@pass_invocation
+def show_history(
+    invocation: Invocation,
+    *,
+    key_text: str,
+    escaped: bool,
+    from_: str | None,
+    at: str | None,
+    revision: int | None,
+    trust_unsigned: tuple[str, ...],
+    limit: int,
+    show_values: bool,
+) -> None:
+    """List the available versions of a key.
+
+    Shows each write and deletion, newest first. Versions are read from etcd's recent history, the change log and the
+    latest snapshots. Pass a revision to `keys get`, `keys diff` or `keys restore` with --at-revision.
+
+    Examples:
+      # List the versions of a key, with their values
+      etcd-dr keys history /apisix/routes/1 --show-values
+    """
+    key = parse_key(key_text, escaped=escaped)
+    source = KeySourceOptions(from_=from_, at=at, revision=revision, trust_unsigned=trust_unsigned)
     with cancel_on_signals() as switch:
-        history = KeySources(invocation, invocation.context(switch), source).history(key, options.limit or None)
+        history = KeySources(invocation, invocation.context(switch), source).history(key, limit or None)
     if not history.entries:
         raise _not_found_error(invocation, history, source)
 
@@ -43,15 +85,15 @@ def show_history(invocation: Invocation, options: KeysHistoryCommand) -> None:
         gaps=[HistoryGapDocument.of(gap) for gap in history.gaps],
         is_truncated=history.is_truncated,
     )
-    items = (KeyEventDocument.of(entry, show_value=options.show_values) for entry in history.entries)
-    page = _page(history, invocation.hints.complete(_get_hint(history, source)), show_values=options.show_values)
+    items = (KeyEventDocument.of(entry, show_value=show_values) for entry in history.entries)
+    page = _page(history, invocation.hints.complete(_get_hint(history, source)), show_values=show_values)
     invocation.print_result(LongDocument(document, "events", items, VALUES_BATCH_SIZE), page)
 
 
 def _not_found_error(invocation: Invocation, history: KeyHistoryResult, source: KeySourceOptions) -> KeyNotFound:
     advice = prefix_hint(invocation, KeyRange(history.key, is_single_key=True), source) or hint(
         "Check the spelling. If this is a prefix, search for deleted keys under it:",
-        keys_command("list", KeyRange(history.key), source.replace(revision=None), "--deleted"),
+        keys_command("list", KeyRange(history.key), replace(source, revision=None), "--deleted"),
     )
     return KeyNotFound(
         f"no versions of the key found in {' or '.join(history.searched)}",
@@ -69,7 +111,7 @@ def _get_hint(history: KeyHistoryResult, source: KeySourceOptions) -> str:
             return hint(
                 f"To print the value at revision {revision}, run:",
                 keys_command(
-                    "get", KeyRange(history.key, is_single_key=True), source.replace(at=None, revision=revision)
+                    "get", KeyRange(history.key, is_single_key=True), replace(source, at=None, revision=revision)
                 ),
             )
     return ""

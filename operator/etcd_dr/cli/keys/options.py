@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from etcd_dr.commands import KeySelectionOptions
+from etcd_dr.cli.keys.parameters import KeySelectionOptions
 from etcd_dr.domain.keys.ranges import KeyRange, escape_bytes, unescape_bytes
 from etcd_dr.errors import UsageError
 

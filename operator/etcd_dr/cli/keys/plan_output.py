@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from etcd_dr.cli.keys.parameters import KeyWriteOptions
 from etcd_dr.cli.output import Page, key_value_table, long_table
-from etcd_dr.commands import KeyWriteOptions
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.keys.plan import WRITE_ACTIONS, KeyAction, PlannedKey
 from etcd_dr.domain.keys.value_text import diff_values, format_line

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.formatting import keys_command, with_query
+from etcd_dr.cli.keys.parameters import KeySourceOptions
 from etcd_dr.cli.keys.sources import KeySources
 from etcd_dr.cli.keys.undo_access import open_undo_store
 from etcd_dr.cli.process import cancel_on_signals
-from etcd_dr.commands import KeySourceOptions
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.text import escape_unprintable, format_count
 from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, IdentityMissing, KeyNotFound, SnapshotNotFound, StoreError
@@ -41,7 +41,7 @@ def read_past(invocation: Invocation, key_range: KeyRange, source: KeySourceOpti
         missing = format_count(sum(deletion.missing_count for deletion in past.other_deletions), "key")
         advice = hint(
             f"Still missing from other deletions: {missing}. To list the deleted keys, run:",
-            keys_command("list", key_range, source.replace(before_deletion=False), "--deleted"),
+            keys_command("list", key_range, replace(source, before_deletion=False), "--deleted"),
         )
         invocation.note(invocation.hints.complete(advice))
     return past
@@ -79,7 +79,7 @@ def prefix_hint(invocation: Invocation, key_range: KeyRange, source: KeySourceOp
     if not key_range.is_single_key:
         return ""
     prefix = KeyRange(key_range.prefix)
-    quiet = replace(invocation, options=invocation.options.replace(quiet=True))
+    quiet = replace(invocation, options=replace(invocation.options, quiet=True))
     try:
         count = len(_open_past(quiet, prefix, source).keys)
     except Cancelled:

@@ -16,11 +16,9 @@ from typing import TYPE_CHECKING
 from etcd_dr.adapters.context import configure_allocator
 from etcd_dr.cli.cluster_access import open_cluster
 from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
 from etcd_dr.cli.snapshots.status import detect_plain_database
-from etcd_dr.commands import (
-    RestorePointOptions,
-)
 from etcd_dr.config.target import Target
 from etcd_dr.domain.backup_names import parse_backup_name
 from etcd_dr.domain.changes.change_log import ChangeLog

@@ -4,15 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
 from heapq import nlargest
 
-from etcd_dr.cli.invocation import Invocation
+import click
+
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.keys.formatting import keys_command, with_query
 from etcd_dr.cli.keys.options import parse_key_range, parse_prefix
+from etcd_dr.cli.keys.parameters import (
+    KeySelectionOptions,
+    KeySourceOptions,
+    KeyWriteOptions,
+    selection_options,
+    source_options,
+    write_options,
+)
 from etcd_dr.cli.keys.reading import no_keys_hint, prefix_hint
 from etcd_dr.cli.keys.sources import KeySources
 from etcd_dr.cli.keys.writing import KeyWriter, open_key_writer
-from etcd_dr.commands import KeysRestoreCommand, KeyWriteOptions
+from etcd_dr.cli.parameters import collect_options
+from etcd_dr.cli.stop_hints import PARTIAL_KEY_WRITES_HINT
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.keys.history import PastQuery, RangeDeletion, merge_deletions
 from etcd_dr.domain.keys.plan import RestoreMode, choose_destination
@@ -21,7 +34,7 @@ from etcd_dr.domain.keys.undo import describe_request
 from etcd_dr.domain.keys.undo_jobs import UndoJob
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import Cancelled, EtcdDrError, KeyNotFound, SnapshotNotFound, UsageError
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.workflows.keys.kubernetes_guard import check_kubernetes_range
 from etcd_dr.workflows.keys.past import PastRange
 from etcd_dr.workflows.keys.plan import open_restore_plan
@@ -30,7 +43,53 @@ from etcd_dr.workflows.keys.restore import PlannedKeyRestore
 _MAX_OTHER_DELETIONS = 3
 
 
-def restore_keys(invocation: Invocation, options: KeysRestoreCommand) -> int:
+@dataclass(frozen=True, kw_only=True)
+class KeysRestoreOptions:
+    selection: KeySelectionOptions
+    source: KeySourceOptions
+    overwrite: bool
+    prune: bool
+    to_prefix: str | None
+    write: KeyWriteOptions
+
+
+@click.command("keys restore", cls=Command, when_stopped=PARTIAL_KEY_WRITES_HINT)
+@selection_options
+@source_options
+@click.option("--overwrite", is_flag=True, help="Also reset existing keys whose values have changed.")
+@click.option("--prune", is_flag=True, help="Also delete keys that were created after the restore point.")
+@click.option(
+    "--to-prefix", metavar="PREFIX", help="Write the keys under this prefix instead of their original prefix."
+)
+@write_options
+@collect_options("options", KeysRestoreOptions)
+@pass_invocation
+def restore_keys(invocation: Invocation, options: KeysRestoreOptions) -> int:
+    """Restore deleted or changed keys in the running cluster.
+
+    Shows the plan and asks for confirmation. By default, only missing keys are created. Keys with a lease are skipped,
+    and a key that a client writes after the plan was made is never overwritten. The default source is the latest
+    verified snapshot.
+
+    Before any key is overwritten or deleted, its value is saved in the store for `etcd-dr keys undo`. If the restore is
+    interrupted, run the same command again.
+
+    Kubernetes data is rejected unless you specify --roll-back-kubernetes, which implies --overwrite and --prune. To
+    restore individual Kubernetes objects, use `etcd-dr objects restore`.
+
+    Exit status: 1 if another client wrote a planned key first, a key is too large to write, or the keys that are read
+    back differ from the plan.
+
+    Examples:
+      # Restore the keys that were deleted under a prefix
+      etcd-dr keys restore --prefix /apisix/routes/ --before-deletion
+
+      # Preview resetting a prefix to its state at 10:42 UTC
+      etcd-dr keys restore --prefix /app/ --at 10:42 --overwrite --prune --dry-run
+
+      # Restore a copy under another prefix for inspection
+      etcd-dr keys restore --prefix /app/ --from latest --to-prefix /app-copy/
+    """
     key_range = parse_key_range(options.selection)
     to_prefix = None
     if options.to_prefix is not None:
@@ -71,12 +130,12 @@ def restore_keys(invocation: Invocation, options: KeysRestoreCommand) -> int:
         return status
 
 
-def _requested_query(options: KeysRestoreCommand) -> PastQuery:
+def _requested_query(options: KeysRestoreOptions) -> PastQuery:
     source = options.source
     return PastQuery(source.from_, source.at, source.revision, source.before_deletion)
 
 
-def _require_past_source(invocation: Invocation, options: KeysRestoreCommand) -> None:
+def _require_past_source(invocation: Invocation, options: KeysRestoreOptions) -> None:
     """Reject a restore of the current state onto itself, which would report that no key is missing."""
     query = _requested_query(options)
     if query == PastQuery() and invocation.target().store is None:
@@ -91,7 +150,7 @@ def _require_past_source(invocation: Invocation, options: KeysRestoreCommand) ->
     )
 
 
-def _require_newest_deletion(options: KeysRestoreCommand, past: PastRange) -> None:
+def _require_newest_deletion(options: KeysRestoreOptions, past: PastRange) -> None:
     if (error := past.newer_source_error) is not None:
         error.message = f"cannot determine the most recent deletion, so nothing was changed: {error.message}"
         error.next_step = hint(
@@ -104,7 +163,7 @@ def _require_newest_deletion(options: KeysRestoreCommand, past: PastRange) -> No
 
 @contextmanager
 def _open_source(
-    writer: KeyWriter, options: KeysRestoreCommand, key_range: KeyRange, resumes: UndoJob | None
+    writer: KeyWriter, options: KeysRestoreOptions, key_range: KeyRange, resumes: UndoJob | None
 ) -> Iterator[PastRange]:
     source = with_query(options.source, resumes.pinned) if resumes else options.source
     sources = KeySources(writer.invocation, writer.context, source)
@@ -131,7 +190,7 @@ def _open_source(
         yield past
 
 
-def _warn_about_source(invocation: Invocation, options: KeysRestoreCommand, restore: PlannedKeyRestore) -> None:
+def _warn_about_source(invocation: Invocation, options: KeysRestoreOptions, restore: PlannedKeyRestore) -> None:
     past = restore.past
     if past.cluster_id is not None and past.cluster_id != restore.plan.cluster_id:
         invocation.warn(
@@ -152,9 +211,9 @@ def _warn_about_source(invocation: Invocation, options: KeysRestoreCommand, rest
         invocation.note(f"note: this plan does not cover {_describe_other_deletions(past)}.")
 
 
-def _report_other_deletions(invocation: Invocation, options: KeysRestoreCommand, past: PastRange) -> None:
+def _report_other_deletions(invocation: Invocation, options: KeysRestoreOptions, past: PastRange) -> None:
     """End the output with the deleted keys that the restore does not include."""
-    list_command = keys_command("list", past.key_range, options.source.replace(before_deletion=False), "--deleted")
+    list_command = keys_command("list", past.key_range, replace(options.source, before_deletion=False), "--deleted")
     if past.unsearched_until:
         note = f"note: deletions up to revision {past.unsearched_until} were not searched. To search the backups, run:"
         invocation.note(invocation.hints.complete(hint(note, list_command)))
@@ -175,26 +234,26 @@ def _describe_other_deletions(past: PastRange) -> str:
     return f"{keys} from {format_count(len(past.other_deletions), 'earlier deletion')}"
 
 
-def _missing_keys_hint(options: KeysRestoreCommand, deletion: RangeDeletion) -> str:
-    command = _restore_command(options.replace(overwrite=False, prune=False), deletion.query)
+def _missing_keys_hint(options: KeysRestoreOptions, deletion: RangeDeletion) -> str:
+    command = _restore_command(replace(options, overwrite=False, prune=False), deletion.query)
     return hint(f"To restore {deletion.describe_missing()}, run:", command)
 
 
-def _before_deletion_hint(options: KeysRestoreCommand) -> str:
+def _before_deletion_hint(options: KeysRestoreOptions) -> str:
     return hint(
         "To restore the keys as they were just before their most recent deletion, run:",
         _restore_command(options, PastQuery(before_deletion=True)),
     )
 
 
-def _restore_command(options: KeysRestoreCommand, query: PastQuery) -> ShellCommand:
+def _restore_command(options: KeysRestoreOptions, query: PastQuery) -> ShellCommand:
     """Return the user's command with another source. It omits --yes, because the plan may be different."""
     key_range = parse_key_range(options.selection)
     write = KeyWriteOptions(roll_back_kubernetes=options.write.roll_back_kubernetes, dry_run=options.write.dry_run)
     source = with_query(options.source, query)
-    flags = KeysRestoreCommand(source=source, overwrite=options.overwrite, prune=options.prune, write=write)
+    flags = format_flags({"--overwrite": options.overwrite, "--prune": options.prune})
     selection = key_range.format_args()
     if options.to_prefix is not None:
         to_prefix = parse_prefix(options.to_prefix, escaped=options.selection.escaped, flag="--to-prefix")
         selection += " --to-prefix" + KeyRange(to_prefix).format_args().removeprefix("--prefix")
-    return ShellCommand(f"etcd-dr keys restore {selection}{flags.format_args()}")
+    return ShellCommand(f"etcd-dr keys restore {selection}{source.format_args()}{flags}{write.format_args()}")

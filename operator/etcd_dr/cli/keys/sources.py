@@ -9,8 +9,9 @@ from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.keys.parameters import KeySourceOptions
 from etcd_dr.cli.keys.resolver import DatabaseResolver, reject_combination
-from etcd_dr.commands import KeySourceOptions, RestorePointOptions
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.domain.keys.history import DeletedKeys, KeyHistoryResult
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.errors import UsageError

@@ -2,23 +2,67 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
+from dataclasses import dataclass, replace
 
-from etcd_dr.cli.invocation import Invocation
+import click
+
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
+from etcd_dr.cli.keys.parameters import KeyWriteOptions, write_options
 from etcd_dr.cli.keys.undo_access import open_undo_store
 from etcd_dr.cli.keys.writing import open_key_writer
 from etcd_dr.cli.output import Page, hint_block, table
-from etcd_dr.commands import KeysUndoCommand
+from etcd_dr.cli.parameters import collect_options
+from etcd_dr.cli.stop_hints import PARTIAL_KEY_WRITES_HINT
 from etcd_dr.documents.key_restore import UndoJobDocument, UndoListDocument
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo_jobs import UndoJob
 from etcd_dr.errors import UsageError
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.workflows.keys.kubernetes_guard import check_kubernetes_range, check_rollback_undo
 from etcd_dr.workflows.keys.restore import PlannedKeyRestore
 
 
-def undo_restore(invocation: Invocation, options: KeysUndoCommand) -> int:
+@dataclass(frozen=True, kw_only=True)
+class KeysUndoOptions:
+    id: str | None
+    overwrite: bool
+    trust_unsigned: tuple[str, ...]
+    write: KeyWriteOptions
+
+
+@click.command("keys undo", cls=Command, when_stopped=PARTIAL_KEY_WRITES_HINT)
+@click.argument("id", metavar="[ID]", required=False, help="ID that `keys restore` printed.")
+@click.option("--overwrite", is_flag=True, help="Also revert keys that have changed since the restore.")
+@click.option(
+    "--trust-unsigned",
+    metavar="ID",
+    multiple=True,
+    help="Use this undo record even if it has no trusted signature. Can be repeated.",
+)
+@write_options
+@collect_options("options", KeysUndoOptions)
+@pass_invocation
+def undo_restore(invocation: Invocation, options: KeysUndoOptions) -> int:
+    """Revert the changes of an earlier `keys restore`.
+
+    Shows the plan and asks for confirmation. Keys that have changed since the restore are kept, unless you specify
+    --overwrite. Without an ID, lists the restores that can be reverted.
+
+    To undo a deletion by another client, use `etcd-dr keys restore --before-deletion`.
+
+    Exit status: 1 if a key was not reverted because it has changed since the restore or is too large to write, or if
+    the keys that are read back differ from the plan.
+
+    Examples:
+      # List the restores that can be reverted
+      etcd-dr keys undo
+
+      # Preview reverting a restore
+      etcd-dr keys undo 20260820T104500Z-0123456789ab --dry-run
+    """
     if options.id is None and not (options.overwrite or options.write.format_args()):
         _list_jobs(invocation)
         return 0
@@ -46,8 +90,9 @@ def undo_restore(invocation: Invocation, options: KeysUndoCommand) -> int:
                 "only the keys that the rollback wrote are reverted. If an API server has run since the rollback, its "
                 "changes to other keys remain, and may be inconsistent with the reverted objects."
             )
-        repeated = options.replace(write=options.write.replace(yes=False))
-        return writer.run(restore, repeat_command=ShellCommand(f"etcd-dr keys undo{repeated.format_args()}"))
+        flags = format_flags({"--overwrite": options.overwrite, "--trust-unsigned": options.trust_unsigned})
+        flags += replace(options.write, yes=False).format_args()
+        return writer.run(restore, repeat_command=ShellCommand(f"etcd-dr keys undo {shlex.quote(options.id)}{flags}"))
 
 
 def _list_jobs(invocation: Invocation) -> None:

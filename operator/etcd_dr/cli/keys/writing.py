@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from functools import cached_property
 
 from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.keys.parameters import KeyWriteOptions
 from etcd_dr.cli.keys.plan_checks import check_quota, check_resumed_source, check_scope
 from etcd_dr.cli.keys.plan_output import describe_writes, plan_page
 from etcd_dr.cli.keys.restore_json import restore_document
@@ -16,7 +17,6 @@ from etcd_dr.cli.keys.result_output import find_problems, result_page
 from etcd_dr.cli.keys.undo_access import open_undo_store
 from etcd_dr.cli.output import LongDocument, OutputFormat, Page, Screen, draw, hint_block
 from etcd_dr.cli.process import cancel_on_signals
-from etcd_dr.commands import KeyWriteOptions
 from etcd_dr.config.durations import parse_duration
 from etcd_dr.documents.key_restore import SavedUndoDocument
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.objects.options import SourceResolver
+from etcd_dr.cli.objects.parameters import ObjectsListOptions
 from etcd_dr.cli.output import Cell, HintBlock, Page, hint_block, table
-from etcd_dr.commands import ObjectsListCommand
 from etcd_dr.documents.objects import DeletionListDocument, LoggedDeletionDocument, UnrecordedPeriodDocument
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.database import parse_record_key
@@ -52,7 +52,7 @@ def list_logged_deletions(
     invocation: Invocation,
     sources: SourceResolver,
     selection: ObjectSelector,
-    options: ObjectsListCommand,
+    options: ObjectsListOptions,
     *,
     now: datetime,
 ) -> None:

@@ -9,16 +9,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from etcd_dr.cli.aliases import PLAIN_KEYS_HINT
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.resolver import DatabaseResolver
-from etcd_dr.cli.process import home_directory
-from etcd_dr.command_aliases import PLAIN_KEYS_HINT
-from etcd_dr.commands import (
+from etcd_dr.cli.objects.parameters import (
     ApiCredentialOptions,
     KubernetesStorageOptions,
     ObjectSelectionOptions,
     ObjectSourceOptions,
 )
+from etcd_dr.cli.process import home_directory
 from etcd_dr.domain.objects.selector import ObjectSelector, parse_names
 from etcd_dr.domain.objects.stored import ObjectIdentity, StoredObject
 from etcd_dr.domain.text import escape_unprintable
@@ -171,7 +171,7 @@ def _qualify_names(words: Sequence[str]) -> Sequence[str]:
     return words
 
 
-def parse_name(words: Sequence[str], namespaces: list[str]) -> tuple[str, ObjectSelector]:
+def parse_name(words: Sequence[str], namespaces: Sequence[str]) -> tuple[str, ObjectSelector]:
     """Parse the arguments that name one object, and return its `KIND/NAME` string and a selector for it.
 
     Raises UsageError if several objects are specified.

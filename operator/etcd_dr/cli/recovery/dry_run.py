@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import STATUS_STYLES, Page, hint_block, table
+from etcd_dr.cli.recovery.parameters import RestoreOptions
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
-from etcd_dr.commands import RestoreCommand
 from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.documents.recovery import RestoreDryRunDocument, RestorePrerequisiteDocument
 from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed_check, passed_check, worst_result
@@ -40,7 +40,7 @@ _VERDICTS = {
 }
 
 
-def check_restore(invocation: Invocation, options: RestoreCommand, choice: RecoveryChoice) -> int:
+def check_restore(invocation: Invocation, options: RestoreOptions, choice: RecoveryChoice) -> int:
     # Restoring a healthy cluster requires --roll-back. Assume that flag, so that the plan matches a real restore.
     choice = replace(choice, options=replace(choice.options, roll_back=True))
     with open_session(

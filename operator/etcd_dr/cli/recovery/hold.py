@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from etcd_dr.cli.invocation import Invocation, confirm
+import click
+
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import PageElement, Screen, draw, hint_block
+from etcd_dr.cli.parameters import yes_option
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.session_setup import open_session
-from etcd_dr.commands import RecoverReleaseCommand
 from etcd_dr.documents.recovery import SchedulingBlockedDocument, SchedulingUnblockedDocument
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.journal import JournalProgress
@@ -23,7 +26,19 @@ _BLOCKING_EXPLANATION = (
 )
 
 
+@click.command("recover hold", cls=Command)
+@pass_invocation
 def hold(invocation: Invocation) -> None:
+    """Prevent a StatefulSet from starting etcd on empty PVCs.
+
+    Use this command while you investigate a failure. The command adds a scheduling gate, which blocks new pods and pods
+    where etcd is crash-looping. Pods where etcd is running are not affected, and no data is modified. The hold is
+    released when a recovery ends, or when you run `etcd-dr recover release`.
+
+    Examples:
+      # Block pod scheduling for the StatefulSet etcd in the namespace apisix
+      etcd-dr recover hold --statefulset apisix/etcd
+    """
     with open_session(invocation) as session:
         is_new = _require_statefulset(session).hold(stops_failing=True, deadline=_TIMEOUT_SECONDS)
         cluster = session.cluster
@@ -41,7 +56,19 @@ def hold(invocation: Invocation) -> None:
         invocation.print_result(SchedulingBlockedDocument(cluster=cluster, is_held=True, was_held=not is_new), lines)
 
 
-def release(invocation: Invocation, options: RecoverReleaseCommand) -> None:
+@click.command("recover release", cls=Command)
+@yes_option
+@pass_invocation
+def release(invocation: Invocation, *, yes: bool) -> None:
+    """Release the hold on a StatefulSet.
+
+    Restores the original pod template and update strategy. Running pods are not restarted. After you confirm, the
+    blocked pods start with the data that is currently on their volumes, even if those volumes are empty.
+
+    Examples:
+      # Allow the pods of the StatefulSet to be scheduled again
+      etcd-dr recover release --statefulset apisix/etcd
+    """
     with open_session(invocation) as session:
         plane = _require_statefulset(session)
         cluster = session.cluster
@@ -63,7 +90,7 @@ def release(invocation: Invocation, options: RecoverReleaseCommand) -> None:
                 "bootstrap an empty cluster"
             )
             check_hint = hint("To check the pods' data first, run:", ShellCommand("etcd-dr recover assess"))
-            confirm(invocation, warning, cluster=cluster, yes=options.yes, preview_hint=check_hint)
+            confirm(invocation, warning, cluster=cluster, yes=yes, preview_hint=check_hint)
             waiting = plane.release(starts_waiting=True, deadline=_TIMEOUT_SECONDS)
         started = f" Started: {', '.join(waiting)}." if waiting else ""
         document = SchedulingUnblockedDocument(cluster=cluster, is_held=False, started=list(waiting))

@@ -12,6 +12,7 @@ from dataclasses import replace
 from itertools import groupby
 from urllib.parse import urlsplit
 
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import (
     STATUS_STYLES,
     Cell,
@@ -51,7 +52,6 @@ from etcd_dr.domain.text import (
     mask_host,
     singular_or_plural,
 )
-from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import ShellCommand, hint
 
 QUORUM_LABELS = {

@@ -6,10 +6,15 @@ import os
 import shlex
 from collections.abc import Sequence
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import partial
 
-from etcd_dr.cli.invocation import Invocation
+import click
+
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Screen, draw
+from etcd_dr.cli.parameters import collect_options, trust_unsigned_option
 from etcd_dr.cli.recovery import dry_run
 from etcd_dr.cli.recovery.pages import (
     assessment_page,
@@ -19,6 +24,22 @@ from etcd_dr.cli.recovery.pages import (
     plan_page,
     plan_summary_lines,
     unfinished_recovery_hint,
+)
+from etcd_dr.cli.recovery.parameters import (
+    RestoreOptions,
+    control_plane_endpoint_option,
+    foreign_snapshot_option,
+    intact_option,
+    lost_option,
+    new_node_option,
+    no_bump_option,
+    other_minor_option,
+    put_back_option,
+    restore_at_option,
+    restore_revision_option,
+    roll_back_option,
+    state_dir_option,
+    without_store_option,
 )
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.run import execute_plan
@@ -30,7 +51,6 @@ from etcd_dr.cli.recovery.wizard import (
     prompt_for_member_states,
     run_wizard,
 )
-from etcd_dr.commands import RecoveryPlanOptions, RestoreCommand
 from etcd_dr.domain.recovery.alternatives import (
     is_serving_without_data_loss,
     less_destructive_methods,
@@ -43,12 +63,75 @@ from etcd_dr.domain.recovery.planner import build_no_method_error
 from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.errors import NodeUnreachable, NothingPossible, RecoveryLocked, UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.wiring.session import parse_plan_choice
 from etcd_dr.workflows.readiness.store_checks import raise_if_unreadable
+from etcd_dr.workflows.recovery.choice import parse_plan_choice
 from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
 
 
-def restore(invocation: Invocation, options: RestoreCommand) -> int:
+@click.command("restore", cls=Command)
+@click.argument(
+    "snapshot",
+    metavar="[SNAPSHOT]",
+    required=False,
+    help="Snapshot ID or ID prefix. By default, the latest verified data is restored.",
+)
+@restore_at_option
+@restore_revision_option
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Verify the snapshot, and check the key, nodes, etcd tools and disk space without changing the cluster.",
+)
+@roll_back_option
+@click.option(
+    "--yes",
+    "-y",
+    is_flag=True,
+    help="Skip the confirmation prompt. You must still confirm node addresses that come from the store, unless "
+    "you specify the nodes with --ssh-node.",
+)
+@lost_option
+@intact_option
+@new_node_option
+@control_plane_endpoint_option
+@foreign_snapshot_option
+@other_minor_option
+@no_bump_option
+@put_back_option
+@trust_unsigned_option
+@click.option("--verbose", is_flag=True, help="Show each step of the plan, and how it is verified and undone.")
+@state_dir_option
+@without_store_option
+@collect_options("options", RestoreOptions)
+@pass_invocation
+def restore(invocation: Invocation, options: RestoreOptions) -> int:
+    """Restore the cluster from a snapshot.
+
+    Run this command as root on a control-plane node, or on any machine with SSH access to the nodes. You need only the
+    store and the decryption key. No configuration file is required. The command finds the nodes, detects how they run
+    etcd, shows the plan and asks for confirmation. If another recovery method loses less data, that method is offered
+    first. The old data is moved aside, not deleted.
+
+    To replace lost machines, specify blank machines with --new-node. Unless you also select a restore point, the
+    command then uses the recovery method that loses the least data.
+
+    On Talos, a restore copies the etcd data from the nodes to this machine, and then wipes the nodes. The wipe cannot
+    be undone.
+
+    To continue an interrupted restore, run `etcd-dr recover resume`. To undo it, run `etcd-dr recover abort`.
+
+    Exit status: with --dry-run, 0 if a restore could start, 1 if there are warnings, or 2 if a check failed.
+
+    Examples:
+      # Check whether a restore could start
+      etcd-dr restore --store s3://backups/etcd --identity etcd-dr.key --dry-run
+
+      # Restore the latest verified data, and replace the lost machine cp2
+      etcd-dr restore --identity etcd-dr.key --new-node cp2=10.1.0.2
+
+      # Roll a running cluster back to 10:42 UTC, discarding all later writes
+      etcd-dr restore --at 10:42 --roll-back
+    """
     if options.snapshot is not None and (os.sep in options.snapshot or "." in options.snapshot):
         raise UsageError(
             "the restore command requires a snapshot ID, not a file path",
@@ -58,7 +141,7 @@ def restore(invocation: Invocation, options: RestoreCommand) -> int:
                 ShellCommand(f"etcd-dr snapshot import {shlex.quote(options.snapshot)}"),
             ),
         )
-    choice = parse_plan_choice(RecoveryPlanOptions(**{**vars(options), "way": RecoveryMethod.RESTORE.value}))
+    choice = parse_plan_choice(options.plan_flags(), now=datetime.now(UTC))
     invocation.target(queries_members=False).require_store()
     if options.dry_run:
         return dry_run.check_restore(invocation, options, choice)

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from threading import Lock
 
 from etcd_dr.adapters.local_copies import LocalCopy
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import (
     STATUS_STYLES,
     Cell,
@@ -46,7 +47,6 @@ from etcd_dr.domain.text import (
     format_timestamp,
     singular_or_plural,
 )
-from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
 

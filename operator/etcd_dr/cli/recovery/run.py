@@ -9,12 +9,18 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
+import click
+
 from etcd_dr.adapters.local_copies import LocalCopy, find_local_copies
-from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import OutputFormat, Page, PageElement, Screen, hint_block
+from etcd_dr.cli.parameters import PATH, collect_options, yes_option
 from etcd_dr.cli.process import whoami
 from etcd_dr.cli.recovery.pages import (
     assessment_page,
@@ -23,6 +29,14 @@ from etcd_dr.cli.recovery.pages import (
     complete_hints,
     plan_page,
     plan_summary_lines,
+)
+from etcd_dr.cli.recovery.parameters import (
+    intact_option,
+    lost_option,
+    new_node_option,
+    plan_options,
+    state_dir_option,
+    without_store_option,
 )
 from etcd_dr.cli.recovery.planned_nodes import find_unfinished_plan, use_remaining_nodes_in_hints
 from etcd_dr.cli.recovery.prompts import Prompter
@@ -37,14 +51,7 @@ from etcd_dr.cli.recovery.result_pages import (
 )
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.cli.recovery.wizard import confirm_plan, plan_interactively, run_wizard
-from etcd_dr.commands import (
-    RecoverAbortCommand,
-    RecoverAssessCommand,
-    RecoverPlanCommand,
-    RecoverResumeCommand,
-    RecoverRunCommand,
-    RecoverStatusCommand,
-)
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.recovery import (
     AssessmentDocument,
     CurrentQuorumDocument,
@@ -70,9 +77,9 @@ from etcd_dr.domain.recovery.steps import CheckMachines, ManualStep
 from etcd_dr.errors import FileUnreadable, NoUsableMember, RecoveryError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import recoveries_dir
-from etcd_dr.wiring.session import parse_plan_choice, parse_statements
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.journal.store import OnEntry, require_plan
+from etcd_dr.workflows.recovery.choice import RecoveryPlanOptions, parse_plan_choice, parse_statements
 from etcd_dr.workflows.recovery.run import (
     RecoveryOutcome,
     abort_recovery,
@@ -83,6 +90,54 @@ from etcd_dr.workflows.recovery.run import (
     run_plan,
 )
 from etcd_dr.workflows.recovery.session import IDENTITY_FLAG, NO_CHOICE, RecoveryChoice, RecoverySession
+
+_verbose_option = click.option(
+    "--verbose", is_flag=True, help="Show details: the evidence, the reasoning, and how to verify and undo each step."
+)
+_recovery_id_argument = click.argument(
+    "recovery_id",
+    metavar="[RECOVERY]",
+    required=False,
+    help="Recovery ID or ID prefix. Defaults to the unfinished recovery.",
+)
+_take_over_option = click.option(
+    "--take-over",
+    is_flag=True,
+    help="Continue even if another process holds the recovery lock. First make sure that the other process has "
+    "stopped.",
+)
+_trust_recovery_option = click.option(
+    "--trust-unsigned",
+    metavar="RECOVERY",
+    multiple=True,
+    help="Use this recovery's records from the store even if they have no trusted signature. Requires the full "
+    "recovery ID.",
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class RecoverStatusOptions:
+    recovery_id: str | None
+    state_dir: Path | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class RecoverResumeOptions:
+    recovery_id: str | None
+    take_over: bool
+    state_dir: Path | None
+    without_store: bool
+    trust_unsigned: tuple[str, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
+class RecoverAbortOptions:
+    recovery_id: str | None
+    yes: bool
+    take_over: bool
+    state_dir: Path | None
+    without_store: bool
+    trust_unsigned: tuple[str, ...]
 
 
 def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
@@ -119,25 +174,62 @@ def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
     return "".join(f" {shlex.quote(word)}" for word in words)
 
 
-def assess(invocation: Invocation, options: RecoverAssessCommand) -> None:
-    choice = RecoveryChoice(parse_statements(options.lost, options.intact))
-    with open_session(invocation, nodes=NodeSearch.OPTIONAL, new_nodes=options.new_node) as session:
+@click.command("recover assess", cls=Command, when_stopped=READ_ONLY_HINT)
+@lost_option
+@intact_option
+@new_node_option
+@_verbose_option
+@pass_invocation
+def assess(
+    invocation: Invocation, *, lost: tuple[str, ...], intact: tuple[str, ...], new_node: tuple[str, ...], verbose: bool
+) -> None:
+    """Show the cluster's state and the available recovery methods.
+
+    Inspects the members, the nodes and the store. Reports the quorum status and the data that each recovery method
+    would lose. Nothing is changed. For a StatefulSet, temporary utility pods read the PVCs and are deleted afterward.
+
+    Examples:
+      # Assess the cluster
+      etcd-dr recover assess
+
+      # Assess the cluster after cp2 and cp3 were destroyed
+      etcd-dr recover assess --lost cp2 --lost cp3
+    """
+    choice = RecoveryChoice(parse_statements(lost, intact))
+    with open_session(invocation, nodes=NodeSearch.OPTIONAL, new_nodes=new_node) as session:
         overview = session.assess(choice)
         already_shown = assessment_sentences(overview.assessment)
         methods = candidate_page(
-            overview.candidates, paste=invocation.hints, already_shown=already_shown, verbose=options.verbose
+            overview.candidates, paste=invocation.hints, already_shown=already_shown, verbose=verbose
         )
         page = assessment_page(
-            overview.assessment, overview.lock, methods=[methods], verbose=options.verbose, paste=invocation.hints
+            overview.assessment, overview.lock, methods=[methods], verbose=verbose, paste=invocation.hints
         )
         invocation.print_result(
             AssessmentDocument.of(overview.assessment, overview.candidates), _complete_hints(invocation, page)
         )
 
 
-def plan(invocation: Invocation, options: RecoverPlanCommand) -> None:
-    choice = parse_plan_choice(options.choice)
-    with open_session(invocation, nodes=NodeSearch.OPTIONAL, new_nodes=options.choice.new_node) as session:
+@click.command("recover plan", cls=Command, when_stopped=READ_ONLY_HINT)
+@plan_options
+@_verbose_option
+@pass_invocation
+def plan(invocation: Invocation, *, plan_flags: RecoveryPlanOptions, verbose: bool) -> None:
+    """Create a recovery plan without running it.
+
+    Uses the least destructive recovery method unless you specify --method. The plan shows the steps, the data that
+    would be lost, any manual follow-up steps, and the command that runs the plan. Nothing is changed. With -o json, the
+    output is a plan file for `etcd-dr recover run --plan FILE`.
+
+    Examples:
+      # Show the recommended plan
+      etcd-dr recover plan
+
+      # Save a plan that rebuilds the cluster from the member cp1
+      etcd-dr recover plan --method rebuild --member cp1 -o json > plan.json
+    """
+    choice = parse_plan_choice(plan_flags, now=datetime.now(UTC))
+    with open_session(invocation, nodes=NodeSearch.OPTIONAL, new_nodes=plan_flags.new_node) as session:
         overview = session.assess(choice)
         recovery_plan = session.plan(overview, choice.options)
         flags = format_plan_flags(choice, recovery_plan.chosen)
@@ -148,20 +240,20 @@ def plan(invocation: Invocation, options: RecoverPlanCommand) -> None:
             plan_summary_lines(recovery_plan),
             hint_block(hint("To start this recovery, run:", ShellCommand(f"etcd-dr recover run{flags}"))),
             "",
-            plan_page(recovery_plan, already_shown=already_shown, verbose=options.verbose),
+            plan_page(recovery_plan, already_shown=already_shown, verbose=verbose),
         ]
         next_step = hint(
             "Nothing was changed. To see every step and the other recovery methods, run:",
             ShellCommand(f"etcd-dr recover plan{flags} --verbose"),
         )
-        if options.verbose:
+        if verbose:
             methods += ["", candidate_page(overview.candidates, paste=invocation.hints, already_shown=already_shown)]
             next_step = hint(
                 "Nothing was changed. To run this recovery without prompts, save the plan and run it:",
                 ShellCommand(f"etcd-dr recover plan{flags} -o json > plan.json"),
                 ShellCommand("etcd-dr recover run --plan plan.json --yes"),
             )
-        page = assessment_page(overview.assessment, overview.lock, methods=methods, verbose=options.verbose)
+        page = assessment_page(overview.assessment, overview.lock, methods=methods, verbose=verbose)
         if invocation.output is not OutputFormat.TABLE:
             # A plan file cannot have additional keys. It has these warnings among the reasons of the chosen method.
             for warning in recovery_plan.chosen.warnings:
@@ -175,28 +267,62 @@ def _complete_hints(invocation: Invocation, page: PageElement) -> PageElement:
     return complete_hints(page, invocation.hints.complete)
 
 
-def run_recovery(invocation: Invocation, options: RecoverRunCommand) -> None:
-    choice = parse_plan_choice(options.choice)
-    recovery_plan = _read_plan(options.plan) if options.plan is not None else None
+@click.command("recover run", cls=Command)
+@click.option("--plan", type=PATH, metavar="FILE", help="Run this plan file from `etcd-dr recover plan -o json`.")
+@yes_option
+@plan_options
+@state_dir_option
+@without_store_option
+@pass_invocation
+def run_recovery(
+    invocation: Invocation,
+    *,
+    plan: Path | None,
+    yes: bool,
+    plan_flags: RecoveryPlanOptions,
+    state_dir: Path | None,
+    without_store: bool,
+) -> None:
+    """Run a guided recovery.
+
+    Shows the assessment, the recommended method and the plan. To confirm, type the cluster name and the first
+    characters of the plan's digest. If you press Ctrl-C, the recovery stops before the next step. Completed steps are
+    recorded in the journal.
+
+    Without a terminal, --plan and --yes are required. Create the plan file with `etcd-dr recover plan -o json`. A plan
+    is rejected if it was modified, if it was already started, or if the cluster has changed since the plan was created.
+
+    Examples:
+      # Recover interactively
+      etcd-dr recover run
+
+      # Replace the failed member cp2
+      etcd-dr recover run --method replace --member cp2
+
+      # Run a saved plan without a prompt
+      etcd-dr recover run --plan plan.json --yes
+    """
+    choice = parse_plan_choice(plan_flags, now=datetime.now(UTC))
+    recovery_plan = _read_plan(plan) if plan is not None else None
     if recovery_plan is not None and choice != NO_CHOICE:
         raise UsageError(
             "--plan cannot be combined with options that create a new plan",
             next_step="Remove those options, or pass them to `etcd-dr recover plan` when you create the plan.",
         )
-    if recovery_plan is None and options.yes:
+    if recovery_plan is None and yes:
         raise UsageError("--yes requires --plan", next_step=_create_plan_hint(choice))
-    if not options.yes and not invocation.stdin.isatty():
+    if not yes and not invocation.stdin.isatty():
         raise UsageError(
             "a recovery must be confirmed, but standard input is not a terminal", next_step=_create_plan_hint(choice)
         )
     screen = Screen(invocation.stderr)
     with open_session(
         invocation,
-        state_dir=options.state_dir,
-        without_store=options.without_store,
+        state_dir=state_dir,
+        without_store=without_store,
         changes_cluster=True,
         nodes=NodeSearch.OPTIONAL,
-        new_nodes=options.choice.new_node,
+        new_nodes=plan_flags.new_node,
         find_plan=lambda _: recovery_plan,
     ) as opened:
         session = opened
@@ -217,14 +343,14 @@ def run_recovery(invocation: Invocation, options: RecoverRunCommand) -> None:
             if confirmed is None:
                 return
             session, recovery_plan = confirmed
-        elif not options.yes:
+        elif not yes:
             confirm_plan(recovery_plan, prompter)
 
         execute_plan(
             invocation,
             session,
             recovery_plan,
-            confirm_manual_step=None if options.yes else prompter.confirm_manual_step,
+            confirm_manual_step=None if yes else prompter.confirm_manual_step,
         )
 
 
@@ -264,7 +390,7 @@ def _resume_flags(take_over: bool, trust_unsigned: Sequence[str] | None) -> list
 
 
 def _open_unfinished(
-    invocation: Invocation, options: RecoverResumeCommand | RecoverAbortCommand
+    invocation: Invocation, options: RecoverResumeOptions | RecoverAbortOptions
 ) -> AbstractContextManager[RecoverySession]:
     return open_session(
         invocation,
@@ -273,18 +399,41 @@ def _open_unfinished(
         changes_cluster=True,
         nodes=NodeSearch.OPTIONAL,
         resume_flags=_resume_flags(options.take_over, options.trust_unsigned),
-        find_plan=partial(find_unfinished_plan, invocation, options.recovery),
+        find_plan=partial(find_unfinished_plan, invocation, options.recovery_id),
     )
 
 
-def resume(invocation: Invocation, options: RecoverResumeCommand) -> int:
+@click.command("recover resume", cls=Command)
+@_recovery_id_argument
+@_take_over_option
+@state_dir_option
+@without_store_option
+@_trust_recovery_option
+@collect_options("options", RecoverResumeOptions)
+@pass_invocation
+def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
+    """Resume an interrupted recovery.
+
+    You can resume from another machine, because the store has a copy of the journal. If another process still holds the
+    recovery lock, make sure that the process has stopped, and then specify --take-over. If there is no recovery to
+    resume, the command shows the state of the cluster, as `recover status` does.
+
+    Exit status: 69 if the cluster is down and there is no recovery to resume.
+
+    Examples:
+      # Resume the unfinished recovery
+      etcd-dr recover resume
+
+      # Resume from another machine after the first machine failed
+      etcd-dr recover resume --store s3://backups/etcd --take-over
+    """
     with _open_unfinished(invocation, options) as session:
         cluster = session.cluster
         cancellation = session.context.cancellation
         prompter = Prompter(invocation.stdin, Screen(invocation.stderr), subject=cluster, cancellation=cancellation)
         confirm_manual_step = prompter.confirm_manual_step if invocation.stdin.isatty() else None
         ports = session.ports(trust_unsigned=options.trust_unsigned or (), confirm_manual_step=confirm_manual_step)
-        recovery_id = session.resolve_recovery_id(options.recovery)
+        recovery_id = session.resolve_recovery_id(options.recovery_id)
         if recovery_id is None:
             return _print_past_recovery(
                 invocation, session, read_recovery_outcome(max(session.journal().recovery_ids()), session.journal())
@@ -325,12 +474,34 @@ def resume(invocation: Invocation, options: RecoverResumeCommand) -> int:
         return 0
 
 
-def abort(invocation: Invocation, options: RecoverAbortCommand) -> int:
+@click.command("recover abort", cls=Command)
+@_recovery_id_argument
+@yes_option
+@_take_over_option
+@state_dir_option
+@without_store_option
+@_trust_recovery_option
+@collect_options("options", RecoverAbortOptions)
+@pass_invocation
+def abort(invocation: Invocation, options: RecoverAbortOptions) -> int:
+    """Undo an unfinished recovery.
+
+    Undoes the steps in reverse order. The new data is moved aside, the old data is moved back, and the services that
+    were running before are started again. If the recovery never started, its lock is released. A finished recovery
+    cannot be undone.
+
+    Exit status: 64 if the recovery has finished and the cluster is serving requests, or 69 if it has finished and the
+    cluster is down.
+
+    Examples:
+      # Undo the unfinished recovery
+      etcd-dr recover abort
+    """
     check_hint = hint("To check the recovery's progress first, run:", ShellCommand("etcd-dr recover status"))
     with _open_unfinished(invocation, options) as session:
         ports = session.ports(trust_unsigned=options.trust_unsigned or ())
         cluster = session.cluster
-        recovery_id = session.resolve_recovery_id(options.recovery)
+        recovery_id = session.resolve_recovery_id(options.recovery_id)
         if recovery_id is None:
             past = read_recovery_outcome(max(session.journal().recovery_ids()), session.journal())
             if exit_status := _print_past_recovery(invocation, session, past):
@@ -374,14 +545,30 @@ def abort(invocation: Invocation, options: RecoverAbortCommand) -> int:
         return 0
 
 
-def status(invocation: Invocation, options: RecoverStatusCommand) -> int:
+@click.command("recover status", cls=Command, when_stopped=READ_ONLY_HINT)
+@_recovery_id_argument
+@state_dir_option
+@collect_options("options", RecoverStatusOptions)
+@pass_invocation
+def status(invocation: Invocation, options: RecoverStatusOptions) -> int:
+    """Show the progress of recoveries.
+
+    Shows who holds the recovery lock and what you can do next. With a recovery ID, shows every step of that recovery.
+    If there is no unfinished recovery, shows when the last recovery ended and the current state of the cluster.
+
+    Exit status: 69 if the cluster is down and there is no unfinished recovery. In that case, run `etcd-dr recover run`.
+
+    Examples:
+      # Show the progress of recoveries
+      etcd-dr recover status
+    """
     with open_session(invocation, state_dir=options.state_dir) as session:
         journal = session.journal()
         cluster = session.cluster
         now = session.context.clock.now()
         archive = session.shared_archive
-        if options.recovery is not None:
-            recovery_id = session.resolve_recovery_id(options.recovery) or options.recovery
+        if options.recovery_id is not None:
+            recovery_id = session.resolve_recovery_id(options.recovery_id) or options.recovery_id
             recovery = read_recovery(recovery_id, journal, archive=archive)
             invocation.print_result(
                 RecoveryStatusDocument.of(recovery), _complete_hints(invocation, status_page(recovery, now=now))

@@ -11,6 +11,7 @@ from enum import Enum, auto
 from pathlib import Path
 
 from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
 from etcd_dr.cli.recovery.planned_nodes import with_planned_nodes
@@ -27,7 +28,6 @@ from etcd_dr.errors import (
     StoreError,
     UsageError,
 )
-from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore

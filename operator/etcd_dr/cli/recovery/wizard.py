@@ -25,8 +25,8 @@ from etcd_dr.cli.recovery.pages import (
 )
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.talos_nodes import show_fingerprints
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice
-from etcd_dr.commands import RestorePointOptions
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan

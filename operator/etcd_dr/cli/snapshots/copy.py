@@ -8,14 +8,17 @@ from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 
+import click
+
 from etcd_dr.cli.cluster_access import ClusterAccess
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Page
+from etcd_dr.cli.parameters import PATH_TEXT, dry_run_option
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.copying import copy_document, describe_copied, describe_errors
 from etcd_dr.cli.snapshots.selection import resolve_snapshot
 from etcd_dr.cli.snapshots.stores import find_cluster_destination, is_same_store, open_stores, store_label
-from etcd_dr.commands import SnapshotCopyCommand
 from etcd_dr.config.chart_credentials import missing_credentials_error
 from etcd_dr.config.stores.argument import resolve_store
 from etcd_dr.config.stores.section import StoreSection
@@ -31,24 +34,57 @@ from etcd_dr.workflows.copies.sync import StoreSync, sync_store
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.index import update_index
 
+_PARTIAL_COPY_HINT = "The snapshots that were already copied are kept. Run the same command again to copy the rest."
 
-def copy(invocation: Invocation, options: SnapshotCopyCommand) -> int:
+
+@click.command("snapshot copy", cls=Command, when_stopped=_PARTIAL_COPY_HINT)
+@click.argument("snapshots", metavar="[SNAPSHOT]...", nargs=-1, help="Snapshot IDs, ID prefixes or `latest`.")
+@click.option(
+    "--to",
+    type=PATH_TEXT,
+    metavar="STORE",
+    required=True,
+    help="Destination: a directory, a bucket URL or the name of a configured store.",
+)
+@dry_run_option
+@pass_invocation
+def copy(invocation: Invocation, *, snapshots: tuple[str, ...], to: str, dry_run: bool) -> int:
+    """Copy backups to another store.
+
+    Copies the snapshots, the change log, undo records and the records of finished recoveries. If you specify snapshots,
+    only those snapshots are copied. The data is not decrypted, so no age identity is required. Each copy is read back
+    and verified. To resume an interrupted copy, run the command again.
+
+    The source is --store, or else all of the cluster's other stores. If the destination is one of the cluster's stores,
+    it receives only the backups that its retention policy keeps. Snapshots that etcd-dr deleted from the destination
+    are not copied again. Neither restriction applies to snapshots that you specify.
+
+    Exit status: nonzero if anything could not be copied, or if a source could not be read.
+
+    Examples:
+      # Bring a configured store up to date
+      etcd-dr snapshot copy --to offsite
+
+      # Preview a move from a directory to a bucket
+      etcd-dr snapshot copy --store /mnt/etcd --to gs://backups/etcd --dry-run
+
+      # Copy the latest snapshot to a removable disk
+      etcd-dr snapshot copy latest --to /media/disk
+    """
     with (
         cancel_on_signals() as cancellation,
         open_stores(invocation, invocation.context(cancellation)) as access,
     ):
         context = access.context
         started = context.clock.monotonic()
-        section = _resolve_destination(invocation, access, options.to)
+        section = _resolve_destination(invocation, access, to)
         sources = _select_sources(access, section)
-        only = _select_snapshots(invocation, sources, options.snapshots) if options.snapshots else None
+        only = _select_snapshots(invocation, sources, snapshots) if snapshots else None
         with closing(open_store(section, context, access.target.trust)) as store:
             archive = Archive(store, layout_of(section, access.cluster), context, name=store_label(section))
             configured = find_cluster_destination(invocation, section, archive)
             destination = configured or CopyDestination(archive)
-            sync = sync_store(
-                sources, destination, only=only, dry_run=options.dry_run, with_removal_history=configured is None
-            )
+            sync = sync_store(sources, destination, only=only, dry_run=dry_run, with_removal_history=configured is None)
             if sync.error is None and destination.requires_trust and store.signatures.are_required:
                 usable = [source for source in sources if source.name not in sync.outcome.source_errors]
                 sync.outcome.problems += _untrusted_problems(usable, archive, only, expired=sync.outcome.expired)
@@ -59,12 +95,12 @@ def copy(invocation: Invocation, options: SnapshotCopyCommand) -> int:
 
     document = SnapshotCopyDocument(
         cluster=access.cluster,
-        dry_run=options.dry_run,
+        dry_run=dry_run,
         sources=tuple(source.name for source in sources),
         destination=copy_document(sync),
         duration_seconds=seconds,
     )
-    invocation.print_result(document, lambda: _result_page(sync, seconds, dry_run=options.dry_run))
+    invocation.print_result(document, lambda: _result_page(sync, seconds, dry_run=dry_run))
     if sync.first_error is None:
         return 0
     invocation.warn(invocation.hints.complete(hint(*describe_errors(sync))))

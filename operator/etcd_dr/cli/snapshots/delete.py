@@ -7,13 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime
 
+import click
+
 from etcd_dr.cli.cluster_access import ClusterAccess, suggest_copies
-from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import Page, hint_block
+from etcd_dr.cli.parameters import collect_options, dry_run_option, yes_option
 from etcd_dr.cli.process import whoami
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions, stored_snapshot_options
 from etcd_dr.cli.snapshots.selection import parse_choice, resolve_snapshot
 from etcd_dr.cli.snapshots.stores import (
     find_in_store,
@@ -22,10 +27,7 @@ from etcd_dr.cli.snapshots.stores import (
     warn_of_failure,
     with_unselected_stores,
 )
-from etcd_dr.commands import (
-    RestorePointOptions,
-    SnapshotDeleteCommand,
-)
+from etcd_dr.cli.stop_hints import PARTIAL_CHANGES_HINT
 from etcd_dr.documents.changes import TimeRangeDocument
 from etcd_dr.documents.copy_commands import StoreResultDocument
 from etcd_dr.documents.retention import (
@@ -61,7 +63,48 @@ _PRESENCE_PHRASES = {
 }
 
 
-def delete(invocation: Invocation, options: SnapshotDeleteCommand) -> None:
+@dataclass(frozen=True, kw_only=True)
+class SnapshotDeleteOptions:
+    selection: RestorePointOptions
+    broken: bool
+    force: bool
+    dry_run: bool
+    yes: bool
+
+
+@click.command("snapshot delete", cls=Command, when_stopped=PARTIAL_CHANGES_HINT)
+@stored_snapshot_options
+@click.option("--broken", is_flag=True, help="Delete a snapshot whose manifest is unreadable. Requires the full ID.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Also allow deleting a pinned snapshot, the latest verified snapshot, or a snapshot that invalidates "
+    "part of the change log.",
+)
+@dry_run_option
+@yes_option
+@collect_options("options", SnapshotDeleteOptions)
+@pass_invocation
+def delete(invocation: Invocation, options: SnapshotDeleteOptions) -> None:
+    """Delete a snapshot.
+
+    If the cluster has copies, the snapshot is deleted only from the main store or the store specified with --store. If
+    the pins in another store cannot be read, the deletion requires --force.
+
+    To delete a snapshot whose manifest is unreadable, specify --broken and the full ID. The snapshot is not deleted if
+    another version of etcd-dr wrote the manifest, or if the store failed to return the manifest. In both cases, the
+    snapshot may still be intact.
+
+    If a snapshot has disappeared from the store, specify its full ID to acknowledge the loss. The snapshot is then no
+    longer reported as missing.
+
+    Examples:
+      # Delete a snapshot by its ID prefix
+      etcd-dr snapshot delete 20260820T03
+
+      # Delete a snapshot with an unreadable manifest
+      etcd-dr snapshot delete 20260820T030000Z-9f2c41d07b6a --broken
+    """
     if options.broken:
         snapshot_id = _parse_full_id(options.selection)
         with _open_first_store(invocation) as (access, others, other_pins):
@@ -187,7 +230,7 @@ def _acknowledge_missing(
     access: ClusterAccess,
     others: Sequence[StoreCatalog],
     snapshot_id: SnapshotId,
-    options: SnapshotDeleteCommand,
+    options: SnapshotDeleteOptions,
 ) -> None:
     _suggest_repair(invocation, others, snapshot_id)
     if not options.dry_run:
@@ -233,7 +276,7 @@ def _delete_broken(
     access: ClusterAccess,
     others: Sequence[StoreCatalog],
     snapshot_id: SnapshotId,
-    options: SnapshotDeleteCommand,
+    options: SnapshotDeleteOptions,
     *,
     other_pins: OtherStorePins,
 ) -> None:

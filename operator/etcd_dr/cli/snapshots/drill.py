@@ -6,14 +6,19 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
+import click
+
 from etcd_dr.cli.cluster_access import open_cluster
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Cell, Page, StyledText, Table, hint_block, table
+from etcd_dr.cli.parameters import trust_unsigned_option
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.formatting import key_file_warning_page, result_cell
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions, restore_point_options
 from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
-from etcd_dr.commands import DrillRunCommand
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.documents.records import EnvironmentDifferenceDocument, KeyFileCheckDocument, VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
@@ -54,12 +59,35 @@ SLOWER_THAN_OBJECTIVE = 2
 SnapshotDrill = tuple[Snapshot, Verification]
 
 
-def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
+@click.command("drill run", cls=Command)
+@restore_point_options
+@click.option(
+    "--record/--no-record", "should_record", default=True, show_default=True, help="Save the result in the store."
+)
+@trust_unsigned_option
+@pass_invocation
+def run_drill(
+    invocation: Invocation, *, selection: RestorePointOptions, should_record: bool, trust_unsigned: tuple[str, ...]
+) -> int:
+    """Restore a snapshot to a temporary etcd instance.
+
+    Downloads and verifies the snapshot, and restores it to a temporary directory. Then starts etcd on the loopback
+    interface and compares its data with the snapshot. The default is the latest verified snapshot. If you specify a
+    point in time between two snapshots, the earlier snapshot is tested first.
+
+    Exit status: 1 if the snapshot is not restorable, 2 if it is restorable but the restore exceeded `objectives.rto`,
+    or 75 if the restored data could not be fully compared.
+
+    Examples:
+      # Test the latest verified snapshot
+      etcd-dr drill run --identity etcd-dr.key
+
+      # Test a point-in-time recovery without saving the result
+      etcd-dr drill run --at 10m --no-record
+    """
     from etcd_dr.workflows.snapshots.drill import drill_restore  # Loads numpy.
 
-    selector = parse_choice(
-        options.selection, default=default_selector(options.trust_unsigned, fallback="latest-verified")
-    )
+    selector = parse_choice(selection, default=default_selector(trust_unsigned, fallback="latest-verified"))
     with (
         cancel_on_signals() as cancellation,
         open_cluster(invocation, invocation.context(cancellation), all_stores=True) as access,
@@ -68,7 +96,7 @@ def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
         ports = ConfiguredToolset(
             target, access.context, access.archive, environ=invocation.environment
         ).with_identities()
-        catalog = read_trusted_catalog(access, options.trust_unsigned)
+        catalog = read_trusted_catalog(access, trust_unsigned)
         selected = resolve_restore_point(invocation, access, catalog, selector)
         drill_point = None
         if selected.segments:
@@ -79,7 +107,7 @@ def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
             settings=target.drill,
             objective=target.objectives.rto,
             restore_point=drill_point,
-            record=options.record,
+            record=should_record,
             has_other_stores=bool(target.unselected_stores),
         )
         differences = find_differences(outcome.snapshot, target, access.archive)
@@ -185,7 +213,17 @@ def _describe_rto(record: DrillRecord) -> str:
     return f"{measured} ({comparison} the objective of {record.objective_seconds:.0f} s)"
 
 
+@click.command("drill list", cls=Command, when_stopped=READ_ONLY_HINT)
+@pass_invocation
 def list_drills(invocation: Invocation) -> None:
+    """List the drill results in the store, newest first.
+
+    Only the latest drill of each snapshot is listed.
+
+    Examples:
+      # List the drill results
+      etcd-dr drill list
+    """
     with open_cluster(invocation, all_stores=True) as access:
         catalog = read_catalog(access.archive)
     drills = tuple(ListedDrillDocument.of(snapshot, verification) for snapshot, verification in catalog.drills)

@@ -14,18 +14,22 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from shlex import quote
 from typing import TextIO
 
+import click
+
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Cell, key_value_table, translate_write_errors
+from etcd_dr.cli.parameters import PATH, PATH_TEXT, collect_options, trust_unsigned_option
 from etcd_dr.cli.process import cancel_on_signals
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions, overwrite_option, restore_point_options
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
-from etcd_dr.commands import SnapshotFetchCommand
 from etcd_dr.documents.snapshot_commands import FetchedRestorePointDocument, SnapshotFetchDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.changes.change_log import RestorePoint
@@ -48,8 +52,73 @@ _QUOTA_WARNING = (
     "start writing."
 )
 
+_NO_FILE_HINT = "No file was written. Run the same command again."
 
-def fetch(invocation: Invocation, options: SnapshotFetchCommand) -> None:
+
+@dataclass(frozen=True, kw_only=True)
+class SnapshotFetchOptions:
+    to: str | None
+    companions: Path | None
+    selection: RestorePointOptions
+    raised: bool
+    overwrite: bool
+    trust_unsigned: tuple[str, ...]
+
+
+@click.command("snapshot fetch", cls=Command, when_stopped=_NO_FILE_HINT)
+@click.option(
+    "--to",
+    type=PATH_TEXT,
+    metavar="FILE",
+    help="Write the database to this file, readable only by you. Use - for standard output.",
+)
+@click.option(
+    "--companions",
+    type=PATH,
+    metavar="DIRECTORY",
+    help="Extract the companion files (control-plane files stored with the snapshot) to this new directory.",
+)
+@restore_point_options
+@click.option(
+    "--raised",
+    is_flag=True,
+    help="Bump the revision in the output file. Use this option if you will restore the file with k3s, RKE2, "
+    "k0s or Talos.",
+)
+@overwrite_option
+@trust_unsigned_option
+@collect_options("options", SnapshotFetchOptions)
+@pass_invocation
+def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
+    """Download a snapshot as a plain database file.
+
+    The default is the latest verified snapshot. If continuous recording is enabled, you can select any point in time,
+    to the second, with --at or any revision with --at-revision. The file is created only if its checksum matches the
+    manifest.
+
+    The output shows how to restore the file manually, with the options that the snapshot's etcd version supports. These
+    options include --bump-revision, because Kubernetes watchers and caches miss changes without a revision bump.
+
+    The restore commands of k3s, RKE2, k0s and Talos cannot bump the revision. For these platforms, use --raised to
+    write a file with the bump already applied. This option requires etcdutl 3.5.10 or later, with the same minor
+    version as the cluster. It also requires free disk space in `scratch_dir` equal to twice the database size. Create
+    the file just before you restore it, because the bump does not account for later writes.
+
+    With `--to -`, the snapshot goes to standard output and all other output goes to standard error. If the snapshot is
+    damaged, the output is truncated, so scripts must check the exit status (`set -o pipefail`).
+
+    Exit status: 65 if the snapshot is damaged.
+
+    Examples:
+      # Download the latest verified snapshot
+      etcd-dr snapshot fetch --to snapshot.db --identity etcd-dr.key
+
+      # Build the database as it was 10 minutes ago
+      etcd-dr snapshot fetch --at 10m --to snapshot.db
+
+      # Download only the companion files
+      etcd-dr snapshot fetch latest --companions ./companions
+    """
     if options.to is None and (options.companions is None or options.raised):
         raise UsageError(
             "no destination was specified",
@@ -149,7 +218,7 @@ def _fetch_database(
     invocation: Invocation,
     access: ClusterAccess,
     restore_point: RestorePoint,
-    options: SnapshotFetchCommand,
+    options: SnapshotFetchOptions,
     *,
     files: FileSink,
     known: Sequence[Snapshot],

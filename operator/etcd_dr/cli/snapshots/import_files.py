@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from pathlib import Path
+
+import click
 
 from etcd_dr.cli.cluster_access import open_cluster, suggest_copies
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table
+from etcd_dr.cli.parameters import PATH
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.snapshots.copying import (
     copies_page,
@@ -16,8 +21,9 @@ from etcd_dr.cli.snapshots.copying import (
     raise_if_copying_was_cancelled,
 )
 from etcd_dr.cli.snapshots.formatting import verification_cell
+from etcd_dr.cli.snapshots.parameters import label_option, no_copy_option
 from etcd_dr.cli.snapshots.save import parse_labels
-from etcd_dr.commands import SnapshotImportCommand
+from etcd_dr.cli.stop_hints import PARTIAL_CHANGES_HINT
 from etcd_dr.documents.snapshot_commands import ImportedFileDocument, RejectedImportDocument, SnapshotImportDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.snapshots.selection import parse_time_selector
@@ -32,27 +38,67 @@ from etcd_dr.workflows.external_backups.import_file import (
 )
 
 
-def import_(invocation: Invocation, options: SnapshotImportCommand) -> int:
-    if not options.files and not options.stored_object:
+@click.command("snapshot import", cls=Command, when_stopped=PARTIAL_CHANGES_HINT)
+@click.argument(
+    "files", metavar="[FILE]...", nargs=-1, type=PATH, help="Snapshot files, optionally compressed or encrypted."
+)
+@click.option(
+    "--object",
+    "stored_object",
+    metavar="KEY",
+    multiple=True,
+    help="Import this object from the same store. Specify PREFIX/ for all objects under a prefix. Can be repeated.",
+)
+@click.option(
+    "--taken-at", "taken_at_text", metavar="TIME", help="Time when the snapshot was taken, if it cannot be detected."
+)
+@click.option("--platform", metavar="NAME", help="Platform that the snapshot came from, such as k3s or talos.")
+@label_option
+@no_copy_option
+@pass_invocation
+def import_(
+    invocation: Invocation,
+    *,
+    files: tuple[Path, ...],
+    stored_object: tuple[str, ...],
+    taken_at_text: str | None,
+    platform: str | None,
+    label: tuple[str, ...],
+    no_copy: bool,
+) -> int:
+    """Import snapshots from other tools into the store.
+
+    Supports plain, gzip, zstd, age and zip files from etcdctl, talos-backup, k3s, RKE2, OpenShift and
+    etcd-backup-restore. Each file is verified first. Damaged files are rejected, and duplicates are skipped. If you use
+    --object PREFIX/ to import multiple objects, the command reports any unusable objects and continues.
+
+    Examples:
+      # Import a local file
+      etcd-dr snapshot import backup.db
+
+      # Import every object under a prefix in the same store
+      etcd-dr snapshot import --object old-backups/
+    """
+    if not files and not stored_object:
         raise UsageError(
             "no file was specified",
             next_step=hint(
                 "Specify the file to import, for example:", ShellCommand("etcd-dr snapshot import ./snapshot.db")
             ),
         )
-    taken_at = parse_time_selector(options.taken_at).timestamp if options.taken_at is not None else None
-    labels = parse_labels(options.label)
+    taken_at = parse_time_selector(taken_at_text).timestamp if taken_at_text is not None else None
+    labels = parse_labels(label)
     with (
         cancel_on_signals() as cancellation,
         open_cluster(invocation, invocation.context(cancellation, fail_fast=False), all_stores=True) as access,
     ):
         labels = {**access.target.labels, **labels}
-        request = ImportRequest(whoami(), taken_at=taken_at, platform=options.platform, labels=labels)
+        request = ImportRequest(whoami(), taken_at=taken_at, platform=platform, labels=labels)
         main = replace(access, archive=access.archive.without_copies)
         with suggest_copies(access.target):
             toolset = main.toolset.with_identities()
-            batch = import_batch(options.files or (), options.stored_object or (), request, dependencies=toolset)
-        syncs = copy_between_stores(invocation, access) if batch.imported and not options.no_copy else []
+            batch = import_batch(files or (), stored_object or (), request, dependencies=toolset)
+        syncs = copy_between_stores(invocation, access) if batch.imported and not no_copy else []
         raise_if_copying_was_cancelled(syncs)
     if not batch.imported and not batch.rejected:
         invocation.warn(

@@ -8,8 +8,8 @@ from pathlib import Path
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.process import cancel_on_signals
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice, resolve_restore_point
-from etcd_dr.commands import RestorePointOptions
 from etcd_dr.config.target import Target
 from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.external_backups.file_kind import InspectedFile

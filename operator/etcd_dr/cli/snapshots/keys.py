@@ -10,12 +10,16 @@ import os
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
+import click
+
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
+from etcd_dr.cli.parameters import READABLE_PATH, collect_options
 from etcd_dr.cli.process import whoami
-from etcd_dr.commands import KeygenCommand
 from etcd_dr.documents.keys import (
     EncryptionKeyDocument,
     PublicKeyDocument,
@@ -47,8 +51,60 @@ trust:
   signers:
     - {public}"""
 
+_NO_KEY_HINT = "No key was generated. Run the same command again."
 
-def keygen(invocation: Invocation, options: KeygenCommand) -> None:
+
+@dataclass(frozen=True, kw_only=True)
+class KeygenOptions:
+    file: Path | None
+    signing: bool
+    public_of: Path | None
+    post_quantum: bool
+
+
+@click.command("keygen", cls=Command, when_stopped=_NO_KEY_HINT)
+@click.option(
+    "--to",
+    "file",
+    type=READABLE_PATH,
+    metavar="FILE",
+    show_default="standard output",
+    help="Write the private key to this file.",
+)
+@click.option(
+    "--signing",
+    is_flag=True,
+    help="Generate a key pair for signing snapshots, so that forged snapshots can be detected.",
+)
+@click.option(
+    "--public-of", "-y", type=READABLE_PATH, metavar="FILE", help="Print the public key of this private key and exit."
+)
+@click.option(
+    "--post-quantum", is_flag=True, help="Generate a post-quantum key pair. Requires age-keygen 1.3 or later."
+)
+@collect_options("options", KeygenOptions)
+@pass_invocation
+def keygen(invocation: Invocation, options: KeygenOptions) -> None:
+    """Generate a key pair for encrypting or signing snapshots.
+
+    Snapshots are encrypted to the public key (the age recipient), which is not secret. Only the private key (the age
+    identity) can decrypt them. Keep two copies of the private key outside the cluster. If you lose the private key, the
+    snapshots cannot be decrypted. With --to, the private key is written to a file and the public key is printed. An
+    existing file is never overwritten.
+
+    With --signing, the command generates a signing key pair. Keep the private key on the machine that saves snapshots.
+    Give the public key (FILE.pub) to everyone who restores snapshots. Keys from ssh-keygen also work.
+
+    Examples:
+      # Generate an encryption key
+      etcd-dr keygen --to etcd-dr.key
+
+      # Generate a signing key
+      etcd-dr keygen --signing --to signing.key
+
+      # Print the public key of an existing private key
+      etcd-dr keygen --public-of etcd-dr.key
+    """
     if options.public_of is not None:
         public = _read_public_key(options.public_of)
         invocation.print_result(PublicKeyDocument(file=str(options.public_of), public_key=public), (public, "whole"))

@@ -14,13 +14,17 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice, pairwise
 
+import click
+
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster_for_reading
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Cell, OutputFormat, Page, Table, draw, hint_block, table
+from etcd_dr.cli.parameters import POSITIVE
 from etcd_dr.cli.snapshots.formatting import signer_cell, verification_cell
 from etcd_dr.cli.snapshots.hidden import hidden_document, hidden_page
 from etcd_dr.cli.snapshots.selection import find_change_log
-from etcd_dr.commands import SnapshotListCommand
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.changes import ChangeLogCoverageDocument, CoveredRangeDocument
 from etcd_dr.documents.snapshot_list import (
     ListedSnapshotDocument,
@@ -94,9 +98,28 @@ class _NearbyCluster:
     """The URL, quoted for use as the value of `--store` in a shell."""
 
 
-def list_snapshots(invocation: Invocation, options: SnapshotListCommand) -> None:
+@click.command("snapshot list", cls=Command, when_stopped=READ_ONLY_HINT)
+@click.option("--limit", "-n", type=POSITIVE, metavar="N", show_default="all", help="List only the N latest snapshots.")
+@pass_invocation
+def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
+    """List the snapshots in the store, newest first.
+
+    Each snapshot is shown with its verification level (`stored`, `intact`, `consistent` or `restorable`), or is marked
+    `DAMAGED`. The labels `DATA MISSING` and `SIZE DIFFERS` mean that the snapshot's data is missing or truncated.
+
+    The output also shows any other objects stored alongside the snapshots, the point-in-time recovery window, and the
+    snapshots that no available key can decrypt. If the selected cluster has no snapshots, the output lists the other
+    clusters that have snapshots in the store.
+
+    Examples:
+      # List the five latest snapshots
+      etcd-dr snapshot list --limit 5
+
+      # List the snapshots in a bucket as JSON
+      etcd-dr snapshot list --store s3://backups/etcd -o json
+    """
     with open_cluster_for_reading(invocation) as access:
-        catalog = read_catalog(access.archive, newest=options.limit)
+        catalog = read_catalog(access.archive, newest=limit)
         url = access.store.url(access.layout.root)
         log = find_change_log(invocation, access)
         has_failed_store = any(store.failure for store in catalog.stores)
@@ -104,7 +127,7 @@ def list_snapshots(invocation: Invocation, options: SnapshotListCommand) -> None
         keys = find_needed_keys(access, catalog.snapshots)
         with_signers = access.store.signatures.are_required
     now = access.context.clock.now()
-    listed = catalog.all_snapshots[-options.limit :] if options.limit else catalog.all_snapshots
+    listed = catalog.all_snapshots[-limit:] if limit else catalog.all_snapshots
 
     def page() -> Page:
         if listed:

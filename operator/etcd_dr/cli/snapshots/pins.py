@@ -7,9 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from etcd_dr.cli.invocation import Invocation, confirm
+import click
+
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import Page
+from etcd_dr.cli.parameters import dry_run_option, yes_option
 from etcd_dr.cli.process import whoami
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions, stored_snapshot_options
 from etcd_dr.cli.snapshots.selection import parse_choice, resolve_snapshot
 from etcd_dr.cli.snapshots.stores import (
     failure_status,
@@ -19,10 +24,7 @@ from etcd_dr.cli.snapshots.stores import (
     warn_of_failure,
     with_unselected_stores,
 )
-from etcd_dr.commands import (
-    SnapshotPinCommand,
-    SnapshotUnpinCommand,
-)
+from etcd_dr.cli.stop_hints import PARTIAL_CHANGES_HINT
 from etcd_dr.documents.copy_commands import StoreResultDocument
 from etcd_dr.documents.records import PinDocument
 from etcd_dr.documents.retention import (
@@ -44,25 +46,45 @@ from etcd_dr.workflows.snapshots.removal import (
 )
 
 
-def pin(invocation: Invocation, options: SnapshotPinCommand) -> int:
-    selector = parse_choice(options.selection)
+@click.command("snapshot pin", cls=Command, when_stopped=PARTIAL_CHANGES_HINT)
+@stored_snapshot_options
+@click.option("--reason", metavar="TEXT", default="", help="Reason to record with the pin.")
+@dry_run_option
+@click.option(
+    "--yes", "-y", is_flag=True, expose_value=False, help="Has no effect, because this command does not prompt."
+)
+@pass_invocation
+def pin(invocation: Invocation, *, selection: RestorePointOptions, reason: str, dry_run: bool) -> int:
+    """Protect a snapshot from deletion.
+
+    The retention policy and `snapshot prune` keep a pinned snapshot until you unpin it. `snapshot delete` requires
+    --force to delete it.
+
+    If the cluster has copies, the pin applies to all stores, even with --store. The command fails if any store cannot
+    be updated.
+
+    Examples:
+      # Pin the latest snapshot
+      etcd-dr snapshot pin latest --reason "before the migration"
+    """
+    selector = parse_choice(selection)
     with open_stores(invocation, invocation.context()) as access, with_unselected_stores(access) as archive:
         catalog = read_catalog(archive, with_verifications=False)
         snapshot = resolve_snapshot(invocation, selected_catalog(access, catalog), selector, uses_content=False)
-        new_pin = Pin(at=access.context.clock.now(), by=whoami(), reason=options.reason)
+        new_pin = Pin(at=access.context.clock.now(), by=whoami(), reason=reason)
         failures = store_failures(catalog)
         holders = [location.store for location in _with_all_stores(snapshot, catalog).locations]
-        if archive.copies and not options.dry_run:
+        if archive.copies and not dry_run:
             stores = [store for store in archive.per_store if store.name in holders]
             failures |= pin_in_stores(stores, snapshot.id, new_pin)
-        elif not options.dry_run:
+        elif not dry_run:
             pin_snapshot(archive, snapshot.id, new_pin)
 
     results = {store.name: "pinned" if store.name in holders else "absent" for store in catalog.stores}
     document = SnapshotPinDocument(
         snapshot=SnapshotDocument.of(snapshot),
         pin=PinDocument.of(new_pin),
-        dry_run=options.dry_run,
+        dry_run=dry_run,
         stores=_store_documents(results, failures),
     )
     invocation.print_result(document, _pin_page(document))
@@ -82,15 +104,31 @@ def _pin_page(result: SnapshotPinDocument) -> Page:
     yield f"dry run: {text}" if result.dry_run else text
 
 
-def unpin(invocation: Invocation, options: SnapshotUnpinCommand) -> int:
-    selector = parse_choice(options.selection)
+@click.command("snapshot unpin", cls=Command, when_stopped=PARTIAL_CHANGES_HINT)
+@stored_snapshot_options
+@dry_run_option
+@yes_option
+@pass_invocation
+def unpin(invocation: Invocation, *, selection: RestorePointOptions, dry_run: bool, yes: bool) -> int:
+    """Remove the pin from a snapshot.
+
+    The retention policy can then delete the snapshot.
+
+    If the cluster has copies, the pin is removed from all stores, even with --store. The command fails if any store
+    cannot be updated, because a remaining pin is copied back to the other stores.
+
+    Examples:
+      # Unpin a snapshot by its ID prefix
+      etcd-dr snapshot unpin 20260820T03
+    """
+    selector = parse_choice(selection)
     with open_stores(invocation, invocation.context()) as access, with_unselected_stores(access) as archive:
         catalog = read_catalog(archive, with_verifications=False)
         snapshot = resolve_snapshot(invocation, selected_catalog(access, catalog), selector, uses_content=False)
         was_pinned = _with_all_stores(snapshot, catalog).is_pinned
         failures = store_failures(catalog)
-        if was_pinned and not options.dry_run:
-            confirm(invocation, f"Snapshot {snapshot.id} will be unpinned", cluster=access.cluster, yes=options.yes)
+        if was_pinned and not dry_run:
+            confirm(invocation, f"Snapshot {snapshot.id} will be unpinned", cluster=access.cluster, yes=yes)
             if archive.copies:
                 stores = [store for store in archive.per_store if store.name not in failures]
                 failures |= {name: Failure.of(error) for name, error in unpin_everywhere(stores, snapshot.id).items()}
@@ -103,10 +141,10 @@ def unpin(invocation: Invocation, options: SnapshotUnpinCommand) -> int:
     document = SnapshotUnpinDocument(
         snapshot=SnapshotDocument.of(snapshot),
         was_pinned=was_pinned,
-        dry_run=options.dry_run,
+        dry_run=dry_run,
         stores=_store_documents({store.name: "unpinned" for store in catalog.stores}, failures),
     )
-    invocation.print_result(document, f"dry run: {text}" if options.dry_run else text)
+    invocation.print_result(document, f"dry run: {text}" if dry_run else text)
     for name, failure in failures.items():
         advice = hint(
             f"If {name} has the pin, it will be copied back to the other stores. After you fix the error, run:",

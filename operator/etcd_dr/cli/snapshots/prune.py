@@ -8,14 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime
 
+import click
 from pydantic import ValidationError
 
 from etcd_dr.cli.cluster_access import ClusterAccess
-from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import Cell, Page, hint_block, table
+from etcd_dr.cli.parameters import NON_NEGATIVE, Decorator, collect_options, dry_run_option, yes_option
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.delete import describe_lost_ranges, from_store
 from etcd_dr.cli.snapshots.stores import (
@@ -25,9 +28,7 @@ from etcd_dr.cli.snapshots.stores import (
     warn_of_failure,
     with_unselected_stores,
 )
-from etcd_dr.commands import (
-    SnapshotPruneCommand,
-)
+from etcd_dr.cli.stop_hints import PARTIAL_CHANGES_HINT
 from etcd_dr.config.cluster import RetentionSection
 from etcd_dr.config.fields import format_field_errors
 from etcd_dr.config.target import Target
@@ -54,7 +55,62 @@ from etcd_dr.workflows.snapshots.prune import StorePrune, plan_prune, remaining_
 from etcd_dr.workflows.snapshots.sweep import SweepOutcome
 
 
-def prune(invocation: Invocation, options: SnapshotPruneCommand) -> int:
+def _keep_option(flag: str, period: str) -> Decorator:
+    return click.option(
+        flag,
+        type=NON_NEGATIVE,
+        metavar="N",
+        help=f"Keep the latest snapshot for each of the last N {period} that have snapshots.",
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class SnapshotPruneOptions:
+    keep_last: int | None
+    keep_hourly: int | None
+    keep_daily: int | None
+    keep_weekly: int | None
+    keep_monthly: int | None
+    keep_yearly: int | None
+    keep_within: str | None
+    dry_run: bool
+    yes: bool
+
+
+@click.command("snapshot prune", cls=Command, when_stopped=PARTIAL_CHANGES_HINT)
+@click.option("--keep-last", type=NON_NEGATIVE, metavar="N", help="Keep the N latest snapshots.")
+@_keep_option("--keep-hourly", "hours")
+@_keep_option("--keep-daily", "days")
+@_keep_option("--keep-weekly", "weeks")
+@_keep_option("--keep-monthly", "months")
+@_keep_option("--keep-yearly", "years")
+@click.option(
+    "--keep-within",
+    metavar="TIME",
+    help="Keep all snapshots taken within this duration, such as 7d. The duration is measured back from the "
+    "latest verified snapshot.",
+)
+@dry_run_option
+@yes_option
+@collect_options("options", SnapshotPruneOptions)
+@pass_invocation
+def prune(invocation: Invocation, options: SnapshotPruneOptions) -> int:
+    """Delete snapshots according to the retention policy.
+
+    Uses the policy in the configuration, unless you specify a policy with the --keep options. The latest verified
+    snapshot, any newer snapshots and pinned snapshots are always kept. Expired undo records, and incomplete uploads that
+    are older than `operator.upload_grace`, are also deleted.
+
+    If the cluster has copies, each store is pruned with its own policy. With the --keep options, only the main store or
+    the store specified with --store is pruned. No snapshot is deleted unless the pins in all stores can be read.
+
+    Examples:
+      # Preview a policy that keeps 14 daily snapshots
+      etcd-dr snapshot prune --keep-daily 14 --dry-run
+
+      # Apply the configured policy without a prompt
+      etcd-dr snapshot prune --yes
+    """
     keep_rules = {name: rule for name, rule in vars(options).items() if name.startswith("keep_") and rule is not None}
     with (
         cancel_on_signals() as cancellation,
@@ -77,7 +133,7 @@ def _prune_stores(
     invocation: Invocation,
     access: ClusterAccess,
     archive: Archive,
-    options: SnapshotPruneCommand,
+    options: SnapshotPruneOptions,
     *,
     override: RetentionPolicy | None,
 ) -> int:

@@ -22,9 +22,13 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
+import click
+
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table
+from etcd_dr.cli.parameters import PATH, collect_options
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.snapshots.copying import (
     copies_page,
@@ -34,8 +38,9 @@ from etcd_dr.cli.snapshots.copying import (
 )
 from etcd_dr.cli.snapshots.fetch import reject_special_file
 from etcd_dr.cli.snapshots.formatting import format_snapshot_size, verification_cell, verification_table
+from etcd_dr.cli.snapshots.parameters import label_option, no_copy_option, overwrite_option
 from etcd_dr.cli.snapshots.stores import warn_of_failure
-from etcd_dr.commands import SnapshotSaveCommand
+from etcd_dr.cli.stop_hints import LIST_SNAPSHOTS_HINT
 from etcd_dr.config.cluster import CompanionsSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection
 from etcd_dr.config.stores.argument import parse_store_url
@@ -85,6 +90,22 @@ _EVENTS_SHOWN_IN_RESULT = (
     "rebuild.incomplete",
 )
 
+_NOT_STORED_HINT = hint(
+    "No snapshot was stored. Incomplete uploads are not listed, and a later `snapshot save` deletes them.",
+    LIST_SNAPSHOTS_HINT,
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SnapshotSaveOptions:
+    file: Path | None
+    endpoint: str | None
+    label: tuple[str, ...]
+    overwrite: bool
+    accept_new_cluster_id: bool
+    disaster_copy: bool
+    no_copy: bool
+
 
 @dataclass(frozen=True, slots=True)
 class _SaveDestination:
@@ -121,7 +142,54 @@ class _SaveResult:
     exit_status: int = 0
 
 
-def save(invocation: Invocation, options: SnapshotSaveCommand) -> int:
+@click.command("snapshot save", cls=Command, when_stopped=_NOT_STORED_HINT)
+@click.argument(
+    "file", metavar="[FILE]", type=PATH, required=False, help="Write the snapshot to this file instead of the store."
+)
+@click.option(
+    "--endpoint", metavar="URL", show_default="selected automatically", help="Take the snapshot from this member."
+)
+@label_option
+@overwrite_option
+@click.option(
+    "--accept-new-cluster-id",
+    is_flag=True,
+    help="Take the snapshot even if the cluster's data does not match the stored snapshots. This marks the "
+    "current data as correct, so the option is needed only once.",
+)
+@click.option(
+    "--disaster-copy",
+    is_flag=True,
+    help="Copy the database files from the nodes if etcd is not responding. Talos only.",
+)
+@no_copy_option
+@collect_options("options", SnapshotSaveOptions)
+@pass_invocation
+def save(invocation: Invocation, options: SnapshotSaveOptions) -> int:
+    """Take a snapshot, verify it and store it.
+
+    etcd-dr selects the most suitable member, and stores the snapshot only after verifying its integrity. The
+    verification level `consistent` means that the snapshot's hash matches the hash of the live members.
+
+    If the cluster has copies, each store then receives the backups that it lacks. If the main store is unusable, the
+    snapshot is saved to a copy. A failed store causes a warning, and does not change the exit status.
+
+    If you specify FILE, the store is not used. The snapshot is verified in the same way, and is written atomically as a
+    plain file in etcdctl's format.
+
+    Exit status: 1 if the snapshot was stored but failed verification. This means that the hashes of the live members
+    differ from the snapshot's hash or from each other. Check the members before you rely on the snapshot.
+
+    Examples:
+      # Save a snapshot to the configured store
+      etcd-dr snapshot save
+
+      # Save an encrypted snapshot to S3
+      etcd-dr snapshot save --store s3://backups/etcd --recipient age1...
+
+      # Save a snapshot to a local file
+      etcd-dr snapshot save backup.db
+    """
     labels = parse_labels(options.label)
     save_to = partial(_save_disaster_copy if options.disaster_copy else _save_snapshot, invocation, options, labels)
     suppressed_events = () if options.disaster_copy else _EVENTS_SHOWN_IN_RESULT
@@ -176,7 +244,7 @@ def _save_to_first_usable_store(
 
 
 def _save_snapshot(
-    invocation: Invocation, options: SnapshotSaveCommand, labels: Mapping[str, str], destination: _SaveDestination
+    invocation: Invocation, options: SnapshotSaveOptions, labels: Mapping[str, str], destination: _SaveDestination
 ) -> _SaveResult:
     access = destination.access
     context = access.context
@@ -235,7 +303,7 @@ def _save_document(outcome: SnapshotOutcome, url: str) -> SnapshotSaveDocument:
 
 
 def _save_disaster_copy(
-    invocation: Invocation, options: SnapshotSaveCommand, labels: Mapping[str, str], destination: _SaveDestination
+    invocation: Invocation, options: SnapshotSaveOptions, labels: Mapping[str, str], destination: _SaveDestination
 ) -> _SaveResult:
     # Imported here, so that a regular save does not load the decoders for external backups.
     from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file

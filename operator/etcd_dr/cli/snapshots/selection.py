@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 
 from etcd_dr.cli.cluster_access import ClusterAccess
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.commands import RestorePointOptions
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.changes.selection import RestorePointSelection, select_restore_point, select_snapshot
 from etcd_dr.domain.snapshots.catalog import Catalog

@@ -8,8 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
+import click
+
 from etcd_dr.cli.cluster_access import open_cluster
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import (
     Cell,
     Page,
@@ -21,9 +24,10 @@ from etcd_dr.cli.output import (
 )
 from etcd_dr.cli.snapshots.formatting import format_snapshot_size, key_file_warning_page, result_cell, verification_cell
 from etcd_dr.cli.snapshots.listing import find_needed_keys
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions, restore_point_options
 from etcd_dr.cli.snapshots.selection import parse_choice, resolve_restore_point
 from etcd_dr.cli.snapshots.usage import usage_page
-from etcd_dr.commands import SnapshotShowCommand
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.records import ManifestDocument, PinDocument, UsageTableDocument, VerificationDocument
 from etcd_dr.documents.snapshot_list import ListedSnapshotDocument
 from etcd_dr.documents.snapshot_show import ShownRestorePointDocument, SnapshotShowDocument
@@ -66,8 +70,24 @@ def _restore_point_document(restore_point: RestorePoint) -> ShownRestorePointDoc
     return ShownRestorePointDocument(at=restore_point.at, revision=restore_point.revision, stored_bytes=stored_bytes)
 
 
-def show(invocation: Invocation, options: SnapshotShowCommand) -> None:
-    selector = parse_choice(options.selection, default="latest")
+@click.command("snapshot show", cls=Command, when_stopped=READ_ONLY_HINT)
+@restore_point_options
+@pass_invocation
+def show(invocation: Invocation, *, selection: RestorePointOptions) -> None:
+    """Show the details of a snapshot.
+
+    Shows the source, members, statistics, checksums and all verification results. The default is the latest snapshot.
+    If you specify a point in time between two snapshots, the command shows the snapshot that a restore would start
+    from.
+
+    Examples:
+      # Show the latest snapshot
+      etcd-dr snapshot show
+
+      # Show a snapshot by its ID prefix
+      etcd-dr snapshot show 20260820T03
+    """
+    selector = parse_choice(selection, default="latest")
     with open_cluster(invocation, all_stores=True) as access:
         catalog = read_catalog(access.archive)
         restore_point = resolve_restore_point(invocation, access, catalog, selector, uses_content=False)

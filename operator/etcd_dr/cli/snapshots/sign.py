@@ -6,9 +6,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 
+import click
+
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster, suggest_copies
-from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import Cell, Page, table
+from etcd_dr.cli.parameters import dry_run_option, yes_option
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.snapshots.copying import (
     copies_page,
@@ -21,7 +25,7 @@ from etcd_dr.cli.snapshots.formatting import signer_cell
 from etcd_dr.cli.snapshots.selection import resolve_snapshot
 from etcd_dr.cli.snapshots.stores import suggest_other_stores, warn_of_failure
 from etcd_dr.cli.snapshots.verify_output import skipped_verification_documents
-from etcd_dr.commands import SnapshotSignCommand
+from etcd_dr.cli.stop_hints import PARTIAL_CHANGES_HINT
 from etcd_dr.documents.keys import SigningResultDocument, SnapshotSignDocument
 from etcd_dr.documents.records import VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
@@ -48,10 +52,41 @@ from etcd_dr.workflows.snapshots.sign import (
 )
 
 
-def sign(invocation: Invocation, options: SnapshotSignCommand) -> int:
-    if bool(options.snapshots) == options.everything:
+@click.command("snapshot sign", cls=Command, when_stopped=PARTIAL_CHANGES_HINT)
+@click.argument("snapshot_ids", metavar="[ID]...", nargs=-1, help="Snapshot IDs or ID prefixes.")
+@click.option(
+    "--all",
+    "everything",
+    is_flag=True,
+    help="Sign all snapshots that have no trusted signature. Skips snapshots that were modified after signing.",
+)
+@dry_run_option
+@yes_option
+@pass_invocation
+def sign(invocation: Invocation, *, snapshot_ids: tuple[str, ...], everything: bool, dry_run: bool, yes: bool) -> int:
+    """Sign snapshots that have no trusted signature.
+
+    Use this command for snapshots that were taken before you set up a signing key. The checksum of each snapshot is
+    verified first. If an age identity is available, the snapshot's content is also verified. Damaged snapshots are not
+    signed. With --all, the command skips them and continues.
+
+    With --yes, each snapshot is signed immediately after it is verified, so you can resume an interrupted run.
+
+    If the cluster has copies, the signatures are copied to the other stores. To sign a snapshot that the main store
+    does not hold, specify its store with --store.
+
+    Exit status: 1 if any snapshot was not signed.
+
+    Examples:
+      # Preview which snapshots would be signed
+      etcd-dr snapshot sign --all --signing-key signing.key --dry-run
+
+      # Sign one snapshot
+      etcd-dr snapshot sign 20260820T03 --signing-key signing.key
+    """
+    if bool(snapshot_ids) == everything:
         raise UsageError(
-            "no snapshots were specified" if not options.everything else "snapshot IDs cannot be combined with --all",
+            "no snapshots were specified" if not everything else "snapshot IDs cannot be combined with --all",
             subject="snapshot sign",
             next_step=hint(
                 "Specify either snapshot IDs or --all. List the snapshots and their signers:",
@@ -68,36 +103,36 @@ def sign(invocation: Invocation, options: SnapshotSignCommand) -> int:
         suggest_copies(all_stores.target),
     ):
         access = replace(all_stores, archive=all_stores.archive.without_copies)
-        signature = None if options.dry_run else check_signer(access.store.signatures)
+        signature = None if dry_run else check_signer(access.store.signatures)
         ports = access.toolset.with_identities()
         now = access.context.clock.now()
         by = whoami()
         with suggest_other_stores(access.archive, [store.name for store in access.target.copies]):
-            snapshots, signed_before, removed = _select_snapshots(invocation, access, options.snapshots or (), by=by)
+            snapshots, signed_before, removed = _select_snapshots(invocation, access, snapshot_ids or (), by=by)
         examined: list[SigningCandidate] = []
         for snapshot in snapshots:
             examined.append(check_for_signing(snapshot, dependencies=ports))
-            if options.yes and not options.dry_run and not examined[-1].problem:
+            if yes and not dry_run and not examined[-1].problem:
                 attest_snapshot(examined[-1], by=by, archive=access.archive)
         intact = [result for result in examined if not result.problem]
         if examined or removed:
             invocation.print_text(_review_page(examined, removed, now=now))
-        if (intact or removed) and not options.dry_run:
-            confirm(invocation, _confirmation_text(len(intact), len(removed)), cluster=access.cluster, yes=options.yes)
-            if not options.yes:  # With --yes, each snapshot was signed right after it was examined.
+        if (intact or removed) and not dry_run:
+            confirm(invocation, _confirmation_text(len(intact), len(removed)), cluster=access.cluster, yes=yes)
+            if not yes:  # With --yes, each snapshot was signed right after it was examined.
                 for result in intact:
                     attest_snapshot(result, by=by, archive=access.archive)
             for record in removed:
                 write_removal_record(access.archive, record)
         syncs = []
-        if all_stores.archive.copies and not options.dry_run:
-            syncs = _copy_signatures(invocation, all_stores, everything=options.everything)
+        if all_stores.archive.copies and not dry_run:
+            syncs = _copy_signatures(invocation, all_stores, everything=everything)
 
     document = SnapshotSignDocument(
         cluster=access.cluster,
-        dry_run=options.dry_run,
+        dry_run=dry_run,
         snapshots=tuple(
-            _result_document(result, None if result.problem or options.dry_run else signature) for result in examined
+            _result_document(result, None if result.problem or dry_run else signature) for result in examined
         ),
         signed_before=tuple(str(snapshot.id) for snapshot in signed_before),
         removed=tuple(record.id for record in removed),

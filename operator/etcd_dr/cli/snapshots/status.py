@@ -11,11 +11,16 @@ from collections.abc import Iterator
 from pathlib import Path
 from stat import S_ISREG
 
+import click
+
 from etcd_dr.boltdb import examine, padded_end
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Page, StyledText, hint_block, key_value_table, table
+from etcd_dr.cli.parameters import PATH, read_at_option
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions, read_revision_option
 from etcd_dr.cli.snapshots.usage import usage_page
-from etcd_dr.commands import RestorePointOptions, SnapshotStatusCommand
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.file_status import file_status_document
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import DatabaseStatus, Examination
@@ -31,30 +36,66 @@ from etcd_dr.domain.text import format_count, format_size
 from etcd_dr.errors import EtcdDrError, SnapshotDamaged, UsageError
 
 
-def status(invocation: Invocation, options: SnapshotStatusCommand) -> int:
-    if options.file is None and (options.at, options.revision) == (None, None):
+@click.command("snapshot status", cls=Command, when_stopped=READ_ONLY_HINT)
+@click.argument(
+    "file",
+    metavar="[FILE]",
+    type=PATH,
+    required=False,
+    help="Snapshot file or member database file, optionally compressed or encrypted.",
+)
+@read_at_option
+@read_revision_option
+@click.option(
+    "--full",
+    is_flag=True,
+    help="Verify the checksum regardless of the file size. Also show the HashKV and a breakdown of space usage.",
+)
+@pass_invocation
+def status(invocation: Invocation, *, file: Path | None, at: str | None, revision: int | None, full: bool) -> int:
+    """Check a database file and print its statistics.
+
+    Reads and checks every page and record. Prints the hash, revision, key count and size as etcdutl does. Also prints
+    the members, alarms, versions and the location of any damage. The output includes both the record count (the key
+    count in etcdutl 3.5) and the live key count (the key count in etcdutl 3.6). With --at, the command builds the
+    database for that point in time from the store.
+
+    A flipped bit inside a value can be detected only by the SHA-256 checksum at the end of the file. By default, the
+    checksum is verified for files of up to 48 MiB. For larger files, specify --full. Verifying the checksum takes at
+    least half of the total run time.
+
+    Exit status: 65 if the file is damaged.
+
+    Examples:
+      # Check a snapshot file
+      etcd-dr snapshot status backup.db
+
+      # Check a large file, including its checksum
+      etcd-dr snapshot status backup.db --full
+    """
+    if file is None and (at, revision) == (None, None):
         raise UsageError(
             "missing argument 'FILE'",
             next_step="Specify a file, or a point in time with --at TIME. See `etcd-dr snapshot status --help`.",
         )
-    if options.file is not None and (options.at, options.revision) != (None, None):
+    if file is not None and (at, revision) != (None, None):
         raise UsageError(
             "these arguments cannot be used together",
             subject="FILE and --at or --at-revision",
             next_step="Specify either a file, or a time or revision.",
         )
     inspected = None
-    if options.file is not None and not options.full and invocation.options.specified().keys() <= {"output", "quiet"}:
-        inspected = _examine_plain(options.file)
+    if file is not None and not full and invocation.options.specified().keys() <= {"output", "quiet"}:
+        inspected = _examine_plain(file)
     if inspected is None:
         # Imported here to keep pydantic out of the fast path.
         from etcd_dr.cli.snapshots.inspection import examine_file, examine_selected_restore_point
 
-        if options.file is not None:
-            inspected = examine_file(invocation, options.file, full=options.full)
+        if file is not None:
+            inspected = examine_file(invocation, file, full=full)
         else:
             inspected = examine_selected_restore_point(
-                invocation, RestorePointOptions(at=options.at, revision=options.revision), full=options.full
+                invocation, RestorePointOptions(at=at, revision=revision), full=full
             )
     print_file_status(invocation, inspected)
     return 0 if inspected.examination.is_intact else SnapshotDamaged.exit_status

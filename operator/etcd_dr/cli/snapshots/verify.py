@@ -7,15 +7,20 @@ from __future__ import annotations
 
 import os
 from copy import copy
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+import click
+
 from etcd_dr.cli.cluster_access import ClusterAccess
+from etcd_dr.cli.command import Command
 from etcd_dr.cli.error_reporting import exit_status_for_code
-from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.invocation import Invocation, pass_invocation
+from etcd_dr.cli.parameters import collect_options
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.inspection import examine_file, examine_restore_point
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions, restore_point_options
 from etcd_dr.cli.snapshots.selection import parse_choice, resolve_restore_point
 from etcd_dr.cli.snapshots.status import print_file_status
 from etcd_dr.cli.snapshots.stores import (
@@ -32,7 +37,7 @@ from etcd_dr.cli.snapshots.verify_output import (
     stores_status,
     verification_status,
 )
-from etcd_dr.commands import SnapshotVerifyCommand
+from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.domain.external_backups.file_kind import InspectedFile
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.selection import Latest, describe_skipped
@@ -50,7 +55,59 @@ from etcd_dr.workflows.snapshots.verify_change_log import add_change_log_results
 _EVENTS_SHOWN_IN_RESULT = ("snapshot.verified", "copy.repaired")
 
 
-def verify(invocation: Invocation, options: SnapshotVerifyCommand) -> int:
+@dataclass(frozen=True, kw_only=True)
+class SnapshotVerifyOptions:
+    selection: RestorePointOptions
+    everything: bool
+    level: str | None
+    record: bool
+    repair: bool
+
+
+@click.command("snapshot verify", cls=Command, when_stopped=READ_ONLY_HINT)
+@restore_point_options
+@click.option("--all", "everything", is_flag=True, help="Verify every snapshot of the cluster, oldest first.")
+@click.option(
+    "--level",
+    type=click.Choice(("stored", "intact", "consistent")),
+    metavar="LEVEL",
+    help="Fail unless this verification level is reached: stored, intact or consistent.",
+)
+@click.option(
+    "--record/--no-record", default=True, show_default=True, help="Save the verification results in the store."
+)
+@click.option("--repair", is_flag=True, help="Replace damaged or missing objects from the cluster's other stores.")
+@collect_options("options", SnapshotVerifyOptions)
+@pass_invocation
+def verify(invocation: Invocation, options: SnapshotVerifyOptions) -> int:
+    """Verify a stored snapshot.
+
+    Verifies the latest snapshot unless you specify another snapshot or a file. The results are stored with the
+    snapshot. If you specify a point in time between two snapshots, the command builds the database for that time and
+    checks it.
+
+    Without an age identity, only the checksum of the stored data is verified. With an identity, every database page and
+    the change log up to the snapshot are also checked. If the members are reachable and still have the snapshot's
+    revision, the snapshot's hash is compared with the members' hashes.
+
+    If the cluster has copies, each store is checked, and the command fails if a store cannot be listed. Damage that
+    --repair fixes does not affect the exit status.
+
+    Exit status: 0 if every selected snapshot was verified as far as the options allow, or 1 if damage was found. If a
+    snapshot cannot be read, the status is that of the error, such as 74 for an archived snapshot, or 77 for denied
+    access or a wrong key. If the level specified with --level was not reached, the status is 77 if no identity is
+    available, 69 if the members are unreachable, or 75 if the comparison with the members was inconclusive.
+
+    Examples:
+      # Verify the latest snapshot
+      etcd-dr snapshot verify --identity etcd-dr.key
+
+      # Verify all snapshots, and fail if any cannot be fully read
+      etcd-dr snapshot verify --all --level intact --identity etcd-dr.key
+
+      # Replace damaged objects with intact copies
+      etcd-dr snapshot verify --all --repair
+    """
     _reject_conflicting_options(options)
     argument = options.selection.snapshot
     if argument is not None and (os.sep in argument or Path(argument).is_file()):
@@ -165,8 +222,8 @@ def _verify_stores(
     return stores
 
 
-def _reject_conflicting_options(options: SnapshotVerifyCommand) -> None:
-    if options.everything and options.selection.format_args():
+def _reject_conflicting_options(options: SnapshotVerifyOptions) -> None:
+    if options.everything and options.selection != RestorePointOptions():
         raise UsageError(
             "--all cannot be combined with a specific snapshot", next_step="Specify either --all or one snapshot."
         )
@@ -174,7 +231,7 @@ def _reject_conflicting_options(options: SnapshotVerifyCommand) -> None:
         _reject_repair(options, "a repair must record its result", "Remove --no-record or --repair.")
 
 
-def _reject_repair(options: SnapshotVerifyCommand, reason: str, next_step: str) -> None:
+def _reject_repair(options: SnapshotVerifyOptions, reason: str, next_step: str) -> None:
     if options.repair:
         raise UsageError(reason, subject="--repair", next_step=next_step)
 

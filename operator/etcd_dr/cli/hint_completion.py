@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
-from etcd_dr.commands import KEYS, ROOT
+from etcd_dr.cli.command_table import RUNNABLE_COMMANDS
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 _STANDALONE_COMMANDS = {"version", "demo", "docs", "keygen", "completion"}
 _CONFIG_ONLY_COMMANDS = {"operator", "notify test", "config check", "config show", "config unit"}
-_KEYS_COMMANDS = {command.full_name for command in KEYS.runnable_commands()}
+_KEYS_COMMANDS = {name for name in RUNNABLE_COMMANDS if name.startswith("keys ")}
 """These commands suggest each other, so they all keep the options that `keys restore` needs for its undo record."""
 _ENCRYPTING_COMMANDS = {
     "snapshot save",
@@ -57,7 +57,7 @@ _ETCDCTL_PATTERN = re.compile(r"(?<!\S)(?<! -- )etcdctl --endpoints=(?P<url>\S+)
 
 @cache
 def _command_pattern() -> re.Pattern[str]:
-    names = sorted((command.full_name for command in ROOT.runnable_commands()), key=len, reverse=True)
+    names = sorted(RUNNABLE_COMMANDS, key=len, reverse=True)
     return re.compile(rf"\betcd-dr ({'|'.join(names)})\b")
 
 
@@ -131,6 +131,11 @@ class HintCompleter:
             for item in items:
                 if item is not None:
                     yield _format_option(name, item)
+
+
+def add_cluster_option(text: str, cluster: str) -> str:
+    """Add `--cluster` to the commands in a hint, unless `cluster` is empty."""
+    return HintCompleter({"cluster": cluster or None}).complete(text)
 
 
 def _format_option(name: str, value: object) -> str:

@@ -1,0 +1,109 @@
+"""The location and summary of every command.
+
+With this table, a group can list and complete its commands without importing them. Each summary repeats the first line
+of the command's docstring, and a test compares the two.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Entry(NamedTuple):
+    location: str
+    """The command's function, in the form `module:function`. The module is relative to `etcd_dr.cli`."""
+    summary: str
+
+    @property
+    def is_runnable(self) -> bool:
+        """Whether the command does something itself, rather than only containing other commands."""
+        return not self.location.startswith("groups:")
+
+
+COMMANDS = {
+    "snapshot": Entry("groups:snapshot", "Take, verify and manage snapshots."),
+    "snapshot save": Entry("snapshots.save:save", "Take a snapshot, verify it and store it."),
+    "snapshot list": Entry("snapshots.listing:list_snapshots", "List the snapshots in the store, newest first."),
+    "snapshot show": Entry("snapshots.show:show", "Show the details of a snapshot."),
+    "snapshot status": Entry("snapshots.status:status", "Check a database file and print its statistics."),
+    "snapshot verify": Entry("snapshots.verify:verify", "Verify a stored snapshot."),
+    "snapshot sign": Entry("snapshots.sign:sign", "Sign snapshots that have no trusted signature."),
+    "snapshot fetch": Entry("snapshots.fetch:fetch", "Download a snapshot as a plain database file."),
+    "snapshot import": Entry("snapshots.import_files:import_", "Import snapshots from other tools into the store."),
+    "snapshot copy": Entry("snapshots.copy:copy", "Copy backups to another store."),
+    "snapshot pin": Entry("snapshots.pins:pin", "Protect a snapshot from deletion."),
+    "snapshot unpin": Entry("snapshots.pins:unpin", "Remove the pin from a snapshot."),
+    "snapshot prune": Entry("snapshots.prune:prune", "Delete snapshots according to the retention policy."),
+    "snapshot delete": Entry("snapshots.delete:delete", "Delete a snapshot."),
+    "snapshot undelete": Entry(
+        "snapshots.undelete:undelete_snapshots", "Restore deleted snapshots that the store has kept."
+    ),
+    "restore": Entry("recovery.restore:restore", "Restore the cluster from a snapshot."),
+    "recover": Entry("groups:recover", "Assess a failed cluster, and plan and run its recovery."),
+    "recover hold": Entry("recovery.hold:hold", "Prevent a StatefulSet from starting etcd on empty PVCs."),
+    "recover assess": Entry("recovery.run:assess", "Show the cluster's state and the available recovery methods."),
+    "recover plan": Entry("recovery.run:plan", "Create a recovery plan without running it."),
+    "recover run": Entry("recovery.run:run_recovery", "Run a guided recovery."),
+    "recover status": Entry("recovery.run:status", "Show the progress of recoveries."),
+    "recover resume": Entry("recovery.run:resume", "Resume an interrupted recovery."),
+    "recover abort": Entry("recovery.run:abort", "Undo an unfinished recovery."),
+    "recover release": Entry("recovery.hold:release", "Release the hold on a StatefulSet."),
+    "objects": Entry("groups:objects", "Inspect and restore individual Kubernetes objects."),
+    "objects list": Entry("objects.listing:list_objects", "List the objects in a snapshot, or deleted objects."),
+    "objects show": Entry("objects.show:show", "Print an object from a snapshot."),
+    "objects diff": Entry("objects.show:diff", "Compare objects in a snapshot with the live cluster."),
+    "objects history": Entry("objects.show:history", "List the available versions of an object."),
+    "objects restore": Entry("objects.restore:restore", "Restore deleted or modified objects."),
+    "keys": Entry("groups:keys", "Inspect and restore etcd keys by prefix."),
+    "keys list": Entry("keys.listing:list_keys", "List the keys under a prefix, or deleted keys."),
+    "keys get": Entry("keys.get:get_key", "Print the value that a key had at a point in time."),
+    "keys history": Entry("keys.history:show_history", "List the available versions of a key."),
+    "keys diff": Entry("keys.diff:diff_keys", "Compare keys at a point in time with the running cluster."),
+    "keys restore": Entry("keys.restore:restore_keys", "Restore deleted or changed keys in the running cluster."),
+    "keys undo": Entry("keys.undo:undo_restore", "Revert the changes of an earlier `keys restore`."),
+    "drill": Entry("groups:drill", "Test that snapshots can be restored."),
+    "drill run": Entry("snapshots.drill:run_drill", "Restore a snapshot to a temporary etcd instance."),
+    "drill list": Entry("snapshots.drill:list_drills", "List the drill results in the store, newest first."),
+    "upgrade": Entry("groups:upgrade", "Check, rehearse and monitor an etcd upgrade."),
+    "upgrade check": Entry("upgrades:check", "Check for problems that would break an etcd upgrade."),
+    "upgrade rehearse": Entry("upgrades:rehearse", "Test the target etcd version on an isolated copy of a member."),
+    "upgrade status": Entry("upgrades:status", "Show the progress of an etcd upgrade."),
+    "upgrade back": Entry("upgrades:back", "Show how to roll back an etcd upgrade."),
+    "kit": Entry("groups:kit", "Create and test a break-glass kit."),
+    "kit create": Entry("kit:create", "Create a break-glass kit for a cluster."),
+    "kit check": Entry("kit:check", "Test a break-glass kit."),
+    "request": Entry("groups:request", "Request a snapshot or a drill from the operator."),
+    "request snapshot": Entry("request:snapshot", "Request a snapshot from the operator."),
+    "request drill": Entry("request:drill", "Request a drill from the operator."),
+    "notify": Entry("groups:notify", "Test the notification receivers."),
+    "notify test": Entry("operator:send_test", "Send a test message to the configured receivers."),
+    "config": Entry("groups:config", "Validate and show the configuration."),
+    "config check": Entry("config:check", "Validate the configuration and summarize it."),
+    "config show": Entry("config:show", "Show each setting and its source."),
+    "config unit": Entry("systemd_unit:unit", "Print a systemd unit that runs the operator."),
+    "health": Entry("health:health", "Check the health of the members, quorum and snapshots."),
+    "readiness": Entry("readiness:readiness", "Check whether the cluster could be recovered now."),
+    "objectives": Entry("readiness:objectives", "Check whether the cluster meets its RPO and RTO."),
+    "watch": Entry("external_backups:watch", "Verify backups created by other tools."),
+    "report": Entry("report:report", "Write a signed monthly backup report for each cluster."),
+    "members": Entry("health:members", "List the etcd members, or defragment them."),
+    "members defragment": Entry("defragment:defragment", "Defragment the members to free disk space."),
+    "doctor": Entry("doctor:doctor", "Diagnose problems on each control-plane node."),
+    "operator": Entry("operator:operator", "Run scheduled snapshots and monitoring as a service."),
+    "docs": Entry("guide:docs", "Read or search the manual."),
+    "demo": Entry("demo:demo", "Run a short demo on a temporary etcd cluster."),
+    "keygen": Entry("snapshots.keys:keygen", "Generate a key pair for encrypting or signing snapshots."),
+    "completion": Entry("completion:completion", "Print a shell completion script."),
+    "version": Entry("guide:version", "Print version information."),
+}
+RUNNABLE_COMMANDS = tuple(name for name, entry in COMMANDS.items() if entry.is_runnable)
+
+
+def subcommands_of(group: str) -> dict[str, Entry]:
+    """Return the commands of a group by the last word of their names. The top-level group has an empty name."""
+    subcommands = {}
+    for name, entry in COMMANDS.items():
+        parent, _, word = name.rpartition(" ")
+        if parent == group:
+            subcommands[word] = entry
+    return subcommands

@@ -1,0 +1,111 @@
+"""The parameter types and options that commands in several groups use."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+import click
+
+if TYPE_CHECKING:
+    from _typeshed import DataclassInstance
+
+Handler: TypeAlias = Callable[..., Any]
+Decorator: TypeAlias = Callable[[Handler], Handler]
+
+
+def collect_options(name: str, options_class: type[DataclassInstance], *parameters: Decorator) -> Decorator:
+    """Return a decorator that passes the parameters that are fields of a dataclass as the single argument `name`.
+
+    The decorator also applies `parameters`, so that several commands can share a set of options.
+    """
+    fields = [field.name for field in dataclasses.fields(options_class)]
+
+    def decorate(handler: Handler) -> Handler:
+        @functools.wraps(handler)
+        def call_with_options(*args: Any, **values: Any) -> Any:
+            options = options_class(**{field: values.pop(field) for field in fields})
+            return handler(*args, **values, **{name: options})
+
+        decorated: Handler = call_with_options
+        for parameter in reversed(parameters):
+            decorated = parameter(decorated)
+        return decorated
+
+    return decorate
+
+
+class Option(click.Option):
+    """An option with additional information for the help.
+
+    - `section` is the heading under which the help lists the option.
+    - `env` is an environment variable to show. Unlike with `envvar`, click does not read the variable, because its
+      precedence depends on the configuration file.
+    """
+
+    def __init__(self, declarations: Sequence[str], *, section: str = "Options", env: str = "", **attrs: Any) -> None:
+        super().__init__(declarations, **attrs)
+        self.section = section
+        self.env = env
+
+    def get_help_extra(self, ctx: click.Context) -> click.types.OptionHelpExtra:
+        extra = super().get_help_extra(ctx)
+        if self.env:
+            extra["envvars"] = (self.env,)
+        return extra
+
+
+class BoundedNumber(click.ParamType[float]):
+    """A number with a lower bound. Unlike `click.FloatRange`, this type rejects `nan`."""
+
+    name = "number"
+
+    def __init__(self, number_type: type[float], *, minimum: int) -> None:
+        self.number_type = number_type
+        self.minimum = minimum
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        try:
+            number = self.number_type(str(value).encode("ascii"))  # `int` and `float` accept non-ASCII digits.
+        except ValueError:
+            self.fail(f"{value!r} is not a valid {'integer' if self.number_type is int else 'number'}", param, ctx)
+        if not number >= self.minimum:
+            self.fail(f"must be at least {self.minimum}", param, ctx)
+        return number
+
+
+# The path types accept missing files, so that the command can report the error with the appropriate exit status.
+PATH = click.Path(readable=False, path_type=Path)
+READABLE_PATH = click.Path(path_type=Path)
+PATH_TEXT = click.Path(readable=False)
+"""The type of a string parameter that is often a path. It enables file name completion in the shell."""
+NON_NEGATIVE = BoundedNumber(int, minimum=0)
+POSITIVE = BoundedNumber(int, minimum=1)
+SECONDS = BoundedNumber(float, minimum=1)
+
+TIME_FORMATS = "such as 10:42, 10m (ago) or 2026-08-20T03:00:00Z"
+
+
+def revision_option(help_text: str, number_type: BoundedNumber = NON_NEGATIVE) -> Decorator:
+    return click.option("--at-revision", "--revision", "revision", type=number_type, metavar="N", help=help_text)
+
+
+read_at_option = click.option("--at", metavar="TIME", help=f"Read the data as of this time, {TIME_FORMATS}.")
+dry_run_option = click.option("--dry-run", is_flag=True, help="Show what would be done without changing anything.")
+yes_option = click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
+trust_unsigned_option = click.option(
+    "--trust-unsigned",
+    metavar="ID",
+    multiple=True,
+    help="Use this snapshot even if it has no trusted signature. Can be repeated.",
+)
+kube_context_option = click.option("--kube-context", metavar="NAME", help="Name of the kubeconfig context to use.")
+check_snapshots_option = click.option(
+    "--snapshots/--no-snapshots",
+    default=True,
+    show_default=True,
+    help="Also check the age and verification results of the stored snapshots.",
+)

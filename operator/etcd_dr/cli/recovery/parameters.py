@@ -1,0 +1,172 @@
+"""The options that `restore` and the `recover` commands share."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import dataclass, fields
+from pathlib import Path
+
+import click
+
+from etcd_dr.cli.parameters import (
+    READABLE_PATH,
+    TIME_FORMATS,
+    collect_options,
+    revision_option,
+    trust_unsigned_option,
+)
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.hints import format_flags
+from etcd_dr.workflows.recovery.choice import RecoveryPlanOptions
+
+restore_at_option = click.option("--at", metavar="TIME", help=f"Restore to this point in time, {TIME_FORMATS}.")
+restore_revision_option = revision_option("Restore to this etcd revision.")
+lost_option = click.option(
+    "--lost",
+    metavar="MEMBER",
+    multiple=True,
+    help="Declare that this member's data is permanently lost. Applies only if etcd-dr cannot inspect the member. "
+    "Can be repeated.",
+)
+intact_option = click.option(
+    "--intact",
+    metavar="MEMBER",
+    multiple=True,
+    help="Declare that this member's data is intact. Applies only if etcd-dr cannot inspect the member. Can be "
+    "repeated.",
+)
+new_node_option = click.option(
+    "--new-node",
+    metavar="NAME=ADDRESS",
+    multiple=True,
+    help="Add this blank machine to the cluster. If NAME is the name of a member, that member is declared lost. Can be "
+    "repeated.",
+)
+control_plane_endpoint_option = click.option(
+    "--control-plane-endpoint",
+    metavar="HOST[:PORT]",
+    show_default="the cluster's endpoint",
+    help="Change the address of the Kubernetes API. Requires blank kubeadm machines.",
+)
+foreign_snapshot_option = click.option(
+    "--foreign-snapshot", is_flag=True, help="Allow a snapshot from another etcd cluster."
+)
+other_minor_option = click.option(
+    "--other-minor", is_flag=True, help="Allow a snapshot from another minor version of etcd."
+)
+roll_back_option = click.option(
+    "--roll-back",
+    is_flag=True,
+    help="Allow the restore to discard all writes made after the restore point. Required if the cluster has quorum, "
+    "or if it has lost some data but can regain quorum.",
+)
+no_bump_option = click.option(
+    "--no-bump",
+    is_flag=True,
+    help="Do not bump the revision. Watchers will miss events. See `etcd-dr docs recovery-process`.",
+)
+put_back_option = click.option(
+    "--put-back",
+    metavar="PATH",
+    multiple=True,
+    help="Replace this file on the nodes with the snapshot's copy. Use `all` to replace all service account keys "
+    "that differ from the snapshot. On nodes with a different CA, `all` replaces every file that differs. Can "
+    "be repeated.",
+)
+state_dir_option = click.option(
+    "--state-dir",
+    type=READABLE_PATH,
+    metavar="DIR",
+    show_default="state_dir in the configuration, or ~/.local/state/etcd-dr",
+    help="Directory for recovery journals and data copies.",
+)
+without_store_option = click.option(
+    "--without-store",
+    is_flag=True,
+    help="Continue even if the store is not writable. The recovery runs without a lock and saves no journal or "
+    "snapshots to the store.",
+)
+plan_options = collect_options(
+    "plan_flags",
+    RecoveryPlanOptions,
+    click.option(
+        "--method",
+        "--way",
+        "way",
+        type=click.Choice(("nothing", "reserve", "start", "repair", "replace", "rebuild", "restore")),
+        metavar="METHOD",
+        show_default="the least destructive method",
+        help="Recovery method: reserve, start, repair, replace, rebuild or restore.",
+    ),
+    click.option("--member", metavar="MEMBER", help="Member to replace, or surviving member to rebuild from."),
+    click.option(
+        "--volume",
+        metavar="NAME",
+        multiple=True,
+        help="Reattach this PersistentVolume to its member. The volume must be in the Released phase. Can be repeated.",
+    ),
+    click.option("--snapshot", metavar="ID", help="Restore this snapshot instead of the latest verified snapshot."),
+    restore_at_option,
+    restore_revision_option,
+    lost_option,
+    intact_option,
+    new_node_option,
+    control_plane_endpoint_option,
+    foreign_snapshot_option,
+    other_minor_option,
+    roll_back_option,
+    no_bump_option,
+    put_back_option,
+    trust_unsigned_option,
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class RestoreOptions:
+    snapshot: str | None
+    at: str | None
+    revision: int | None
+    dry_run: bool
+    roll_back: bool
+    yes: bool
+    lost: tuple[str, ...]
+    intact: tuple[str, ...]
+    new_node: tuple[str, ...]
+    control_plane_endpoint: str | None
+    foreign_snapshot: bool
+    other_minor: bool
+    no_bump: bool
+    put_back: tuple[str, ...]
+    trust_unsigned: tuple[str, ...]
+    verbose: bool
+    state_dir: Path | None
+    without_store: bool
+
+    def plan_flags(self) -> RecoveryPlanOptions:
+        """Return the options with which `recover plan` creates the same plan."""
+        shared = {field.name for field in fields(RecoveryPlanOptions)} & vars(self).keys()
+        return RecoveryPlanOptions(way=RecoveryMethod.RESTORE.value, **{name: getattr(self, name) for name in shared})
+
+    def format_args(self) -> str:
+        argument = "" if self.snapshot is None else f" {shlex.quote(self.snapshot)}"
+        return argument + format_flags(
+            {
+                "--at": self.at,
+                "--revision": self.revision,
+                "--dry-run": self.dry_run,
+                "--roll-back": self.roll_back,
+                "--yes": self.yes,
+                "--lost": self.lost,
+                "--intact": self.intact,
+                "--new-node": self.new_node,
+                "--control-plane-endpoint": self.control_plane_endpoint,
+                "--foreign-snapshot": self.foreign_snapshot,
+                "--other-minor": self.other_minor,
+                "--no-bump": self.no_bump,
+                "--put-back": self.put_back,
+                "--trust-unsigned": self.trust_unsigned,
+                "--verbose": self.verbose,
+                "--state-dir": self.state_dir,
+                "--without-store": self.without_store,
+            }
+        )

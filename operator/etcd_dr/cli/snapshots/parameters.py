@@ -1,0 +1,51 @@
+"""The options of the commands that select or store a snapshot."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import click
+
+from etcd_dr.cli.parameters import NON_NEGATIVE, collect_options, read_at_option, revision_option
+
+label_option = click.option(
+    "--label", metavar="KEY=VALUE", multiple=True, help="Add a label to the manifest. Can be repeated."
+)
+overwrite_option = click.option("--overwrite", is_flag=True, help="Overwrite FILE if it exists.")
+read_revision_option = revision_option("Read the data as of this etcd revision.")
+no_copy_option = click.option("--no-copy", is_flag=True, help="Do not copy to the cluster's other stores.")
+
+
+@dataclass(frozen=True, kw_only=True)
+class RestorePointOptions:
+    """Options that select a snapshot or a point in time between two snapshots."""
+
+    snapshot: str | None = None
+    at: str | None = None
+    revision: int | None = None
+
+
+restore_point_options = collect_options(
+    "selection",
+    RestorePointOptions,
+    click.argument(
+        "snapshot", metavar="[SNAPSHOT]", required=False, help="Snapshot ID, ID prefix, `latest` or `latest-verified`."
+    ),
+    read_at_option,
+    read_revision_option,
+)
+stored_snapshot_options = collect_options(
+    "selection",
+    RestorePointOptions,
+    click.argument(
+        "snapshot", metavar="[SNAPSHOT]", required=False, help="Snapshot ID, ID prefix, `latest` or `latest-verified`."
+    ),
+    click.option(
+        "--at",
+        metavar="TIME",
+        help="Select the latest snapshot taken at or before this time, such as 2026-08-20T03:00:00Z.",
+    ),
+    click.option(
+        "--revision", type=NON_NEGATIVE, metavar="N", help="Select the latest snapshot at or before this etcd revision."
+    ),
+)

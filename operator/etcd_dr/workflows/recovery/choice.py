@@ -1,0 +1,116 @@
+"""Validates the options that select a recovery plan. They come from the command line or from an EtcdRecovery."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+from etcd_dr.domain.nodes.kubeadm import parse_api_endpoint
+from etcd_dr.domain.recovery.assessment import UserDeclaration
+from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
+from etcd_dr.domain.snapshots.selection import selector_from_options
+from etcd_dr.errors import UsageError
+from etcd_dr.hints import format_flags
+from etcd_dr.workflows.recovery.session import RecoveryChoice
+
+
+@dataclass(frozen=True, kw_only=True)
+class RecoveryPlanOptions:
+    """Options that declare the state of members and select the recovery method and restore point."""
+
+    way: str | None = None
+    member: str | None = None
+    volume: Sequence[str] = ()
+    snapshot: str | None = None
+    at: str | None = None
+    revision: int | None = None
+    lost: Sequence[str] = ()
+    intact: Sequence[str] = ()
+    new_node: Sequence[str] = ()
+    control_plane_endpoint: str | None = None
+    foreign_snapshot: bool = False
+    other_minor: bool = False
+    roll_back: bool = False
+    no_bump: bool = False
+    put_back: Sequence[str] = ()
+    trust_unsigned: Sequence[str] = ()
+
+    def format_args(self) -> str:
+        return format_flags(
+            {
+                "--method": self.way,
+                "--member": self.member,
+                "--volume": self.volume,
+                "--snapshot": self.snapshot,
+                "--at": self.at,
+                "--revision": self.revision,
+                "--lost": self.lost,
+                "--intact": self.intact,
+                "--new-node": self.new_node,
+                "--control-plane-endpoint": self.control_plane_endpoint,
+                "--foreign-snapshot": self.foreign_snapshot,
+                "--other-minor": self.other_minor,
+                "--roll-back": self.roll_back,
+                "--no-bump": self.no_bump,
+                "--put-back": self.put_back,
+                "--trust-unsigned": self.trust_unsigned,
+            }
+        )
+
+
+def parse_statements(lost: Sequence[str], intact: Sequence[str]) -> Mapping[str, UserDeclaration]:
+    lost_names = _split_names(lost)
+    intact_names = _split_names(intact)
+    if both := set(lost_names) & set(intact_names):
+        raise UsageError(
+            "a member cannot be declared both lost and intact",
+            subject=min(both),
+            next_step="Specify the member with either --lost or --intact.",
+        )
+    return dict.fromkeys(lost_names, UserDeclaration.LOST) | dict.fromkeys(intact_names, UserDeclaration.INTACT)
+
+
+def _split_names(values: Sequence[str]) -> list[str]:
+    names = (name.strip() for name in ",".join(values).split(","))
+    return [name for name in names if name]
+
+
+def parse_plan_choice(flags: RecoveryPlanOptions, *, now: datetime) -> RecoveryChoice:
+    names_snapshot = any(value is not None for value in (flags.snapshot, flags.at, flags.revision))
+    method = None
+    if flags.way:
+        method = RecoveryMethod(flags.way)
+    elif flags.volume:
+        method = RecoveryMethod.RESERVE
+    if names_snapshot and method not in (None, RecoveryMethod.RESTORE):
+        subject = f"--method {flags.way}" if flags.way else "--volume"
+        raise UsageError(
+            f"{subject} cannot be combined with a snapshot or restore point",
+            subject=subject,
+            next_step="Remove one of the conflicting options.",
+        )
+    if flags.volume and method is not RecoveryMethod.RESERVE:
+        raise UsageError(
+            "this recovery method cannot be combined with --volume",
+            subject=f"--method {method}",
+            next_step="Remove one of the conflicting options.",
+        )
+    options = PlanOptions(
+        method=RecoveryMethod.RESTORE
+        if names_snapshot or (flags.roll_back and method is not RecoveryMethod.RESERVE)
+        else method,
+        member=flags.member or "",
+        selector=selector_from_options(flags.snapshot, at=flags.at, revision=flags.revision, now=now),
+        foreign_snapshot=flags.foreign_snapshot,
+        roll_back=flags.roll_back,
+        other_minor=flags.other_minor,
+        no_bump=flags.no_bump,
+        put_back=tuple(flags.put_back),
+        trust_unsigned=tuple(flags.trust_unsigned),
+        volumes=tuple(dict.fromkeys(flags.volume)),
+        control_plane_endpoint=""
+        if flags.control_plane_endpoint is None
+        else parse_api_endpoint(flags.control_plane_endpoint),
+    )
+    return RecoveryChoice(parse_statements(flags.lost, flags.intact), options, flags.format_args())
