@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import Future, wait
 from dataclasses import dataclass, field
 from functools import partial
 
+from etcd_dr.concurrency import start_call
 from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
@@ -15,7 +16,6 @@ from etcd_dr.workflows.copies.changes import copy_changes
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome, CopyProblem
 from etcd_dr.workflows.copies.snapshots import copy_snapshots
 from etcd_dr.workflows.copies.undo import copy_undo_records
-from etcd_dr.workflows.lanes import Lanes
 
 _CANCELLATION_POLL_SECONDS = 0.2
 _ABORT_UPLOADS_SECONDS = 0.5
@@ -118,21 +118,13 @@ def sync_all(origin: CopyDestination, others: Sequence[CopyDestination]) -> list
 
 def _run_in_parallel(tasks: dict[str, partial[StoreSync]], context: Context) -> list[StoreSync]:
     """Run one task for each store. After a cancellation, return promptly even if a store is not responding."""
-
-    def run(task: Callable[[], StoreSync], future: Future[StoreSync]) -> None:
-        try:
-            future.set_result(task())
-        except BaseException as error:  # noqa: BLE001 - raised again in the calling thread
-            future.set_exception(error)
-
-    lanes = Lanes(context.clock, limit=len(tasks))
-    futures: dict[str, Future[StoreSync]] = {name: Future() for name in tasks}
+    futures: dict[str, Future[StoreSync]] = {}
     if not context.cancellation.is_cancelled:
-        for name, task in tasks.items():
-            lanes.start(name, partial(run, task, futures[name]))
+        futures = {name: start_call(task) for name, task in tasks.items()}
         while wait(futures.values(), _CANCELLATION_POLL_SECONDS).not_done:
             if context.cancellation.is_cancelled:
                 wait(futures.values(), _ABORT_UPLOADS_SECONDS)
                 break
     cancelled = Cancelled(f"the operation was canceled ({context.cancellation.reason})")
-    return [future.result() if future.done() else StoreSync(name, error=cancelled) for name, future in futures.items()]
+    finished = {name: future.result() for name, future in futures.items() if future.done()}
+    return [finished.get(name, StoreSync(name, error=cancelled)) for name in tasks]

@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import datetime
@@ -19,6 +20,7 @@ from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
+from etcd_dr.concurrency import UniqueTasks
 from etcd_dr.domain.cluster import Member, MemberList
 from etcd_dr.domain.members.cluster_view import ClusterView, ListedMember
 from etcd_dr.domain.members.observation import (
@@ -36,18 +38,20 @@ from etcd_dr.errors import EtcdDrError, Failure, MemberTimeout
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, MemberProbe
 from etcd_dr.workflows.health.observe_members import read_with_quorum
-from etcd_dr.workflows.lanes import Lane, Lanes
 
 _MIN_TIMEOUT_SECONDS = 0.1
 _GRACE_SECONDS = 0.7  # An adapter may take an extra half second to diagnose a timeout.
 _MAX_UNCONFIGURED = 16  # The member list is untrusted input, so limit the work that it can cause.
 _MAX_PEER_URLS = 32  # No real cluster has this many peers.
-_QUERIES_BY_LANE = {
+_MAX_RUNNING_TASKS = 128  # This includes the hung tasks of earlier observations.
+_QUERIES_BY_TASK = {
     "identity": ("status", "members", "status_again"),
     "quorum": ("quorum_read", "alarms"),
 }
 
 T = TypeVar("T")
+_Task = Future[object] | None
+"""A background task, or None if it was not started because earlier tasks are still running."""
 
 
 def _timeout_failure(deadline: float) -> Failure:
@@ -67,7 +71,7 @@ class _EndpointProbe:
     endpoint: str
     is_configured: bool
     deadline: float
-    lanes: dict[str, Lane] = field(default_factory=dict)
+    tasks: dict[str, _Task] = field(default_factory=dict)
     _results: dict[str, ProbeResult[Any]] = field(default_factory=dict)
     _http: HttpProbe = field(default_factory=HttpProbe)
     _addresses: tuple[str, ...] = ()
@@ -80,14 +84,14 @@ class _EndpointProbe:
         except EtcdDrError as error:
             self._results["status"] = ProbeResult.failed(Failure.of(error))
         else:
-            self._start_lane("identity", lambda: self._identify(member, on_list))
-            self._start_lane("quorum", lambda: self._test_quorum(member))
+            self._start_task("identity", lambda: self._identify(member, on_list))
+            self._start_task("quorum", lambda: self._test_quorum(member))
         if self.observer.probe is not None:
-            self._start_lane("http", partial(self._probe_http, self.observer.probe))
+            self._start_task("http", partial(self._probe_http, self.observer.probe))
 
     def collect(self) -> EndpointObservation:
         results = dict(self._results)
-        for name, queries in _QUERIES_BY_LANE.items():
+        for name, queries in _QUERIES_BY_TASK.items():
             missing = next((query for query in queries if query not in results), None)
             if self._is_blocked(name) and missing is not None:
                 results[missing] = ProbeResult.failed(_timeout_failure(self.deadline))
@@ -108,12 +112,14 @@ class _EndpointProbe:
         if self._member is not None:
             self._member.close()
 
-    def _start_lane(self, name: str, task: Callable[[], None]) -> None:
-        self.lanes[name] = self.observer.lanes.start(f"{name} {self.endpoint}", task)
+    def _start_task(self, name: str, task: Callable[[], None]) -> None:
+        self.tasks[name] = self.observer.tasks.start(f"{name} {self.endpoint}", task)
 
     def _is_blocked(self, name: str) -> bool:
-        lane = self.lanes.get(name)
-        return lane is not None and (lane.was_rejected or not lane.is_done)
+        if name not in self.tasks:
+            return False
+        task = self.tasks[name]
+        return task is None or not task.done()
 
     def _identify(self, member: EtcdMember, on_list: Callable[[MemberList], None]) -> None:
         expires_at = self.observer.clock.monotonic() + self.deadline
@@ -164,11 +170,11 @@ class _PeerProbe:
     """Fetches the TLS certificate of each peer URL once. `add` is thread-safe."""
 
     probe: MemberProbe
-    runner: Lanes
+    runner: UniqueTasks
     deadline: float
     taken_at: datetime
     _members: dict[str, int] = field(default_factory=dict)
-    _lanes: list[Lane] = field(default_factory=list)
+    _tasks: list[_Task] = field(default_factory=list)
     _certificates: dict[str, ProbeResult[Certificate]] = field(default_factory=dict)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
@@ -179,14 +185,14 @@ class _PeerProbe:
                     is_new = url.startswith("https://") and url not in self._members
                     if is_new and len(self._members) < _MAX_PEER_URLS:
                         self._members[url] = member.id
-                        self._lanes.append(self.runner.start(f"peer {url}", partial(self._fetch_certificate, url)))
+                        self._tasks.append(self.runner.start(f"peer {url}", partial(self._fetch_certificate, url)))
 
     def _fetch_certificate(self, url: str) -> None:
         self._certificates[url] = self.probe.certificate(url, role=CertificateRole.PEER, deadline=self.deadline)
 
-    def lanes(self) -> tuple[Lane, ...]:
+    def tasks(self) -> tuple[_Task, ...]:
         with self._lock:
-            return tuple(self._lanes)
+            return tuple(self._tasks)
 
     def collect(self) -> tuple[PeerCertificate, ...]:
         timed_out: ProbeResult[Certificate] = ProbeResult.failed(_timeout_failure(self.deadline))
@@ -229,22 +235,19 @@ class ClusterObserver:
     _: KW_ONLY
     clock: Clock
     options: ObserveOptions = field(default_factory=ObserveOptions)
-    lanes: Lanes = field(init=False)
-
-    def __post_init__(self) -> None:
-        self.lanes = Lanes(self.clock)
+    tasks: UniqueTasks = field(default_factory=lambda: UniqueTasks(_MAX_RUNNING_TASKS))
 
     def observe(self, *, probe_peers: bool = True) -> Observation:
         taken_at = self.clock.now()
         started = self.clock.monotonic()
         client_certificates = self.probe.local_certificates() if self.probe else NOT_PROBED
         deadline = self.options.deadline_seconds
-        peers = _PeerProbe(self.probe, self.lanes, deadline, taken_at) if self.probe and probe_peers else None
+        peers = _PeerProbe(self.probe, self.tasks, deadline, taken_at) if self.probe and probe_peers else None
         probes: list[_EndpointProbe] = []
         try:
             probes += self._start_probes(self.connector.endpoints, peers, is_configured=True, deadline=deadline)
-            identities = [probe.lanes["identity"] for probe in probes if "identity" in probe.lanes]
-            self.lanes.wait(identities, until=started + deadline + _GRACE_SECONDS)
+            identities = [probe.tasks.get("identity") for probe in probes]
+            self._wait(identities, until=started + deadline + _GRACE_SECONDS)
             unconfigured = self._unconfigured_urls(Observation(taken_at, tuple(probe.collect() for probe in probes)))
 
             until = started + deadline
@@ -253,8 +256,8 @@ class ClusterObserver:
             if unconfigured and remaining > _MIN_TIMEOUT_SECONDS:
                 until = now + remaining
                 probes += self._start_probes(unconfigured, peers, is_configured=False, deadline=remaining)
-            lanes = [lane for probe in probes for lane in probe.lanes.values()]
-            self.lanes.wait([*lanes, *(peers.lanes() if peers else ())], until=until + _GRACE_SECONDS)
+            tasks = [task for probe in probes for task in probe.tasks.values()]
+            self._wait([*tasks, *(peers.tasks() if peers else ())], until=until + _GRACE_SECONDS)
             endpoints = tuple(probe.collect() for probe in probes)
         finally:
             for probe in probes:
@@ -266,6 +269,9 @@ class ClusterObserver:
             peer_certificates=peers.collect() if peers else (),
             local_certificates=client_certificates,
         )
+
+    def _wait(self, tasks: Sequence[_Task], *, until: float) -> None:
+        wait([task for task in tasks if task is not None], until - self.clock.monotonic())
 
     def _start_probes(
         self, endpoints: Sequence[str], peers: _PeerProbe | None, *, is_configured: bool, deadline: float

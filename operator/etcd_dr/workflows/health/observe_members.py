@@ -10,10 +10,10 @@ verify a snapshot.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import MemberList
 from etcd_dr.domain.snapshots.member_choice import ObservedMember
 from etcd_dr.errors import AccessDenied, EtcdError, Failure, MemberTimeout, MemberUnreachable, TlsRefused
@@ -91,8 +91,7 @@ def observe_members(
                 return _MemberResponse(ObservedMember(endpoint, failure=Failure.of(error)))
 
         def query_all(endpoints: Iterable[str], *, is_configured: bool) -> list[_MemberResponse]:
-            with ThreadPoolExecutor(_PARALLEL_MEMBERS, thread_name_prefix="observe") as pool:
-                responses = list(pool.map(query, dict.fromkeys(endpoints)))
+            responses = run_all(query, dict.fromkeys(endpoints), limit=_PARALLEL_MEMBERS)
             return [
                 replace(response, observed=replace(response.observed, is_configured=is_configured))
                 for response in responses

@@ -9,14 +9,15 @@ Listing PersistentVolumes is a cluster-wide request, so it is done only every te
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import wait
 from dataclasses import replace
 from typing import Protocol
 
+from etcd_dr.concurrency import UniqueTasks
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.errors import ApiUnreachable, EtcdDrError, Failure
 from etcd_dr.ports.context import Clock
-from etcd_dr.workflows.lanes import Lanes
 
 _WAIT_SECONDS = 3.0
 _STALE_SECONDS = 120.0
@@ -35,18 +36,19 @@ class PodsObserver:
     def __init__(self, read: ReadStatefulSet, clock: Clock, *, wait_seconds: float = _WAIT_SECONDS) -> None:
         self._read = read
         self._clock = clock
-        self._lanes = Lanes(clock)
+        self._tasks = UniqueTasks()
         self._wait_seconds = wait_seconds
         self._last_result: tuple[float, ProbeResult[StatefulSetReport]] | None = None
         self._last_full_report: tuple[float, StatefulSetReport] | None = None
 
     def start(self) -> Callable[[], ProbeResult[StatefulSetReport]]:
         """Start reading the StatefulSet, and return a function that waits for the result."""
-        lane = self._lanes.start("statefulset", self._refresh)
+        task = self._tasks.start("statefulset", self._refresh)
         until = self._clock.monotonic() + self._wait_seconds
 
         def wait_for_result() -> ProbeResult[StatefulSetReport]:
-            self._lanes.wait([lane], until=until)
+            if task is not None:  # Otherwise, the read of an earlier check is still running.
+                wait([task], until - self._clock.monotonic())
             if self._last_result is not None and self._clock.monotonic() - self._last_result[0] < _STALE_SECONDS:
                 return self._last_result[1]
             return ProbeResult.failed(

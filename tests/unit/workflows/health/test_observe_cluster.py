@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import queue
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, wait
 
 import pytest
 
 from builders.health_monitor import LONG_TIMEOUT, MonitorHarness
 from etcd_dr.adapters.context import SystemClock
+from etcd_dr.concurrency import UniqueTasks
 from etcd_dr.errors import EtcdError
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
-from etcd_dr.workflows.lanes import Lane, Lanes
-from fakes.clock import START_TIME, FakeClock
+from fakes.clock import START_TIME
 
 M1, M2, M3 = (f"https://m{number}.example:2379" for number in (1, 2, 3))
 
@@ -109,55 +109,59 @@ def release() -> Iterator[threading.Event]:
     event.set()
 
 
-class SynchronizedLanes(Lanes):
-    """Applies the deadline only to the lanes in `hung`, so that a busy machine cannot time out the others.
+class SynchronizedTasks(UniqueTasks):
+    """Applies the deadline only to the tasks in `hung`, so that a busy machine cannot time out the others.
 
-    If `has_blocked` is specified, each wait also lasts until a hung lane sets that event.
+    If `has_blocked` is specified, each wait also lasts until a hung task sets that event.
     """
 
     def __init__(self, hung: set[str], has_blocked: threading.Event | None = None) -> None:
-        super().__init__(SystemClock())
+        super().__init__()
         self.hung = hung
         self._has_blocked = has_blocked
-        self._hung_lanes: list[Lane] = []
+        self._names: dict[Future[object], str] = {}
 
-    def wait(self, lanes: Iterable[Lane], *, until: float) -> None:
-        lanes = list(lanes)
-        for lane in lanes:
-            if lane.name in self.hung:
-                self._hung_lanes.append(lane)
-            else:
-                assert lane.done.wait(60), lane.name
+    def start(self, name: str, task: Callable[[], object]) -> Future[object] | None:
+        future = super().start(name, task)
+        if future is not None:
+            self._names[future] = name
+        return future
+
+    def wait(self, futures: Sequence[Future[object]], timeout: float) -> None:
+        for future in futures:
+            if self._names[future] not in self.hung:
+                future.result(60)
         if self._has_blocked is not None:
             assert self._has_blocked.wait(60)
-        super().wait(lanes, until=until)
+        wait(futures, timeout)
 
-    def join_hung_lanes(self) -> None:
-        """Wait for the hung lanes after the test has unblocked them."""
-        for lane in self._hung_lanes:
-            assert lane.done.wait(60), lane.name
+    def join_hung_tasks(self) -> None:
+        """Wait for the hung tasks after the test has unblocked them."""
+        assert not wait(self._names, 60).not_done
         self.hung.clear()
 
 
-def observer_with_short_timeout(harness: MonitorHarness, lanes: Lanes) -> ClusterObserver:
-    observer = ClusterObserver(harness.connector, harness.probe, clock=SystemClock(), options=ObserveOptions(0.2))
-    observer.lanes = lanes
-    return observer
+def observer_with_short_timeout(
+    harness: MonitorHarness, tasks: SynchronizedTasks, monkeypatch: pytest.MonkeyPatch
+) -> ClusterObserver:
+    monkeypatch.setattr("etcd_dr.workflows.health.observe_cluster.wait", tasks.wait)
+    options = ObserveOptions(0.2)
+    return ClusterObserver(harness.connector, harness.probe, clock=SystemClock(), options=options, tasks=tasks)
 
 
-def test_hung_probe_times_out_and_is_not_repeated_until_it_returns() -> None:
+def test_hung_probe_times_out_and_is_not_repeated_until_it_returns(monkeypatch: pytest.MonkeyPatch) -> None:
     """A DNS lookup can block beyond any deadline."""
     harness = MonitorHarness()
     peer_url = "https://m3.example:2380"
     unblock_http = harness.probe.block(M2)
     unblock_peer = harness.probe.block(peer_url)
-    lanes = SynchronizedLanes(hung={f"http {M2}", f"peer {peer_url}"})
-    observer = observer_with_short_timeout(harness, lanes)
+    tasks = SynchronizedTasks(hung={f"http {M2}", f"peer {peer_url}"})
+    observer = observer_with_short_timeout(harness, tasks, monkeypatch)
 
     observations = [observer.observe(), observer.observe()]
     unblock_http.set()
     unblock_peer.set()
-    lanes.join_hung_lanes()
+    tasks.join_hung_tasks()
 
     assert harness.probe.calls.count(("probe_http", M2)) == 1
     for observation in observations:
@@ -170,7 +174,7 @@ def test_hung_probe_times_out_and_is_not_repeated_until_it_returns() -> None:
     assert observer.observe().endpoints[1].http.health.is_known
 
 
-def test_responses_before_a_hung_grpc_call_are_kept(release: threading.Event) -> None:
+def test_responses_before_a_hung_grpc_call_are_kept(release: threading.Event, monkeypatch: pytest.MonkeyPatch) -> None:
     harness = MonitorHarness()
     has_blocked = threading.Event()
 
@@ -180,66 +184,11 @@ def test_responses_before_a_hung_grpc_call_are_kept(release: threading.Event) ->
             release.wait()
 
     harness.cluster.on_call = block_member_list
-    lanes = SynchronizedLanes(hung={f"identity {M2}"}, has_blocked=has_blocked)
+    tasks = SynchronizedTasks(hung={f"identity {M2}"}, has_blocked=has_blocked)
 
-    stuck = observer_with_short_timeout(harness, lanes).observe().endpoints[1]
+    stuck = observer_with_short_timeout(harness, tasks, monkeypatch).observe().endpoints[1]
 
     assert stuck.status.is_known
     assert stuck.members.failure_code == "etcd.timeout"
     assert stuck.status_again.was_attempted is False
     assert harness.cluster.open_connections[M2] == 0
-
-
-def test_lanes_run_concurrently_and_free_their_names() -> None:
-    """The tasks would block at the barrier if they ran sequentially."""
-    lanes = Lanes(FakeClock())
-    barrier = threading.Barrier(3)
-
-    started = [lanes.start(f"lane {n}", lambda: barrier.wait(60)) for n in range(3)]
-    lanes.wait(started, until=FakeClock().monotonic() + 60)
-
-    assert all(lane.is_done for lane in started)
-    assert not lanes.start("lane 0", lambda: None).was_rejected
-
-
-def test_hung_lanes_are_limited_and_share_one_deadline(release: threading.Event) -> None:
-    """At most one thread leaks for each name, regardless of the size of the member list."""
-    clock = FakeClock()
-    lanes = Lanes(clock, limit=4)
-    until = clock.monotonic() + 3600
-    lanes.start("dns", release.wait)
-    duplicate = lanes.start("dns", lambda: pytest.fail("must not run"))
-    started = [lanes.start(f"lane {n}", release.wait) for n in range(9)]
-    clock.advance(3600)
-
-    lanes.wait(started, until=until)
-
-    assert duplicate.was_rejected
-    assert duplicate.is_done
-    assert [lane.was_rejected for lane in started] == [lane.is_done for lane in started] == [False] * 3 + [True] * 6
-
-
-def test_lane_that_raises_finishes_and_frees_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A bug must not be reported as a hung member."""
-    errors: queue.Queue[object] = queue.Queue()
-    monkeypatch.setattr(threading, "excepthook", lambda hook: errors.put(hook.exc_type))
-    lanes = Lanes(FakeClock())
-
-    lane = lanes.start("broken", lambda: {}["missing"])
-
-    assert errors.get(timeout=60) is KeyError
-    assert lane.is_done
-    assert not lanes.start("broken", lambda: None).was_rejected
-
-
-def test_lane_frees_its_name_if_its_thread_cannot_start() -> None:
-    """Otherwise, a pod that reached its process limit once would skip a member until the pod restarts."""
-    lanes = Lanes(FakeClock())
-    before = threading.stack_size(1 << 46)  # No thread can allocate a stack of this size.
-    try:
-        with pytest.raises(RuntimeError):
-            lanes.start("m1", lambda: None)
-    finally:
-        threading.stack_size(before)
-
-    assert not lanes.start("m1", lambda: None).was_rejected
