@@ -373,7 +373,7 @@ def drop_next_response(store: S3ObjectStore, operation: str) -> list[str]:
 
     def send_and_drop(request: Any, **_: object) -> None:
         if pending_drops and pending_drops.pop():
-            store._client._endpoint.http_session.send(request)
+            store._send(request)
             raise ConnectionClosedError(endpoint_url=request.url)
 
     store._client.meta.events.register(f"before-send.s3.{operation}", send_and_drop)

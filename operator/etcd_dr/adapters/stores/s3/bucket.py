@@ -32,14 +32,17 @@ from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlencode
 
+import boto3
 import crc32c
+from botocore.awsrequest import AWSPreparedRequest, AWSResponse
 
 from etcd_dr.adapters.context import CancellablePause, CancellationSwitch, NoEvents
 from etcd_dr.adapters.stores.ca_bundle import read_ca_bundle
 from etcd_dr.adapters.stores.errors import object_replaced_error
-from etcd_dr.adapters.stores.s3.client import build_client, is_region_inherited, open_session
+from etcd_dr.adapters.stores.s3.client import build_client, find_ca_bundle, is_region_inherited, open_session
 from etcd_dr.adapters.stores.s3.credentials import uses_credential_files
 from etcd_dr.adapters.stores.s3.failures import CONNECT_ERROR_NAMES, LIBRARY_ERRORS, translate_error
+from etcd_dr.adapters.stores.s3.transport import S3Transport
 from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import (
@@ -234,7 +237,10 @@ class S3Bucket:
         self.transfer_policy = RetryPolicy.for_transfers(section)
         self._current_attempt = threading.local()
         with self.translate_errors("create_client"):
-            self._session = open_session(section)
+            session = open_session(section)
+            self._transport = S3Transport(section, ca_bundle=find_ca_bundle(session, section))
+            session.register("before-send.s3", self._send)
+            self._session = boto3.Session(botocore_session=session)
             self._client = build_client(self._session, section)
             self._is_region_inherited = is_region_inherited(self._session, section)
         if section.credential_paths and not uses_credential_files(section):
@@ -245,7 +251,6 @@ class S3Bucket:
                 store=self.url(),
                 reason=f"credential files not found ({paths}), using AWS_ACCESS_KEY_ID from the environment",
             )
-        self._client.meta.events.register_first("before-call.s3", self._set_read_timeout)
 
     def _retry_with_default_region(
         self, operation: str, key: str, parameters: S3Parameters, *, first_error: StoreError
@@ -257,7 +262,6 @@ class S3Bucket:
         previous_client = self._client
         self._is_region_inherited = False
         self._client = build_client(self._session, self.section, inherit_region=False)
-        self._client.meta.events.register_first("before-call.s3", self._set_read_timeout)
         try:
             return self._call_once(operation, key, parameters)
         except StoreError as error:
@@ -343,9 +347,8 @@ class S3Bucket:
             again_in_seconds=round(pause, 1),
         )
 
-    def _set_read_timeout(self, context: S3Parameters, **_kwargs: object) -> None:
-        """Set the read timeout for the current attempt. See `_get_request_timeout` in botocore/httpsession.py."""
-        context["read_timeout"] = self._current_attempt.idle_timeout_seconds
+    def _send(self, request: AWSPreparedRequest, **_kwargs: object) -> AWSResponse:
+        return self._transport.send(request, read_timeout_seconds=self._current_attempt.idle_timeout_seconds)
 
     @contextmanager
     def translate_errors(self, operation: str, *, key: str = "") -> Iterator[None]:
@@ -383,7 +386,7 @@ class S3Bucket:
         return PresignedUrl(url, read_ca_bundle(bundle))
 
     def close(self) -> None:
-        self._client.close()
+        self._transport.close()
 
     def creation_parameters(self, *, write_id: str) -> S3Parameters:
         """Return the request parameters for creating an object.

@@ -3,7 +3,8 @@
 Since version 1.36, botocore sends checksum trailers by default, which older stores reject or even save as part of the
 object. etcd-dr computes its own checksums, and configures botocore to add a checksum only if S3 requires one.
 
-The clients do not retry requests, because `S3Bucket.call` handles retries.
+The clients do not retry requests, because `S3Bucket.call` handles retries. They have no connection settings,
+because `S3Transport` sends their requests.
 """
 
 from __future__ import annotations
@@ -27,7 +28,6 @@ from botocore.utils import parse_timestamp
 from etcd_dr import __version__
 from etcd_dr.adapters.stores.ca_bundle import validate_ca_bundle
 from etcd_dr.adapters.stores.s3.credentials import FileCredentials, uses_credential_files
-from etcd_dr.adapters.stores.s3.transport import configure_transport
 from etcd_dr.config.stores.s3 import S3Section
 
 DEFAULT_SIGNING_REGION = "us-east-1"
@@ -49,7 +49,7 @@ _MODEL_LOADER = ServiceModelLoader()
 
 
 def open_session(section: S3Section) -> Any:
-    """Create a boto3 session with the configured credentials.
+    """Create a botocore session with the configured credentials.
 
     If AWS_REGION is set, the session uses that region, as other AWS tools do. By default, botocore reads only
     AWS_DEFAULT_REGION.
@@ -63,7 +63,15 @@ def open_session(section: S3Section) -> Any:
         session.set_config_variable("region", region)
     session.register_component("data_loader", _MODEL_LOADER)
     session.get_component("response_parser_factory").set_parser_defaults(timestamp_parser=parse_time)
-    return boto3.Session(botocore_session=session)
+    return session
+
+
+def find_ca_bundle(session: Any, section: S3Section) -> str | None:
+    """Return the path of the CA bundle, if any, with the same precedence as botocore."""
+    if section.ca_file:
+        return validate_ca_bundle(section.ca_file)
+    # The `ca_bundle` variable covers AWS_CA_BUNDLE and the AWS profile.
+    return session.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE") or None
 
 
 def parse_time(text: Any) -> datetime:
@@ -122,17 +130,13 @@ def build_client(session: Any, section: S3Section, *, inherit_region: bool = Tru
         "s3",
         region_name=region or (DEFAULT_SIGNING_REGION if section.endpoint else None),
         endpoint_url=section.endpoint,
-        verify=validate_ca_bundle(section.ca_file) if section.ca_file else None,
+        verify=True,  # Otherwise, botocore would reject an empty AWS_CA_BUNDLE even if `ca_file` is set.
         config=Config(
             signature_version="s3v4",
-            connect_timeout=section.connect_timeout.total_seconds(),
-            read_timeout=section.read_timeout.total_seconds(),
             retries={"mode": "standard", "total_max_attempts": 1},
             s3=s3,
             request_checksum_calculation="when_required",
             response_checksum_validation="when_required",
-            max_pool_connections=section.upload_threads + 4,
-            tcp_keepalive=True,
             # By default, botocore rebuilds this string each time, which takes 10% of a small request's time.
             user_agent=f"etcd-dr/{__version__} boto3/{boto3.__version__}",
         ),
@@ -140,7 +144,6 @@ def build_client(session: Any, section: S3Section, *, inherit_region: bool = Tru
     if ":" in section.bucket:  # botocore rejects Ceph's TENANT:BUCKET syntax
         client.meta.events.unregister("before-parameter-build.s3", validate_bucket_name)
     client.meta.events.register("before-parse.s3.ListObjectsV2", _parse_listing_contents)
-    configure_transport(client, section)
     return client
 
 

@@ -64,7 +64,7 @@ Google Cloud Storage reports this time in a separate `Details` element.
 _REGION = re.compile(r"expecting '([a-z0-9-]+)'")
 _MAX_REASON_LENGTH = 300
 CONNECT_ERROR_NAMES = frozenset({EndpointConnectionError.__name__, ProxyConnectionError.__name__})
-"""Names of the exceptions for a refused connection or a failed DNS lookup. See `send` in botocore/httpsession.py."""
+"""Names of the exceptions for a refused connection or a failed DNS lookup."""
 S3ErrorContext = dict[str, str | int]
 _CREATE_OPERATIONS = {"put_object", "create_multipart_upload"}
 _ENCRYPTION_REQUIRED_HINT = (

@@ -1,131 +1,127 @@
-"""Customize the timeouts, certificate checks and proxy selection of botocore's HTTP connections.
+"""Sends the HTTP requests that botocore has built and signed.
 
-botocore has no public hooks for these customizations. This is the only module that uses botocore's private attributes,
-and tests/unit/adapters/stores/s3/test_botocore_assumptions.py checks each of those attributes.
+botocore's own HTTP client has no settings for timeouts that tolerate slow uploads, a timeout for each attempt, the
+system's CA certificates, or networks in NO_PROXY. Its `before-send` event lets a handler send the request instead:
+https://boto3.amazonaws.com/v1/documentation/api/latest/guide/events.html
 """
 
 from __future__ import annotations
 
-import fcntl
-import http.client
 import socket
 import ssl
-import sys
-import termios
-import time
+import threading
+from http.client import HTTPException
 from typing import Any
+from urllib.parse import unquote
 
-from botocore.awsrequest import (
-    AWSHTTPConnection,
-    AWSHTTPConnectionPool,
-    AWSHTTPSConnection,
-    AWSHTTPSConnectionPool,
-)
-from botocore.httpsession import ProxyConfiguration
+import certifi
+import urllib3
+from botocore import exceptions as botocore_errors
+from botocore.awsrequest import AWSPreparedRequest, AWSResponse
+from urllib3 import exceptions as urllib3_errors
 
 from etcd_dr.adapters.proxies import proxy_for
+from etcd_dr.adapters.stores.s3.connections import make_pool_classes
 from etcd_dr.config.stores.s3 import S3Section
 
+_SPARE_CONNECTIONS = 4
+"""Connections that are kept for other requests while all upload threads are busy."""
+_SEND_BLOCK_BYTES = 128 * 1024
+_SOCKET_OPTIONS = [(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1), (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)]
+_BOTOCORE_ERROR_TYPES = {
+    urllib3_errors.SSLError: botocore_errors.SSLError,
+    urllib3_errors.NewConnectionError: botocore_errors.EndpointConnectionError,
+    urllib3_errors.ConnectTimeoutError: botocore_errors.ConnectTimeoutError,
+    urllib3_errors.ReadTimeoutError: botocore_errors.ReadTimeoutError,
+    urllib3_errors.ProtocolError: botocore_errors.ConnectionClosedError,
+}
+"""The first match applies. NewConnectionError is a subclass of ConnectTimeoutError."""
 
-class IdleTimeoutConnection(http.client.HTTPConnection):
-    """An HTTP connection that times out if a transfer stalls, but not if it is merely slow.
 
-    By default, urllib3 applies the connect timeout to an entire `sendall` call, so an 8 MiB part would have to be sent
-    within five seconds. This class restarts the timeout whenever the kernel accepts data or the send buffer shrinks. On
-    a slow link, draining that buffer can take minutes.
+class S3Transport:
+    """A thread-safe HTTP client for one store.
 
-    The class must come after urllib3's connection class in the method resolution order.
+    If `ca_bundle` is None, the client trusts the certifi bundle and the system's CA certificates.
     """
 
-    idle_timeout_seconds: float
-    _sending_seconds = 0.0
+    def __init__(self, section: S3Section, *, ca_bundle: str | None) -> None:
+        self._section = section
+        self._ca_bundle = ca_bundle
+        self._managers_by_proxy: dict[str | None, urllib3.PoolManager] = {}
+        self._mutex = threading.Lock()
 
-    def send(self, data: Any) -> None:
-        if not isinstance(data, bytes | bytearray | memoryview):
-            super().send(data)
-            return
-        if self.sock is None:
-            self.connect()
-        self.sock.settimeout(self.idle_timeout_seconds)
-        started_at = time.monotonic()
-        remaining = memoryview(data).cast("B")
-        while remaining:
-            queued_bytes = _unacknowledged_bytes(self.sock)
-            try:
-                remaining = remaining[self.sock.send(remaining) :]
-            except TimeoutError:
-                if _unacknowledged_bytes(self.sock) == queued_bytes:
-                    raise
-        self._sending_seconds += time.monotonic() - started_at
-
-    def getresponse(self) -> http.client.HTTPResponse:
-        # A proxy may still be forwarding buffered data, so wait at least as long as it took to send the request.
-        self.sock.settimeout(max(self.sock.gettimeout() or 0.0, self._sending_seconds))
-        self._sending_seconds = 0.0
-        while True:
-            queued_bytes = _unacknowledged_bytes(self.sock)
-            try:
-                return super().getresponse()
-            except TimeoutError:  # no response data was consumed, so it is safe to wait again
-                if _unacknowledged_bytes(self.sock) == queued_bytes:
-                    raise
-
-
-class SystemTrustMixin:
-    """An HTTPS connection mixin that falls back to the system's CA certificates.
-
-    botocore trusts only the certifi bundle. OpenSSL's default certificates, including SSL_CERT_FILE and SSL_CERT_DIR,
-    are slow to load, so they are added only after verification fails.
-    """
-
-    ssl_context: ssl.SSLContext
-
-    def connect(self) -> None:
+    def send(self, request: AWSPreparedRequest, *, read_timeout_seconds: float) -> AWSResponse:
+        """Send a request once. Raises the same exceptions as botocore's own HTTP client."""
         try:
-            super().connect()  # type: ignore[misc]  # provided by the connection class
-        except ssl.SSLCertVerificationError:
-            self.ssl_context.load_default_certs()  # all connections share this context
-            super().connect()  # type: ignore[misc]
+            response = self._manager_for(proxy_for(request.url)).urlopen(
+                request.method,
+                request.url,
+                body=request.body,
+                headers=request.headers,
+                timeout=urllib3.Timeout(
+                    connect=self._section.connect_timeout.total_seconds(), read=read_timeout_seconds
+                ),
+                retries=False,
+                redirect=False,
+                preload_content=False,
+                decode_content=False,
+                # botocore checks the length of a download itself, after it has returned the bytes that did arrive.
+                enforce_content_length=not request.stream_output,
+            )
+            result = AWSResponse(request.url, response.status, response.headers, response)
+            if not request.stream_output:
+                _ = result.content  # Read the body here, so that a failure is translated.
+        except (urllib3_errors.HTTPError, HTTPException, OSError, ValueError) as error:
+            raise _as_botocore_error(error, url=request.url) from error
+        return result
 
+    def close(self) -> None:
+        """Drop the pooled connections. A later request opens a new connection."""
+        with self._mutex:
+            for manager in self._managers_by_proxy.values():
+                manager.clear()
 
-def _unacknowledged_bytes(sock: socket.socket) -> int:
-    """Return the number of unacknowledged bytes in the send buffer, or 0 if unknown. See SIOCOUTQ in tcp(7)."""
-    count = bytearray(4)
-    try:
-        fcntl.ioctl(sock, termios.TIOCOUTQ, count)
-    except OSError:
-        return 0
-    return int.from_bytes(count, sys.byteorder)
+    def _manager_for(self, proxy: str | None) -> urllib3.PoolManager:
+        with self._mutex:
+            if proxy not in self._managers_by_proxy:
+                self._managers_by_proxy[proxy] = self._create_manager(proxy)
+            return self._managers_by_proxy[proxy]
 
-
-def make_pool_classes(*, idle_timeout_seconds: float, trust_system_cas: bool) -> dict[str, type]:
-
-    def make_pool_class(pool_base: type, *connection_bases: type) -> type:
-        connection_class = type(
-            "Connection", (*connection_bases, IdleTimeoutConnection), {"idle_timeout_seconds": idle_timeout_seconds}
+    def _create_manager(self, proxy: str | None) -> urllib3.PoolManager:
+        options: dict[str, Any] = {
+            "maxsize": self._section.upload_threads + _SPARE_CONNECTIONS,
+            "blocksize": _SEND_BLOCK_BYTES,
+            "socket_options": _SOCKET_OPTIONS,
+            # On Python 3.13, urllib3's default context sets VERIFY_X509_STRICT, which rejects many private CAs.
+            "ssl_context": ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+            # urllib3 reads the file for each new connection, so a renewed bundle takes effect without a restart.
+            "ca_certs": self._ca_bundle or certifi.where(),
+        }
+        if proxy is None:
+            manager = urllib3.PoolManager(**options)
+        else:
+            manager = urllib3.ProxyManager(proxy, proxy_headers=_proxy_headers(proxy), **options)
+        manager.pool_classes_by_scheme = make_pool_classes(
+            idle_timeout_seconds=self._section.read_timeout.total_seconds(), trust_system_cas=self._ca_bundle is None
         )
-        return type(pool_base.__name__, (pool_base,), {"ConnectionCls": connection_class})
-
-    tls_mixins = (SystemTrustMixin,) if trust_system_cas else ()
-    return {
-        "http": make_pool_class(AWSHTTPConnectionPool, AWSHTTPConnection),
-        "https": make_pool_class(AWSHTTPSConnectionPool, *tls_mixins, AWSHTTPSConnection),
-    }
+        return manager
 
 
-class _EnvironmentProxies(ProxyConfiguration):  # type: ignore[misc]  # botocore has no type annotations
-    def proxy_url_for(self, url: str) -> str | None:
-        return proxy_for(url)
+def _proxy_headers(proxy: str) -> dict[str, str]:
+    credentials = urllib3.util.parse_url(proxy).auth
+    return urllib3.make_headers(proxy_basic_auth=unquote(credentials)) if credentials else {}
 
 
-def configure_transport(client: Any, section: S3Section) -> None:
-    http_session = client._endpoint.http_session  # noqa: SLF001
-    # `_verify` is a path if the store configuration, the AWS profile or the environment specifies a CA bundle.
-    uses_default_bundle = http_session._verify is True  # noqa: SLF001
-    pools = make_pool_classes(
-        idle_timeout_seconds=section.read_timeout.total_seconds(), trust_system_cas=uses_default_bundle
-    )
-    # The pool manager shares this dictionary, so it must be updated in place.
-    http_session._pool_classes_by_scheme.update(pools)  # noqa: SLF001
-    # The public `Config(proxies=...)` selects a proxy by scheme only, so it cannot apply NO_PROXY to each URL.
-    http_session._proxy_config = _EnvironmentProxies()  # noqa: SLF001
+def _mask_credentials(proxy: str) -> str:
+    scheme, _, address = proxy.partition("://")
+    _, has_credentials, host = address.rpartition("@")
+    return f"{scheme}://***:***@{host}" if has_credentials else proxy
+
+
+def _as_botocore_error(error: Exception, *, url: str) -> botocore_errors.BotoCoreError:
+    if isinstance(error, urllib3_errors.ProxyError):
+        return botocore_errors.ProxyConnectionError(proxy_url=_mask_credentials(proxy_for(url) or ""), error=error)
+    for urllib3_type, botocore_type in _BOTOCORE_ERROR_TYPES.items():
+        if isinstance(error, urllib3_type):
+            return botocore_type(endpoint_url=url, error=error)
+    return botocore_errors.HTTPClientError(error=error)

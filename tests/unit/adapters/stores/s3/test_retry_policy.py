@@ -123,7 +123,7 @@ def test_fail_fast_still_waits_for_a_store_that_has_responded_before(bucket: Ser
     list(store.list("v1/"))
 
     bucket.stop()
-    store._client.close()  # Drop the pooled connection to the stopped server.
+    store.close()  # Drop the pooled connection to the stopped server.
 
     assert seconds_until_failure(bucket, lambda: list(store.list("v1/"))) > 25
 

@@ -61,8 +61,9 @@ def current_keys(credentials: FileCredentials) -> Keys:
 
 
 def test_applies_settings_to_the_client_and_to_new_objects() -> None:
-    connection_settings = {"region": "eu-1", "path_style": False, "ca_file": certifi.where(), "upload_threads": 5}
-    retry_settings = {"connect_timeout": "2s", "read_timeout": "1m", "attempts": 7}
+    Path("ca.pem").symlink_to(certifi.where())
+    connection_settings = {"region": "eu-1", "path_style": False, "ca_file": "ca.pem", "upload_threads": 5}
+    retry_settings = {"read_timeout": "1m", "attempts": 7}
     bucket = open_bucket(
         **connection_settings,
         **retry_settings,
@@ -72,20 +73,20 @@ def test_applies_settings_to_the_client_and_to_new_objects() -> None:
     )
 
     client = bucket._client
+    pool_options = bucket._transport._manager_for(None).connection_pool_kw
     parameters = bucket.creation_parameters(write_id="m")
 
     assert bucket.url() == "s3://backups/"
     assert client.meta.endpoint_url == "https://s3.example:9000"
     assert client.meta.region_name == "eu-1"
     assert client.meta.config.s3["addressing_style"] == "virtual"
-    assert client._endpoint.http_session._verify == certifi.where()
+    assert pool_options["ca_certs"] == "ca.pem"
     assert parameters["StorageClass"] == "STANDARD_IA"
     assert parameters["Tagging"] == "cost=b&team=a"
     assert bucket.checksums.send(lambda kind: kind) == "md5"
-    assert client.meta.config.max_pool_connections > 5
+    assert pool_options["maxsize"] > 5
     assert bucket.call_policy.attempts == 7
     assert bucket.transfer_policy.attempts == 7
-    assert client.meta.config.connect_timeout == 2.0
     assert bucket.transfer_policy.idle_timeout_seconds == 60.0
 
 
@@ -292,4 +293,4 @@ def test_suggested_command_fixes_the_encoding_of_an_aws_file(
     [command] = hint_commands(raised.value.next_step)
     subprocess.run(["sh", "-c", command], check=True)
 
-    assert open_bucket(region="eu-1", endpoint=None)._client._get_credentials().access_key == "A"
+    assert open_bucket(region="eu-1", endpoint=None)._session.get_credentials().access_key == "A"

@@ -2,37 +2,76 @@
 
 from __future__ import annotations
 
+import base64
+import http.client
+import select
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
+import certifi
 import pytest
 
-from etcd_dr.errors import StoreMisconfigured, StoreUnreachable
-from fakes.loopback import Serve, listening
+from etcd_dr.adapters.stores.s3.connections import IdleTimeoutConnection
+from etcd_dr.errors import StoreError, StoreMisconfigured, StoreUnreachable
+from fakes.loopback import Serve, closed_port, listening
 from real.peers.mock_s3 import MockResponse, MockS3, serve_s3, server_tls
 from real.peers.unresponsive_server import unresponsive_port
 from real.store_settings import MIB, PART_BYTES, ServedBucket
 
 
 @pytest.fixture(autouse=True)
-def environment(monkeypatch: pytest.MonkeyPatch) -> pytest.MonkeyPatch:
+def environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> pytest.MonkeyPatch:
     """Remove the proxy and CA variables from the environment."""
     for name in ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "SSL_CERT_FILE"):
         monkeypatch.delenv(name, raising=False)
         monkeypatch.delenv(name.lower(), raising=False)
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "aws-config"))
     return monkeypatch
 
 
-@pytest.mark.slow
-def test_bypasses_the_proxy_for_a_network_in_no_proxy(bucket: ServedBucket, environment: pytest.MonkeyPatch) -> None:
-    with serve_s3(proxy := MockS3()) as port:
-        environment.setenv("http_proxy", f"http://127.0.0.1:{port}")
-        environment.setenv("no_proxy", "127.0.0.0/8,.svc")
+@pytest.fixture
+def read_timeouts(monkeypatch: pytest.MonkeyPatch) -> list[float | None]:
+    """Record the socket timeout of each response that is read through the custom connection class."""
+    timeouts: list[float | None] = []
+    getresponse = IdleTimeoutConnection.getresponse
 
-        assert [*bucket.open().list("v1/"), *bucket.open(endpoint="http://store.test").list("v1/")] == []
+    def record_timeout(connection: IdleTimeoutConnection) -> http.client.HTTPResponse:
+        timeouts.append(connection.sock.gettimeout())
+        return getresponse(connection)
+
+    monkeypatch.setattr(IdleTimeoutConnection, "getresponse", record_timeout)
+    return timeouts
+
+
+@pytest.fixture
+def proxy(monkeypatch: pytest.MonkeyPatch) -> Iterator[MockS3]:
+    """Configure an HTTP proxy that responds to S3 requests itself."""
+    server = MockS3()
+    with serve_s3(server) as port:
+        monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{port}")
+        yield server
+
+
+@pytest.fixture
+def tls_endpoint(bucket: ServedBucket, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[str]:
+    """Serve the bucket with a certificate whose CA is only in the system trust store."""
+    context, ca_file = server_tls(tmp_path / "tls")
+    monkeypatch.setenv("SSL_CERT_FILE", str(ca_file))
+    with serve_s3(bucket, tls=context) as port:
+        yield f"https://127.0.0.1:{port}"
+
+
+@pytest.mark.slow
+def test_bypasses_the_proxy_for_a_network_in_no_proxy(
+    bucket: ServedBucket, proxy: MockS3, environment: pytest.MonkeyPatch
+) -> None:
+    environment.setenv("no_proxy", "127.0.0.0/8,.svc")
+
+    assert [*bucket.open().list("v1/"), *bucket.open(endpoint="http://store.test").list("v1/")] == []
 
     assert len(bucket.requests) == 1
     assert [request.host for request in proxy.requests] == ["store.test"]
@@ -127,7 +166,7 @@ READ_TIMEOUT_SECONDS = 7
 def upload_one_mib(bucket: ServedBucket, slow_socket: SlowSocket, *, scheme: str) -> int:
     """Send a PUT request with the store's connection class, and return the response status."""
     store = bucket.open(read_timeout=f"{READ_TIMEOUT_SECONDS}s")
-    pools = store._client._endpoint.http_session._manager.pool_classes_by_scheme
+    pools = store._transport._manager_for(None).pool_classes_by_scheme
     connection = pools[scheme].ConnectionCls("127.0.0.1", bucket.port)
     connection.sock = slow_socket
     with slow_socket.peer, closing(connection):
@@ -170,3 +209,185 @@ def test_store_that_reads_nothing_is_unreachable(bucket: ServedBucket) -> None:
         store = bucket.open(endpoint=f"http://127.0.0.1:{port}", read_timeout="200ms", connect_timeout="1h", attempts=1)
         with pytest.raises(StoreUnreachable):
             store.put("v1/data", bytes(3 * PART_BYTES), if_absent=False)
+
+
+def test_direct_requests_use_idle_timeouts(bucket: ServedBucket, read_timeouts: list[float | None]) -> None:
+    bucket.open().call("list_objects_v2")
+
+    assert len(read_timeouts) == 1
+
+
+def test_proxied_requests_use_idle_timeouts(
+    bucket: ServedBucket, proxy: MockS3, read_timeouts: list[float | None]
+) -> None:
+    bucket.open().call("list_objects_v2")
+
+    assert len(proxy.requests) == 1
+    assert len(read_timeouts) == 1
+
+
+def test_proxy_is_selected_for_each_request(
+    bucket: ServedBucket, proxy: MockS3, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = bucket.open()
+
+    store.call("list_objects_v2")
+    monkeypatch.setenv("no_proxy", "127.0.0.0/8")
+    store.call("list_objects_v2")
+
+    assert len(proxy.requests) == 1
+    assert len(bucket.requests) == 1
+
+
+def test_each_attempt_has_its_own_read_timeout(bucket: ServedBucket, read_timeouts: list[float | None]) -> None:
+    bucket.open(read_timeout="60s", call_timeout="21s").call("list_objects_v2")
+
+    assert read_timeouts == [7]  # each attempt gets a third of `call_timeout`
+
+
+def test_system_trust_store_is_used_without_a_ca_bundle(bucket: ServedBucket, tls_endpoint: str) -> None:
+    bucket.open(endpoint=tls_endpoint).call("list_objects_v2")
+
+    assert len(bucket.requests) == 1
+
+
+def test_configured_ca_bundle_disables_the_system_trust_store(bucket: ServedBucket, tls_endpoint: str) -> None:
+    store = bucket.open(endpoint=tls_endpoint, ca_file=certifi.where())
+
+    with pytest.raises(StoreMisconfigured, match="CERTIFICATE_VERIFY_FAILED"):
+        store.call("list_objects_v2")
+
+
+@pytest.mark.parametrize("variable", ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE"])
+def test_ca_bundle_from_the_environment_disables_the_system_trust_store(
+    bucket: ServedBucket, tls_endpoint: str, monkeypatch: pytest.MonkeyPatch, variable: str
+) -> None:
+    monkeypatch.setenv(variable, certifi.where())
+    store = bucket.open(endpoint=tls_endpoint)
+
+    with pytest.raises(StoreMisconfigured, match="CERTIFICATE_VERIFY_FAILED"):
+        store.call("list_objects_v2")
+
+
+def test_ca_bundle_from_the_aws_profile_disables_the_system_trust_store(
+    bucket: ServedBucket, tls_endpoint: str, tmp_path: Path
+) -> None:
+    (tmp_path / "aws-config").write_text(f"[default]\nca_bundle = {certifi.where()}\n")
+    store = bucket.open(endpoint=tls_endpoint)
+
+    with pytest.raises(StoreMisconfigured, match="CERTIFICATE_VERIFY_FAILED"):
+        store.call("list_objects_v2")
+
+
+@pytest.mark.parametrize("variable", ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE"])
+def test_empty_ca_bundle_variable_does_not_disable_verification(
+    bucket: ServedBucket, tls_endpoint: str, environment: pytest.MonkeyPatch, variable: str
+) -> None:
+    environment.delenv("SSL_CERT_FILE")
+    environment.setenv(variable, "")
+    store = bucket.open(endpoint=tls_endpoint)
+
+    with pytest.raises(StoreMisconfigured, match="CERTIFICATE_VERIFY_FAILED"):
+        store.call("list_objects_v2")
+
+
+def test_renewed_ca_bundle_applies_without_a_restart(bucket: ServedBucket, tmp_path: Path) -> None:
+    context, ca = server_tls(tmp_path / "tls")
+    bundle = tmp_path / "bundle.pem"
+    bundle.write_text(certifi.contents())
+    with serve_s3(bucket, tls=context) as port:
+        store = bucket.open(endpoint=f"https://127.0.0.1:{port}", ca_file=bundle)
+        with pytest.raises(StoreMisconfigured):
+            store.call("list_objects_v2")
+
+        bundle.write_text(ca.read_text())
+        store.call("list_objects_v2")
+
+    assert len(bucket.requests) == 1
+
+
+def tunnel_to(endpoint: str) -> Serve:
+    """Return a proxy handler that connects every CONNECT request to a local endpoint."""
+
+    def serve(client: socket.socket) -> None:
+        with client.makefile("rb") as request:
+            while request.readline().strip():
+                pass
+        with socket.create_connection(("127.0.0.1", urlsplit(endpoint).port)) as server:
+            client.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+            peers = {client: server, server: client}
+            while True:
+                source = select.select(peers, [], [])[0][0]
+                if not (data := source.recv(65536)):
+                    return
+                peers[source].sendall(data)
+
+    return serve
+
+
+def test_tls_connection_works_through_a_proxy(
+    bucket: ServedBucket, tls_endpoint: str, environment: pytest.MonkeyPatch
+) -> None:
+    with listening(tunnel_to(tls_endpoint)) as port, closed_port() as unreachable_port:
+        environment.setenv("https_proxy", f"http://127.0.0.1:{port}")
+        bucket.open(endpoint=f"https://127.0.0.1:{unreachable_port}").put("v1/a", b"x", if_absent=False)
+
+    assert bucket.objects.keys() == {"v1/a"}
+
+
+def test_rejects_a_certificate_for_another_host(
+    bucket: ServedBucket, tls_endpoint: str, environment: pytest.MonkeyPatch
+) -> None:
+    with listening(tunnel_to(tls_endpoint)) as port:
+        environment.setenv("https_proxy", f"http://127.0.0.1:{port}")
+        with pytest.raises(StoreMisconfigured, match="Hostname mismatch"):
+            bucket.open(endpoint="https://store.test").call("list_objects_v2")
+
+    assert bucket.requests == []
+
+
+def test_sends_the_credentials_in_the_proxy_url(bucket: ServedBucket, environment: pytest.MonkeyPatch) -> None:
+    environment.setenv("http_proxy", f"http://alice:p%40ss@127.0.0.1:{bucket.port}")
+
+    bucket.open().call("list_objects_v2")
+
+    assert bucket.requests[0].headers["proxy-authorization"] == f"Basic {base64.b64encode(b'alice:p@ss').decode()}"
+
+
+def test_error_does_not_reveal_the_proxy_password(bucket: ServedBucket, environment: pytest.MonkeyPatch) -> None:
+    with closed_port() as port:
+        environment.setenv("http_proxy", f"http://alice:hunter2@127.0.0.1:{port}")
+        with pytest.raises(StoreUnreachable) as raised:
+            bucket.open(attempts=1).call("list_objects_v2")
+
+    assert raised.value.context["error"] == "ProxyConnectionError"
+    assert f"http://***:***@127.0.0.1:{port}" in raised.value.message
+    assert "hunter2" not in raised.value.message
+
+
+def test_connect_timeout_limits_the_tls_handshake(bucket: ServedBucket) -> None:
+    timeouts = {"connect_timeout": "100ms", "read_timeout": "1h", "call_timeout": "3h"}
+
+    with unresponsive_port() as port, pytest.raises(StoreUnreachable):
+        bucket.open(endpoint=f"https://127.0.0.1:{port}", attempts=1, **timeouts).call("list_objects_v2")
+
+
+def test_truncated_listing_is_a_connection_failure(bucket: ServedBucket) -> None:
+    """A response that ends after its headers must not look like an empty bucket."""
+    headers = b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\n"
+
+    with listening(lambda connection: connection.recv(4096) and connection.sendall(headers)) as port:
+        store = bucket.open(endpoint=f"http://127.0.0.1:{port}", attempts=1)
+        with pytest.raises(StoreUnreachable) as raised:
+            list(store.list("v1/"))
+
+    assert raised.value.context["error"] == "ConnectionClosedError"
+
+
+def test_does_not_follow_a_redirect_with_the_signed_request(bucket: ServedBucket) -> None:
+    redirect = MockResponse(308, headers={"Location": f"{bucket.endpoint}/elsewhere"})
+
+    with pytest.raises(StoreError):
+        bucket.open(lambda _: redirect, attempts=1).call("list_objects_v2")
+
+    assert [request.path for request in bucket.requests] == ["/backups"]
