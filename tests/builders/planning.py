@@ -37,7 +37,7 @@ from etcd_dr.workflows.journal.store import StoreJournal
 from etcd_dr.workflows.recovery.past_recoveries import JournalSource
 from etcd_dr.workflows.recovery.plan import AssessmentResult, AssessPorts, PlanAuthor, assess_cluster
 from fakes.catalog import State, snapshot
-from fakes.control_plane import FakeControlPlane, FakeData, FakeNode
+from fakes.control_plane import NODE_TYPES, FakeControlPlane, FakeData, FakeNode
 from fakes.etcd import FakeCluster, FakeMember, named_member
 
 CLUSTER_ID = 0xCDF818194E3A8C32
@@ -120,6 +120,7 @@ class PlanningHarness(FakeEnvironment):
         """The installed versions of etcdutl. If None, the planner does not check them."""
         self.pause: Pause | None = None
         self._declarations: dict[str, UserDeclaration] = {}
+        self._platform = "static-pod"
         self.new_nodes: list[str] = []
         """The nodes that are specified with `--new-node`."""
         self.set_members(*ALL_MEMBERS)
@@ -182,13 +183,19 @@ class PlanningHarness(FakeEnvironment):
     @cached_property
     def plane(self) -> FakeControlPlane:
         """The control plane. It is created on first use, with one node for each member."""
-        return FakeControlPlane([self._create_node(member.name) for member in self.cluster.members])
+        nodes = [self._create_node(member.name) for member in self.cluster.members]
+        return FakeControlPlane.with_nodes(nodes, platform=self._platform)
 
     def member(self, name: str) -> FakeMember:
         return self.cluster[name]
 
     def node(self, name: str) -> FakeNode:
         return self.plane.node(name)
+
+    def set_platform(self, platform: str) -> None:
+        """Use another platform than static-pod. Call this method before any node is used."""
+        assert "plane" not in vars(self)
+        self._platform = platform
 
     def set_members(self, *names: str) -> None:
         self.cluster = FakeCluster(*(named_member(name, database=_DATABASE) for name in names), cluster_id=CLUSTER_ID)
@@ -198,7 +205,7 @@ class PlanningHarness(FakeEnvironment):
 
     def set_nodes(self, names: Sequence[str]) -> None:
         """Configure these nodes instead of one node for each member."""
-        self.plane = FakeControlPlane([self._create_node(name) for name in names])
+        self.plane = FakeControlPlane.with_nodes([self._create_node(name) for name in names], platform=self._platform)
 
     def add_learner(self, name: str) -> FakeMember:
         """Add an up-to-date learner on a new node."""
@@ -209,7 +216,7 @@ class PlanningHarness(FakeEnvironment):
 
     def add_blank_machine(self, name: str) -> FakeNode:
         """Add a blank kubeadm machine at a new address, and specify it with `--new-node`."""
-        node = FakeNode(name)
+        node = NODE_TYPES[self._platform](name)
         node.make_blank()
         self.plane.nodes = (*self.plane.nodes, node)
         self.new_nodes.append(name)
@@ -484,7 +491,9 @@ class PlanningHarness(FakeEnvironment):
 
     def _create_node(self, name: str) -> FakeNode:
         member = next((member for member in self.cluster.members if member.name == name), None)
-        node = FakeNode(name, data=FakeData(_DATABASE, CLUSTER_ID, member.id if member else 0xF00, revision=1000))
+        node = NODE_TYPES[self._platform](
+            name, data=FakeData(_DATABASE, CLUSTER_ID, member.id if member else 0xF00, revision=1000)
+        )
         if member is not None and node.launch is not None:
             node.launch = replace(node.launch, peer_urls=member.list_entry.peer_urls, client_urls=(member.endpoint,))
         return node

@@ -47,7 +47,7 @@ from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.clock import START_TIME
-from fakes.control_plane import FakeControlPlane, FakeData, FakeNode
+from fakes.control_plane import NODE_TYPES, FakeControlPlane, FakeData, FakeNode
 from fakes.etcd import FakeMember
 from fakes.etcd_database import EtcdDatabase
 from fakes.kubernetes import FakeKubernetes
@@ -145,7 +145,6 @@ class RecoveryHarness(FakeEnvironment):
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, keys=_KEY_COUNT)
-        self.control_plane = FakeControlPlane([_node(name, f"m{number}") for number, name in enumerate(NODES, start=1)])
         self.kubernetes = FakeKubernetes(dict.fromkeys(NODES, True))
         self.restorer = VerifiableRestorer()
         self.login: FakeLogin | None = None
@@ -153,7 +152,6 @@ class RecoveryHarness(FakeEnvironment):
         self._has_offsite_store = False
 
         # Values that `assessment` reports.
-        self.assessed_platform = "static-pod"
         self.quorum = QuorumStatus.LOST_FOR_GOOD
         self.data_conflict = ""
         self.verdicts_by_node: dict[str, MemberVerdict] = {}
@@ -161,7 +159,13 @@ class RecoveryHarness(FakeEnvironment):
         self.revisions_ahead_of_database = 500
 
         self.save_snapshot()
-        for node in self.control_plane.nodes:
+        self.set_platform("static-pod")
+
+    def set_platform(self, platform: str) -> None:
+        """Replace the nodes with wiped nodes of this platform."""
+        nodes = [_node(name, f"m{number}", platform) for number, name in enumerate(NODES, start=1)]
+        self.control_plane = FakeControlPlane.with_nodes(nodes, platform=platform)
+        for node in nodes:
             node.wipe()
         self.link_members_to_nodes()
 
@@ -237,7 +241,7 @@ class RecoveryHarness(FakeEnvironment):
         return Assessment(
             cluster="prod",
             assessed_at=self.clock.now(),
-            platform=self.assessed_platform,
+            platform=self.control_plane.platform,
             cluster_id=_OLD_CLUSTER_ID,
             members=members,
             quorum=self.quorum,
@@ -398,7 +402,7 @@ class RecoveryHarness(FakeEnvironment):
         nodes = self.control_plane.nodes
         expected = self.plan.expected.members if self.plan.expected else ()
         return (
-            all(node.is_running and node.writers["kube-apiserver"] for node in nodes)
+            all(node.is_running and all(node.writers.values()) for node in nodes)
             and all(node.data is not None and node.data.placed_by == self.plan.recovery_id for node in nodes)
             and {f"{member.id:x}" for member in self.cluster.members} == {member.id for member in expected}
             and not self.is_locked
@@ -409,9 +413,9 @@ class RecoveryHarness(FakeEnvironment):
         return f"{self.layout.recoveries}lock.json" in self.store.keys
 
 
-def _node(name: str, member: str) -> FakeNode:
+def _node(name: str, member: str, platform: str) -> FakeNode:
     urls = (f"https://{member}.example:2380",), (f"https://{member}.example:2379",)
-    return FakeNode(name, launch=LaunchConfig(member, "/var/lib/etcd", *urls))
+    return NODE_TYPES[platform](name, launch=LaunchConfig(member, "/var/lib/etcd", *urls))
 
 
 @cache

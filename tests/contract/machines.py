@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 
 from etcd_dr.adapters.processes import command_line
-from etcd_dr.ports.control_plane import Node
+from etcd_dr.ports.control_plane import FencingNode, KubeletNode, Node
 from fakes.control_plane import FakeControlPlane
 from real.kubeadm.pods import EtcdStatefulSet
 from real.peers.control_planes import RunningControlPlane
@@ -23,13 +23,12 @@ _recovery_numbers = itertools.count(1)
 
 
 class RecoveryNode:
-    """The methods of a `Node`, with the deadline and the ID of one recovery already bound."""
+    """The methods that a node has, with the deadline and the ID of one recovery already bound."""
 
     def __init__(self, node: Node, recovery_id: str = "") -> None:
         self.name = node.name
         self.id = recovery_id or f"contract-{next(_recovery_numbers)}"
 
-        self.api_access = partial(node.api_access, deadline=TIMEOUT_SECONDS)
         self.export_data = partial(node.export_data, deadline=TIMEOUT_SECONDS)
         self.free_disk_bytes = partial(node.free_disk_bytes, deadline=TIMEOUT_SECONDS)
         self.inspect = partial(node.inspect, deadline=TIMEOUT_SECONDS)
@@ -39,12 +38,8 @@ class RecoveryNode:
         self.read_file = partial(node.read_file, deadline=TIMEOUT_SECONDS)
         self.read_records = partial(node.read_records, deadline=TIMEOUT_SECONDS)
         self.read_wal_position = partial(node.read_wal_position, deadline=TIMEOUT_SECONDS)
-        self.restart_kubelet = partial(node.restart_kubelet, deadline=TIMEOUT_SECONDS)
-        self.writer_log = partial(node.writer_log, deadline=TIMEOUT_SECONDS)
 
         recovery = {"recovery_id": self.id, "deadline": TIMEOUT_SECONDS}
-        self.fence_writers = partial(node.fence_writers, **recovery)
-        self.lift_fence = partial(node.lift_fence, **recovery)
         self.place_data = partial(node.place_data, **recovery)
         self.replace_file = partial(node.replace_file, **recovery)
         self.restore_launch_settings = partial(node.restore_launch_settings, **recovery)
@@ -52,16 +47,22 @@ class RecoveryNode:
         self.revert_file = partial(node.revert_file, **recovery)
         self.set_data_aside = partial(node.set_data_aside, **recovery)
         self.start_etcd = partial(node.start_etcd, **recovery)
-        self.start_writers = partial(node.start_writers, **recovery)
         self.stop_etcd = partial(node.stop_etcd, **recovery)
+
+        if isinstance(node, FencingNode):
+            self.fence_writers = partial(node.fence_writers, **recovery)
+            self.lift_fence = partial(node.lift_fence, **recovery)
+        if isinstance(node, KubeletNode):
+            self.api_access = partial(node.api_access, deadline=TIMEOUT_SECONDS)
+            self.restart_kubelet = partial(node.restart_kubelet, deadline=TIMEOUT_SECONDS)
+            self.start_writers = partial(node.start_writers, **recovery)
+            self.writer_log = partial(node.writer_log, deadline=TIMEOUT_SECONDS)
 
     def read(self, path: str) -> bytes | None:
         return self.read_file(path, limit_bytes=100)
 
 
 class FakeMachine:
-    has_kubelet = True
-
     def __init__(self, directory: Path) -> None:
         self._node = FakeControlPlane.of("cp1").node("cp1")
         self.node = RecoveryNode(self._node)
@@ -112,7 +113,6 @@ class RealMachine:
         self.directory = directory
         self.node = RecoveryNode(plane.control.nodes[0])
         self.files = plane.directory / self.member.name
-        self.has_kubelet = plane.control.platform == "static-pod"
         self._pid = self.member.pid
 
     def is_etcd_running(self) -> bool:
@@ -180,8 +180,6 @@ class RealMachine:
 
 class PodMachine:
     """The only pod of a StatefulSet. Its etcd is a local process, and its volume is a local directory."""
-
-    has_kubelet = False
 
     def __init__(self, etcd: EtcdStatefulSet, node: Node, directory: Path) -> None:
         self.etcd = etcd

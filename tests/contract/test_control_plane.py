@@ -1,8 +1,9 @@
 """The `Node` contract, for the fake, local processes, static pods, systemd units and pods.
 
-`ProcessContract` covers a node's processes, and `DataContract` covers its files. Each platform's subclass provides the
-`machine` fixture, which observes and modifies the node without using the adapter. Remote nodes run real etcd behind a
-real sshd. Every test uses a new recovery ID, and the node is reset afterward.
+`ProcessContract` covers a node's processes, and `DataContract` covers its files. `FencingContract` and
+`KubeletContract` cover the optional protocols. Each platform's subclass provides the `machine` fixture, which observes
+and modifies the node without using the adapter. Remote nodes run real etcd behind a real sshd. Every test uses a new
+recovery ID, and the node is reset afterward.
 """
 
 from __future__ import annotations
@@ -52,11 +53,10 @@ def node(machine: Machine) -> RecoveryNode:
 
 
 class ProcessContract:
-    """Inspecting, stopping and starting etcd and its writers, such as kube-apiserver."""
+    """Inspecting, stopping and starting etcd."""
 
-    def test_inspects_a_running_node_after_a_kubelet_restart(self, machine: Machine, node: RecoveryNode) -> None:
+    def test_inspects_a_running_node(self, machine: Machine, node: RecoveryNode) -> None:
         """A new etcd writes its version a few seconds after it starts, and `peek` is None during a concurrent write."""
-        assert node.restart_kubelet() is machine.has_kubelet
         report = next(report for report in (node.inspect() for _ in range(50)) if report.data.peek is not None)
 
         assert report.is_running is node.is_etcd_running() is machine.is_etcd_running() is True
@@ -75,23 +75,6 @@ class ProcessContract:
         assert "127.0.0.1" in report.addresses
         assert report.writers == {"kube-apiserver": True}
         assert machine.is_writer_running() is True
-
-    def test_fences_and_restarts_writers_and_reads_their_logs(self, machine: Machine, node: RecoveryNode) -> None:
-        """Both operations are idempotent. The log is needed to explain why a writer fails to restart."""
-        fenced = node.fence_writers()
-        assert "kube-apiserver" in fenced
-        assert node.fence_writers() == fenced
-        assert not machine.is_writer_running()
-
-        for _ in range(2):
-            assert node.lift_fence() == fenced[::-1]
-        wait_for(machine.is_writer_running)
-
-        machine.append_writer_log("panic: no certificate")
-        log = node.writer_log(fenced[-1])
-        assert log[-1].endswith("panic: no certificate")
-        assert not any("default endpoints" in line for line in log)
-        assert node.writer_log("coredns") == ()
 
     def test_stopping_and_starting_etcd_are_idempotent(self, machine: Machine, node: RecoveryNode) -> None:
         """The second stop repeats the first result, because the command may have been killed before recording it."""
@@ -135,6 +118,41 @@ class ProcessContract:
             with pytest.raises(NodeFault, match="force-new-cluster"):
                 node.start_etcd()
             assert not machine.is_etcd_running()
+
+
+class FencingContract:
+    """Stopping and starting etcd's writers, such as kube-apiserver."""
+
+    def test_fencing_and_restarting_writers_are_idempotent(self, machine: Machine, node: RecoveryNode) -> None:
+        fenced = node.fence_writers()
+        assert "kube-apiserver" in fenced
+        assert node.fence_writers() == fenced
+        assert not machine.is_writer_running()
+
+        for _ in range(2):
+            assert node.lift_fence() == fenced[::-1]
+        wait_for(machine.is_writer_running)
+
+
+class KubeletContract(FencingContract):
+    """Controlling the kubelet, and reading the logs of its static pods."""
+
+    def test_containers_keep_running_after_a_kubelet_restart(self, machine: Machine, node: RecoveryNode) -> None:
+        assert node.restart_kubelet() is True
+
+        report = node.inspect()
+        assert report.is_running is machine.is_etcd_running() is True
+        assert report.writers == {"kube-apiserver": True}
+
+    def test_reads_the_log_of_a_writer(self, machine: Machine, node: RecoveryNode) -> None:
+        """The log is needed to explain why a writer fails to restart."""
+        machine.append_writer_log("panic: no certificate")
+
+        log = node.writer_log("kube-apiserver")
+
+        assert log[-1].endswith("panic: no certificate")
+        assert not any("default endpoints" in line for line in log)
+        assert node.writer_log("coredns") == ()
 
 
 class DataContract:
@@ -304,7 +322,7 @@ class DataContract:
         assert node.read(path) == b"newer"
 
 
-class TestFake(ProcessContract, DataContract):
+class TestFake(ProcessContract, KubeletContract, DataContract):
     @pytest.fixture
     def machine(self, tmp_path: Path) -> FakeMachine:
         return FakeMachine(tmp_path)
@@ -463,7 +481,7 @@ node.place_data(Path(sys.argv[2]), recovery_id=sys.argv[3], deadline=60)
 """
 
 
-class TestLocal(RealProcessContract, RealDataContract):
+class TestLocal(RealProcessContract, FencingContract, RealDataContract):
     platform = "local"
 
     def test_placing_data_succeeds_after_earlier_attempts_were_killed(
@@ -491,7 +509,7 @@ class TestLocal(RealProcessContract, RealDataContract):
         machine.member.wait_until_healthy()
 
 
-class TestStaticPod(RealProcessContract, RemoteDataContract):
+class TestStaticPod(RealProcessContract, KubeletContract, RemoteDataContract):
     platform = "static-pod"
 
     def test_fence_includes_the_clients_of_the_api_server(self, machine: RealMachine, node: RecoveryNode) -> None:
@@ -591,7 +609,7 @@ class TestStaticPod(RealProcessContract, RemoteDataContract):
         return raised.value
 
 
-class TestSystemd(RealProcessContract):
+class TestSystemd(RealProcessContract, FencingContract):
     platform = "systemd"
 
     def test_stopped_unit_cannot_be_restarted_automatically_or_manually(
@@ -648,10 +666,6 @@ class TestPods(ProcessContract, DataContract):
         """Check that the utility pod's addresses are not reported as the member's."""
         assert report.addresses == frozenset()
         assert report.writers == {}
-
-    def test_fences_and_restarts_writers_and_reads_their_logs(self, machine: Machine, node: RecoveryNode) -> None:
-        """The clients of a StatefulSet are unknown, so there are no writers to fence."""
-        assert node.fence_writers() == node.lift_fence() == node.writer_log("kube-apiserver") == ()
 
     def test_reads_a_deleted_database_that_etcd_still_has_open(self) -> None:
         pytest.xfail("the utility pod cannot see the processes or open files of another pod")

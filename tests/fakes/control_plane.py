@@ -2,6 +2,8 @@
 
 - The fake passes the same contract suite as the real drivers (tests/contract/test_control_plane.py). Calls are
   idempotent, nothing is deleted, and the previous state is recorded per recovery ID.
+- Each platform's fake has only the optional operations of the real adapter. No fake can run kubeadm or download a
+  snapshot.
 - A `FakeData` represents a data directory. `place_data` reads a real directory, so the node receives the files that the
   recovery built.
 - Nothing sleeps. A slow node calls `on_wait` with the duration of the call, and fails if that exceeds the deadline.
@@ -106,11 +108,7 @@ class FakeNode:
         """The peer URLs of all members in the database. Defaults to this member only."""
         self.stored_members: StoredMembers | None = None
         """The full membership in the database, including the Raft voters and learners."""
-        self.writers: dict[str, bool] = {"kube-apiserver": True}
-        self.writer_logs: dict[str, tuple[str, ...]] = {}
-        self.has_kubelet = True
-        self.kubelet_restarts = 0
-        self.api: ApiAccess | None = ApiAccess(f"https://{name}.example:6443", b"kubeconfig of an administrator")
+        self.writers: dict[str, bool] = {}
         self.free_bytes: int | None = 100 * _GIB
         self.etcd_version: str | None = "3.5.30"
         self.log_tail: tuple[str, ...] = ()
@@ -141,7 +139,6 @@ class FakeNode:
         self.wipe()
         self.is_blank = True
         self.writers = {}
-        self.api = None
         self.etcd_version = None
         self.stored_members = None
 
@@ -197,39 +194,6 @@ class FakeNode:
 
     def free_disk_bytes(self, *, deadline: float) -> int | None:
         return self._call("free_disk_bytes", deadline, lambda: self.free_bytes)
-
-    def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
-        def fence() -> tuple[str, ...]:
-            running = tuple(name for name, is_running in self.writers.items() if is_running)
-            names = self._remember(recovery_id, "writers", running)
-            self.writers = dict.fromkeys(self.writers, False)
-            return names
-
-        return self._call("fence_writers", deadline, fence)
-
-    def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
-        def lift() -> tuple[str, ...]:
-            names = tuple(reversed(self._remembered(recovery_id, "writers", ())))
-            self.writers.update(dict.fromkeys(names, True))
-            return names
-
-        return self._call("lift_fence", deadline, lift)
-
-    def start_writers(self, *, recovery_id: str, deadline: float) -> None:
-        self.lift_fence(recovery_id=recovery_id, deadline=deadline)
-
-    def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
-        return self._call("writer_log", deadline, lambda: self.writer_logs.get(name, ()))
-
-    def restart_kubelet(self, *, deadline: float) -> bool:
-        def restart() -> bool:
-            self.kubelet_restarts += self.has_kubelet
-            return self.has_kubelet
-
-        return self._call("restart_kubelet", deadline, restart)
-
-    def api_access(self, *, deadline: float) -> ApiAccess | None:
-        return self._call("api_access", deadline, lambda: self.api)
 
     def stop_etcd(self, *, recovery_id: str, deadline: float) -> bool:
         def stop() -> bool:
@@ -500,31 +464,92 @@ class FakeNode:
         self.data = replace(self._existing(), **changes)  # type: ignore[arg-type]  # fields of FakeData
 
 
+class FakeFencingNode(FakeNode):
+    """Also implements ports.control_plane.FencingNode."""
+
+    def __init__(self, name: str, *, launch: LaunchConfig | None = None, data: FakeData | None = None) -> None:
+        super().__init__(name, launch=launch, data=data)
+        self.writers = {"kube-apiserver": True}
+
+    def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
+        def fence() -> tuple[str, ...]:
+            running = tuple(name for name, is_running in self.writers.items() if is_running)
+            names = self._remember(recovery_id, "writers", running)
+            self.writers = dict.fromkeys(self.writers, False)
+            return names
+
+        return self._call("fence_writers", deadline, fence)
+
+    def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
+        def lift() -> tuple[str, ...]:
+            names = tuple(reversed(self._remembered(recovery_id, "writers", ())))
+            self.writers.update(dict.fromkeys(names, True))
+            return names
+
+        return self._call("lift_fence", deadline, lift)
+
+
+class FakeKubeletNode(FakeFencingNode):
+    """Also implements ports.control_plane.KubeletNode."""
+
+    def __init__(self, name: str, *, launch: LaunchConfig | None = None, data: FakeData | None = None) -> None:
+        super().__init__(name, launch=launch, data=data)
+        self.writer_logs: dict[str, tuple[str, ...]] = {}
+        self.kubelet_restarts = 0
+        self.api: ApiAccess | None = ApiAccess(f"https://{name}.example:6443", b"kubeconfig of an administrator")
+
+    def make_blank(self) -> None:
+        super().make_blank()
+        self.api = None
+
+    def start_writers(self, *, recovery_id: str, deadline: float) -> None:
+        self.lift_fence(recovery_id=recovery_id, deadline=deadline)
+
+    def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
+        return self._call("writer_log", deadline, lambda: self.writer_logs.get(name, ()))
+
+    def restart_kubelet(self, *, deadline: float) -> bool:
+        def restart() -> bool:
+            self.kubelet_restarts += 1
+            return True
+
+        return self._call("restart_kubelet", deadline, restart)
+
+    def api_access(self, *, deadline: float) -> ApiAccess | None:
+        return self._call("api_access", deadline, lambda: self.api)
+
+
+NODE_TYPES: Mapping[str, type[FakeNode]] = {
+    "local": FakeFencingNode,
+    "pods": FakeNode,
+    "static-pod": FakeKubeletNode,
+    "systemd": FakeFencingNode,
+}
+
+
 class FakeControlPlane:
-    """Implements ports.control_plane.ControlPlane."""
+    """Implements ports.control_plane.ControlPlane. Create it with `of` or `with_nodes`."""
 
-    def __init__(self, nodes: Sequence[FakeNode], *, platform: str = "static-pod") -> None:
-        self.platform = platform
+    def __init__(self, nodes: Sequence[FakeNode], *, platform: str) -> None:
+        self._platform = platform
         self.nodes: tuple[FakeNode, ...] = tuple(nodes)
-        self.is_held = False
 
-    def hold(self, *, stops_failing: bool = False, deadline: float) -> bool:
-        was_held = self.is_held
-        self.is_held = self.platform == "pods"
-        return self.is_held and not was_held
-
-    def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:
-        waiting = tuple(
-            node.name for node in self.nodes if self.is_held and not node.is_etcd_running(deadline=deadline)
-        )
-        self.is_held = bool(waiting) and not starts_waiting
-        return waiting
-
-    @classmethod
-    def of(cls, *names: str, platform: str = "static-pod") -> FakeControlPlane:
+    @staticmethod
+    def of(*names: str, platform: str = "static-pod") -> FakeControlPlane:
         """Return healthy nodes of one cluster, with member IDs starting at 1."""
-        nodes = [FakeNode(name, data=FakeData(member_id=number)) for number, name in enumerate(names, start=1)]
-        return cls(nodes, platform=platform)
+        node_type = NODE_TYPES[platform]
+        nodes = [node_type(name, data=FakeData(member_id=number)) for number, name in enumerate(names, start=1)]
+        return FakeControlPlane.with_nodes(nodes, platform=platform)
+
+    @staticmethod
+    def with_nodes(nodes: Sequence[FakeNode], *, platform: str) -> FakeControlPlane:
+        assert all(type(node) is NODE_TYPES[platform] for node in nodes)
+        control_plane_type = FakeStatefulSetControlPlane if platform == "pods" else FakeControlPlane
+        return control_plane_type(nodes, platform=platform)
+
+    @property
+    def platform(self) -> str:
+        return self._platform
 
     def node(self, name: str) -> FakeNode:
         """Return the node with this name, or raise KeyError."""
@@ -536,6 +561,24 @@ class FakeControlPlane:
     def close(self) -> None:
         for node in self.nodes:
             node.close()
+
+
+class FakeStatefulSetControlPlane(FakeControlPlane):
+    """Also implements ports.control_plane.SchedulingBlocker."""
+
+    is_held = False
+
+    def hold(self, *, stops_failing: bool = False, deadline: float) -> bool:
+        was_held = self.is_held
+        self.is_held = True
+        return not was_held
+
+    def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:
+        waiting = tuple(
+            node.name for node in self.nodes if self.is_held and not node.is_etcd_running(deadline=deadline)
+        )
+        self.is_held = bool(waiting) and not starts_waiting
+        return waiting
 
 
 def _files(source: Path) -> dict[str, bytes]:

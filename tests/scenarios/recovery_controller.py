@@ -112,8 +112,7 @@ class ControllerDriver:
         self._pod_count = 0
         self._assessment_hook = _OneShotHook()
         self._etcd_start_hook = _OneShotHook()
-        recovery.control_plane.platform = "pods"
-        recovery.assessed_platform = "pods"
+        recovery.set_platform("pods")
         for node in recovery.control_plane.nodes:
             node.on_start = partial(self._start_member, node.on_start)
 

@@ -18,7 +18,7 @@ from etcd_dr.workflows.recovery.run import run_plan
 
 @pytest.fixture
 def recovery(recovery: RecoveryHarness) -> RecoveryHarness:
-    recovery.control_plane.platform = "pods"
+    recovery.set_platform("pods")
     return recovery
 
 

@@ -150,7 +150,7 @@ def test_advice_for_lost_machines_is_to_delete_and_replace_them(planning: Planni
 
 
 def test_advice_for_lost_machines_without_kubernetes_does_not_mention_it(planning: PlanningHarness) -> None:
-    planning.plane.platform = "systemd"
+    planning.set_platform("systemd")
     planning.power_off("cp2", "cp3")
     planning.declare_lost("cp2", "cp3")
 

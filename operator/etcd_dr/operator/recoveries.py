@@ -70,6 +70,7 @@ from etcd_dr.operator.jobs import BackgroundLoop
 from etcd_dr.operator.logs import error_fields, log_failure, wrap_error
 from etcd_dr.operator.requests import RequestDependencies, RequestWatch
 from etcd_dr.ports.context import Context
+from etcd_dr.ports.control_plane import SchedulingBlocker
 from etcd_dr.wiring.copies import open_or_defer, with_copies
 from etcd_dr.wiring.members import open_control_plane
 from etcd_dr.wiring.recovery import recoveries_dir
@@ -341,7 +342,7 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
         choice = parse_plan_choice(RecoveryPlanOptions(**self._spec.plan_options), now=session.context.clock.now())
         require_tls_verification(session.target)
         _raise_if_locked(session)
-        if self._spec.hold and session.control_plane is not None:
+        if self._spec.hold and isinstance(session.control_plane, SchedulingBlocker):
             session.control_plane.hold(stops_failing=True, deadline=_HOLD_TIMEOUT_SECONDS)
             self._details = self._details.replace(held=True)
             self.write(lambda _: recovery_status(RequestPhase.ASSESSING, self._details))

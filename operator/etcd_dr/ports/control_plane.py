@@ -3,7 +3,16 @@
 `deadline` is a timeout in seconds for the entire call, including connecting, and applies even if the node hangs. Nodes
 are thread-safe, and unrelated operations can run on one node concurrently.
 
-The following rules apply to `Node`:
+`Node` and `ControlPlane` contain the operations that every platform has. Every other operation belongs to an optional
+protocol, which a platform either implements completely or omits:
+
+    FencingNode         local, systemd, static-pod
+    KubeletNode         static-pod
+    KubeadmNode         static-pod (see `ports/kubeadm.py`)
+    FetchingNode        pods
+    SchedulingBlocker   pods
+
+The following rules apply to `Node` and to the optional protocols:
 
 - Every operation is idempotent. Repeating an interrupted call completes it, even if the process was killed.
 - Nothing is deleted. Data directories are renamed on the same file system, and manifests are moved instead of edited.
@@ -116,38 +125,6 @@ class Node(InspectableNode, ComparableNode, Protocol):
         able to rename these directories.
         """
 
-    def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
-        """Stop the components that write to etcd, and keep them stopped across reboots.
-
-        Dependent components, such as kube-scheduler and kube-controller-manager, are stopped too. If they kept running,
-        they would back off and later resume with stale caches.
-
-        Returns the names of the components that were running or were configured to run, including failed systemd units
-        and static pods that have a manifest. Repeated calls return the same names.
-        """
-
-    def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
-        """Start the components that `fence_writers` stopped, in reverse order, and return their names."""
-
-    def start_writers(self, *, recovery_id: str, deadline: float) -> None:
-        """Start only the components that write to etcd directly. Their dependents stay stopped until `lift_fence`."""
-
-    def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
-        """Return the tail of a component's log. `name` must be a name returned by `fence_writers`."""
-
-    def restart_kubelet(self, *, deadline: float) -> bool:
-        """Restart the kubelet so that it reloads its state. Returns False if the platform has no kubelet.
-
-        Containers keep running. Until the kubelet reconnects to an API server, it does not stop pods whose manifests
-        were removed.
-        """
-
-    def api_access(self, *, deadline: float) -> ApiAccess | None:
-        """Return the connection details of this node's kube-apiserver, even if a recovery has stopped it.
-
-        Returns None if the node has no API server or no administrator kubeconfig.
-        """
-
     def stop_etcd(self, *, recovery_id: str, deadline: float) -> bool:
         """Stop etcd, prevent it from restarting, and wait for its process to exit.
 
@@ -243,6 +220,48 @@ class Node(InspectableNode, ComparableNode, Protocol):
 
 
 @runtime_checkable
+class FencingNode(Protocol):
+    """A node whose etcd clients (writers) are known, so that a recovery can stop them."""
+
+    def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
+        """Stop the components that write to etcd, and keep them stopped across reboots.
+
+        Dependent components, such as kube-scheduler and kube-controller-manager, are stopped too. If they kept running,
+        they would back off and later resume with stale caches.
+
+        Returns the names of the components that were running or were configured to run, including failed systemd units
+        and static pods that have a manifest. Repeated calls return the same names.
+        """
+
+    def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
+        """Start the components that `fence_writers` stopped, in reverse order, and return their names."""
+
+
+@runtime_checkable
+class KubeletNode(FencingNode, Protocol):
+    """A node on which the kubelet runs kube-apiserver and its dependents as static pods."""
+
+    def start_writers(self, *, recovery_id: str, deadline: float) -> None:
+        """Start only the components that write to etcd directly. Their dependents stay stopped until `lift_fence`."""
+
+    def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
+        """Return the tail of a component's log. `name` must be a name returned by `fence_writers`."""
+
+    def restart_kubelet(self, *, deadline: float) -> bool:
+        """Restart the kubelet so that it reloads its state.
+
+        Containers keep running. Until the kubelet reconnects to an API server, it does not stop pods whose manifests
+        were removed. Returns False without a restart if the kubelet is not installed or was stopped manually.
+        """
+
+    def api_access(self, *, deadline: float) -> ApiAccess | None:
+        """Return the connection details of this node's kube-apiserver, even if a recovery has stopped it.
+
+        Returns None if the node has no API server or no administrator kubeconfig.
+        """
+
+
+@runtime_checkable
 class FetchingNode(Protocol):
     """A node that can download a snapshot directly from the store, which avoids a slow upload to the node."""
 
@@ -265,12 +284,19 @@ class ControlPlane(InspectableControlPlane, Protocol):
     @property
     def nodes(self) -> Sequence[Node]: ...
 
+    def close(self) -> None: ...
+
+
+@runtime_checkable
+class SchedulingBlocker(Protocol):
+    """A control plane that recreates lost members automatically, unless their scheduling is blocked."""
+
     def hold(self, *, stops_failing: bool = False, deadline: float) -> bool:
         """Block pod scheduling, so that etcd does not start in recreated pods. Running members are not affected.
 
         If `stops_failing` is true, crash-looping members are also prevented from restarting. Returns False if
-        scheduling was already blocked or does not need to be blocked on this platform. `stop_etcd` and `start_etcd`
-        block scheduling automatically.
+        scheduling was already blocked or the StatefulSet does not exist. `stop_etcd` and `start_etcd` block scheduling
+        automatically.
         """
 
     def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:
@@ -279,8 +305,6 @@ class ControlPlane(InspectableControlPlane, Protocol):
         Running members are not restarted. If any pod is pending, scheduling stays blocked unless `starts_waiting` is
         set, because the pod may have no data and could bootstrap an empty cluster.
         """
-
-    def close(self) -> None: ...
 
 
 class DiagnosableNode(Protocol):

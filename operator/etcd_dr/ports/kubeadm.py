@@ -9,6 +9,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
 
+from etcd_dr.ports.control_plane import KubeletNode
+
 
 @dataclass(frozen=True, slots=True)
 class MachineFile:
@@ -27,7 +29,7 @@ class EndpointProbe:
 
 
 @runtime_checkable
-class KubeadmNode(Protocol):
+class KubeadmNode(KubeletNode, Protocol):
     """A node on which kubeadm can run. Each recovery has a work directory on the node, which only root can read."""
 
     @property

@@ -224,7 +224,7 @@ def test_offers_a_rebuild_from_an_unresponsive_member_that_is_ahead_of_the_quoru
 
 def test_suspects_a_new_bootstrap_if_the_quorum_has_much_newer_pvcs(planning: PlanningHarness) -> None:
     """The higher revision of the running members does not rule out a new bootstrap."""
-    planning.plane.platform = "pods"
+    planning.set_platform("pods")
     planning.stop("cp3")
     planning.update_data("cp3", revision=900)
     planning.set_data_age("cp3", minutes=60)
@@ -240,7 +240,7 @@ def test_suspects_a_new_bootstrap_if_the_quorum_has_much_newer_pvcs(planning: Pl
 
 
 def test_suspects_a_new_bootstrap_if_a_snapshot_predates_the_pvcs_of_the_quorum(planning: PlanningHarness) -> None:
-    planning.plane.platform = "pods"
+    planning.set_platform("pods")
     planning.save_snapshot(hours_ago=0.05)
     planning.stop("cp3")
     planning.update_data("cp3", revision=900)
@@ -258,7 +258,7 @@ def test_suspects_a_new_bootstrap_if_a_snapshot_predates_the_pvcs_of_the_quorum(
 
 def test_accepts_pvcs_that_were_created_a_few_minutes_apart(planning: PlanningHarness) -> None:
     """The first start of a StatefulSet can take several minutes."""
-    planning.plane.platform = "pods"
+    planning.set_platform("pods")
     planning.stop("cp3")
     planning.update_data("cp3", revision=900)
     planning.set_data_age("cp3", minutes=5)
@@ -275,7 +275,7 @@ def test_accepts_pvcs_that_were_created_a_few_minutes_apart(planning: PlanningHa
 
 
 def test_accepts_a_newer_pvc_on_a_minority_of_members(planning: PlanningHarness) -> None:
-    planning.plane.platform = "pods"
+    planning.set_platform("pods")
     planning.stop("cp3")
     planning.update_data("cp3", revision=900)
     planning.set_data_age("cp3", minutes=60)
@@ -293,7 +293,7 @@ def test_accepts_a_newer_pvc_on_a_minority_of_members(planning: PlanningHarness)
 
 def test_accepts_newer_pvcs_of_members_that_were_replaced(planning: PlanningHarness) -> None:
     """A replaced member has a new ID, which differs from the ID that its flags would produce."""
-    planning.plane.platform = "pods"
+    planning.set_platform("pods")
     planning.stop("cp3")
     planning.update_data("cp3", revision=900)
     planning.set_data_age("cp3", minutes=60)
@@ -310,7 +310,7 @@ def test_accepts_newer_pvcs_of_members_that_were_replaced(planning: PlanningHarn
 
 
 def test_does_not_replace_a_survivor_that_follows_two_emptied_members(planning: PlanningHarness) -> None:
-    planning.plane.platform = "pods"
+    planning.set_platform("pods")
     planning.member("cp3").diverge()
     planning.set_data_age("cp3", minutes=60)
     planning.set_data_age("cp1", "cp2", minutes=2)

@@ -156,7 +156,7 @@ def test_single_voter_is_not_plural(planning: PlanningHarness, is_running: bool)
 def test_restore_of_kubernetes_mentions_the_rollback_of_our_helm_release(
     planning: PlanningHarness, platform: str, writers: dict[str, bool], wiped: tuple[str, ...], is_mentioned: bool
 ) -> None:
-    planning.plane.platform = platform
+    planning.set_platform(platform)
     for node in planning.plane.nodes:
         node.writers = writers
     planning.save_snapshot()

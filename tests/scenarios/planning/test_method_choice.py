@@ -123,7 +123,7 @@ def test_lists_a_snapshot_of_an_emptied_cluster_last(planning: PlanningHarness) 
 
 
 def test_lists_the_original_data_before_a_new_bootstrap_with_a_higher_revision(planning: PlanningHarness) -> None:
-    planning.plane.platform = "pods"
+    planning.set_platform("pods")
     planning.stop("cp3")
     planning.update_data("cp3", revision=900)
     planning.set_data_age("cp3", minutes=60)

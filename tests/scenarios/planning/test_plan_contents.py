@@ -165,7 +165,7 @@ def test_suggests_restarting_only_the_api_servers_that_the_plan_does_not_restart
 def test_mentions_the_drop_in_of_a_replaced_member_only_on_systemd(
     planning: PlanningHarness, platform: str, has_drop_in: bool
 ) -> None:
-    planning.plane.platform = platform
+    planning.set_platform(platform)
     planning.wipe("cp3")
 
     assert ("systemd drop-in on cp3" in " ".join(planning.plan().afterwards)) is has_drop_in

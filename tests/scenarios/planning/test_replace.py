@@ -364,7 +364,7 @@ def test_replaces_a_learner_that_cannot_be_promoted_first(planning: PlanningHarn
 
 
 def test_reminds_the_user_to_remove_the_systemd_drop_in(planning: PlanningHarness) -> None:
-    planning.plane.platform = "systemd"
+    planning.set_platform("systemd")
     planning.wipe("cp3")
 
     result = planning.assess()

@@ -423,7 +423,7 @@ def test_makes_duplicate_member_names_unique(planning: PlanningHarness) -> None:
 
 
 def test_does_not_fence_nodes_without_etcd_clients(planning: PlanningHarness) -> None:
-    planning.plane.platform = "systemd"
+    planning.set_platform("systemd")
     for node in planning.plane.nodes:
         node.writers = {}
     snapshot_id = planning.save_snapshot()

@@ -40,6 +40,7 @@ from scenarios.planning.volume_api import ALL_PODS, FakeVolumeApi
 @pytest.fixture
 def volumes(planning: PlanningHarness) -> FakeVolumeApi:
     """Run the members as the pods etcd-0 to etcd-2, on the volumes pv-0 to pv-2."""
+    planning.set_platform("pods")
     return FakeVolumeApi(planning)
 
 
@@ -67,7 +68,6 @@ def test_prefers_reattaching_a_volume_to_replacing_the_member(
 
 
 def test_manual_command_includes_the_namespace_and_the_pod(planning: PlanningHarness, volumes: FakeVolumeApi) -> None:
-    planning.plane.platform = "pods"
     planning.refuse_connections("etcd-1")
 
     result = planning.assess()

@@ -26,13 +26,14 @@ from typing import Any
 from etcd_dr import __version__
 from etcd_dr.adapters import fetcher
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
-from etcd_dr.adapters.platforms.node import EtcdService, ShellNode
+from etcd_dr.adapters.platforms.node import ServiceT, ShellNode
 from etcd_dr.adapters.platforms.shell import NodeSession, Shell
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.domain.nodes.statefulset import Document, container_status
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, KubernetesError, ResourceConflict, ResourceMissing
 from etcd_dr.ports.context import Pause
+from etcd_dr.ports.control_plane import FetchingNode
 from etcd_dr.ports.object_store import Download
 
 _CONTAINER = "fetch"
@@ -45,7 +46,7 @@ _POD_START_TIMEOUT_SECONDS = 120.0
 _STARTING_REASONS = (None, "ContainerCreating", "PodInitializing")
 
 
-class FetchingPod(ShellNode):
+class FetchingPod(ShellNode[ServiceT], FetchingNode):
     """A `FetchingNode` that downloads snapshots for an etcd pod by running a Job.
 
     `pod_template` builds the Job's pod template, with the same mounts and Kubernetes node as the member's utility pod.
@@ -54,7 +55,7 @@ class FetchingPod(ShellNode):
     def __init__(
         self,
         shell: Shell,
-        create_service: Callable[[NodeSession], EtcdService],
+        create_service: Callable[[NodeSession], ServiceT],
         *,
         pods: StatefulSetApi,
         section: PodsSection,
@@ -62,13 +63,17 @@ class FetchingPod(ShellNode):
         pause: Pause,
     ) -> None:
         super().__init__(shell, create_service)
-        self.min_fetch_bytes = section.job_from_bytes
+        self._min_fetch_bytes = section.job_from_bytes
         self._image = section.image
 
         def create_job(session: NodeSession) -> FetchJob:
             return FetchJob(pods, session, image=section.image or "", pod_template=pod_template, pause=pause)
 
         self._create_job = create_job
+
+    @property
+    def min_fetch_bytes(self) -> int:
+        return self._min_fetch_bytes
 
     def place_fetched(self, source: Path, download: Download, *, recovery_id: str, deadline: float) -> int | None:
         if not self._image:

@@ -1,4 +1,4 @@
-"""Implements `KubeadmNode` for nodes that are accessed through a shell.
+"""Implements the kubeadm operations of `KubeadmNode` for nodes that are accessed through a shell.
 
 File contents travel in tar archives on standard input and output, so keys never appear in a command line.
 """
@@ -10,7 +10,7 @@ import posixpath
 import tarfile
 from collections.abc import Collection, Mapping, Sequence
 
-from etcd_dr.adapters.platforms.node import ShellNode
+from etcd_dr.adapters.platforms.node import ServiceT, ShellNode
 from etcd_dr.adapters.platforms.scripts import EXIT_CONFLICT, EXIT_NOT_FOUND
 from etcd_dr.adapters.platforms.shell import NodeSession
 from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_MANIFESTS, KUBERNETES_DIRECTORY, MANIFESTS_DIRECTORY
@@ -122,8 +122,8 @@ rm -rf -- "$work"
 """
 
 
-class ShellKubeadmNode(ShellNode):
-    """A static pod node that can also be set up by kubeadm."""
+class ShellKubeadmNode(ShellNode[ServiceT]):
+    """A node that kubeadm can set up."""
 
     def read_files(self, paths: Collection[str], *, deadline: float) -> Mapping[str, MachineFile]:
         archive = self._shell.run(_READ_FILES, str(_MAX_READ_BYTES), *paths, deadline=deadline).output

@@ -27,7 +27,7 @@ from typing import Any
 from etcd_dr.adapters.etcd_settings import READ_CONFIG, EtcdConfigFile, EtcdSettings, wrapper_problem
 from etcd_dr.adapters.local_files import write_atomically
 from etcd_dr.adapters.platforms.inspection import PRINT_VERSION, NodeProbe, parse_version_output, with_setup
-from etcd_dr.adapters.platforms.node import EtcdService, NodeGroup, ShellNode
+from etcd_dr.adapters.platforms.node import FencingService, FencingShellNode, NodeGroup
 from etcd_dr.adapters.platforms.shell import LOG_LINES, LocalShell, NodeSession, Shell
 from etcd_dr.adapters.processes import CommandMatcher, etcd_flag_matcher, find_process
 from etcd_dr.adapters.programs import log_tail, start_detached
@@ -71,9 +71,11 @@ def open_local(
 
 def local_node(
     directory: Path, *, shell: Shell, cancellation: Cancellation, start: Starter = start_detached
-) -> ShellNode:
+) -> FencingShellNode[LocalProcessService]:
     versions: dict[ProgramFingerprint, str] = {}
-    return ShellNode(shell, lambda session: LocalProcessService(session, directory, cancellation, start, versions))
+    return FencingShellNode(
+        shell, lambda session: LocalProcessService(session, directory, cancellation, start, versions)
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +139,7 @@ class NodeFile:
         return etcd_flag_matcher(self.settings()[0].signature)
 
 
-class LocalProcessService(EtcdService):
+class LocalProcessService(FencingService):
     """Controls the local processes of one node. `versions` caches etcd versions across sessions."""
 
     def __init__(
@@ -197,13 +199,6 @@ class LocalProcessService(EtcdService):
             if command is not None and not _is_running(_command_matcher(command)):
                 self._start_process(command, node.writer_log(name), node.environment, matches=_command_matcher(command))
         return names
-
-    def writer_log(self, name: str) -> tuple[str, ...]:
-        node = self._read_node_file()
-        return tuple(log_tail(node.writer_log(name), lines=LOG_LINES).splitlines()) if name in node.writers else ()
-
-    def restart_kubelet(self) -> bool:
-        return False
 
     def stop(self) -> bool:
         matches = self._read_node_file().etcd_matcher()

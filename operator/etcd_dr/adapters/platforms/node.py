@@ -3,6 +3,9 @@
 Platform-specific behavior is delegated to an `EtcdService`. Operations that could lose data have a single
 implementation that all platforms share. Any state that is kept on a node between calls is stored under a path that
 contains the recovery ID.
+
+A platform that has optional operations adds them in a subclass of `ShellNode`. The subclass inherits from the optional
+protocol, so that mypy checks its methods.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path, PurePosixPath
+from typing import Any, Generic, TypeVar
 
 from etcd_dr.adapters.etcd_settings import config_to_join
 from etcd_dr.adapters.platforms import scripts
@@ -30,9 +34,7 @@ from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import NodeError, NodeFault, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
-from etcd_dr.ports.kubernetes import ApiAccess
-
-KUBELET = "kubelet.service"
+from etcd_dr.ports.control_plane import FencingNode
 
 
 class EtcdService(ABC):
@@ -61,42 +63,6 @@ class EtcdService(ABC):
 
         This works even if a recovery has stopped etcd.
         """
-
-    @abstractmethod
-    def fence_writers(self) -> tuple[str, ...]: ...
-
-    @abstractmethod
-    def lift_fence(self) -> tuple[str, ...]: ...
-
-    def start_writers(self) -> None:
-        """Restart the etcd clients that the recovery stopped.
-
-        A platform must override this method if it also stops components that depend on those clients.
-        """
-        self.lift_fence()
-
-    @abstractmethod
-    def writer_log(self, name: str) -> tuple[str, ...]: ...
-
-    def restart_kubelet(self) -> bool:
-        """Restart the kubelet, and return whether it was restarted.
-
-        Nothing is done if the kubelet is not installed or was stopped manually.
-        """
-        result = self.session.run_polling(scripts.RESTART_UNIT, KUBELET)
-        if result.status == scripts.EXIT_STILL_RUNNING:
-            raise self.session.fault(
-                "timed out waiting for the kubelet to restart",
-                next_step=hint(
-                    "systemd is still restarting the kubelet. To find the cause of the delay, run on the node:",
-                    ShellCommand("systemctl status kubelet"),
-                    ShellCommand("journalctl -u kubelet -n 50"),
-                ),
-            )
-        return result.status != scripts.EXIT_NOT_FOUND
-
-    def api_access(self) -> ApiAccess | None:
-        return None
 
     @abstractmethod
     def stop(self) -> bool: ...
@@ -146,10 +112,24 @@ class EtcdService(ABC):
         return inspected
 
 
-class ShellNode:
+class FencingService(EtcdService):
+    """A service that also controls etcd's clients, as described in `ports.control_plane.FencingNode`."""
+
+    @abstractmethod
+    def fence_writers(self) -> tuple[str, ...]: ...
+
+    @abstractmethod
+    def lift_fence(self) -> tuple[str, ...]: ...
+
+
+ServiceT = TypeVar("ServiceT", bound=EtcdService)
+_FencingServiceT = TypeVar("_FencingServiceT", bound=FencingService)
+
+
+class ShellNode(Generic[ServiceT]):
     """A node that is inspected and controlled through a shell."""
 
-    def __init__(self, shell: Shell, create_service: Callable[[NodeSession], EtcdService]) -> None:
+    def __init__(self, shell: Shell, create_service: Callable[[NodeSession], ServiceT]) -> None:
         self._shell = shell
         self._create_service = create_service
 
@@ -161,7 +141,7 @@ class ShellNode:
     def location(self) -> str:
         return self._shell.location
 
-    def _open_service(self, deadline: float, recovery_id: str | None = None) -> EtcdService:
+    def _open_service(self, deadline: float, recovery_id: str | None = None) -> ServiceT:
         return self._create_service(NodeSession.start(self._shell, deadline=deadline, recovery_id=recovery_id))
 
     def inspect(self, *, deadline: float) -> NodeReport:
@@ -204,24 +184,6 @@ class ShellNode:
                 ),
             )
         return inspected.disk.free_bytes if inspected.disk is not None else None
-
-    def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
-        return self._open_service(deadline, recovery_id).fence_writers()
-
-    def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
-        return self._open_service(deadline, recovery_id).lift_fence()
-
-    def start_writers(self, *, recovery_id: str, deadline: float) -> None:
-        self._open_service(deadline, recovery_id).start_writers()
-
-    def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
-        return self._open_service(deadline).writer_log(name)
-
-    def restart_kubelet(self, *, deadline: float) -> bool:
-        return self._open_service(deadline).restart_kubelet()
-
-    def api_access(self, *, deadline: float) -> ApiAccess | None:
-        return self._open_service(deadline).api_access()
 
     def stop_etcd(self, *, recovery_id: str, deadline: float) -> bool:
         return self._open_service(deadline, recovery_id).stop()
@@ -311,6 +273,16 @@ class ShellNode:
         self._shell.close()
 
 
+class FencingShellNode(ShellNode[_FencingServiceT], FencingNode):
+    """A node whose service can stop and restart etcd's clients."""
+
+    def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
+        return self._open_service(deadline, recovery_id).fence_writers()
+
+    def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
+        return self._open_service(deadline, recovery_id).lift_fence()
+
+
 def _config_file(service: EtcdService) -> str:
     launch, _ = service.read_launch()
     return launch.config_file if launch is not None else ""
@@ -345,13 +317,7 @@ class NodeGroup:
     """A `ControlPlane` backed by a fixed list of nodes, in configuration order."""
 
     platform: str
-    nodes: Sequence[ShellNode]
-
-    def hold(self, *, stops_failing: bool = False, deadline: float) -> bool:  # noqa: ARG002 - only applies to pods
-        return False
-
-    def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:  # noqa: ARG002
-        return ()
+    nodes: Sequence[ShellNode[Any]]
 
     def close(self) -> None:
         for node in self.nodes:
@@ -362,8 +328,8 @@ def open_over_ssh(
     section: ControlPlaneSection,
     cancellation: Cancellation,
     *,
-    create_service: Callable[..., EtcdService],
-    node_type: type[ShellNode] = ShellNode,
+    create_service: Callable[..., ServiceT],
+    node_type: type[ShellNode[ServiceT]],
 ) -> NodeGroup:
     """Return the configured nodes without connecting to them.
 

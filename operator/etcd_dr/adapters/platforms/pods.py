@@ -54,7 +54,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Pause
-from etcd_dr.ports.control_plane import Write
+from etcd_dr.ports.control_plane import SchedulingBlocker, Write
 
 _DEFAULT_UTILITY_IMAGE = "debian:12-slim"
 _MAX_LAST_LOG_CHARACTERS = 32_000
@@ -68,7 +68,7 @@ def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Stat
     return StatefulSetControlPlane(open_statefulset(section.pods), section.pods, cancellation)
 
 
-class StatefulSetControlPlane:
+class StatefulSetControlPlane(SchedulingBlocker):
     """A `ControlPlane` whose nodes are the pods of a StatefulSet."""
 
     platform = "pods"
@@ -124,7 +124,7 @@ class StatefulSetControlPlane:
             node.close()
 
 
-class PodNode(FetchingPod):
+class PodNode(FetchingPod["PodService"]):
     """A `Node` implementation that represents an etcd pod and its PVCs."""
 
     def __init__(
@@ -145,19 +145,12 @@ class PodNode(FetchingPod):
         self._gate = gate
         self._uses_port_forward = uses_port_forward
 
-    def service(self, deadline: float, recovery_id: str | None = None) -> PodService:
-        return PodService(
-            NodeSession.start(self.utility_shell, deadline=deadline, recovery_id=recovery_id),
-            self.utility_shell,
-            self._gate,
-        )
-
     def free_disk_bytes(self, *, deadline: float) -> int | None:
         """Return the free bytes on the data volume, or None if unknown.
 
         Raises NodeError if stopping the pod would lose data, or if data cannot be streamed to its volume.
         """
-        service = self.service(deadline)
+        service = self._open_service(deadline)
         with as_node_errors(self.name):
             service.raise_if_unsafe_to_delete()
             is_mountable = not service.has_no_volume and not service.mount_problem
@@ -175,7 +168,7 @@ class PodNode(FetchingPod):
         return super().replace_file(path, body, mode=mode, recovery_id=recovery_id, deadline=deadline)
 
     def revert_file(self, path: str, *, recovery_id: str, deadline: float) -> bool:
-        statefulset = self.service(deadline).report.statefulset
+        statefulset = self._open_service(deadline).report.statefulset
         if statefulset is not None and statefulset.pvc_for_path(path, self.name) is None:
             return False  # a recovery can replace only files on a PVC
         self.utility_shell.needs_write_access = True
@@ -187,7 +180,7 @@ class PodNode(FetchingPod):
         Secret and ConfigMap mounts remain read-only. Raises NodeFault for any other location, because a file written
         there would be lost when the utility pod is deleted.
         """
-        statefulset = self.service(deadline).report.statefulset
+        statefulset = self._open_service(deadline).report.statefulset
         if statefulset is None or statefulset.pvc_for_path(path, self.name) is not None:
             self.utility_shell.needs_write_access = True
         elif not statefulset.is_mounted_from_api(path):
@@ -212,7 +205,7 @@ class PodNode(FetchingPod):
 
         This stops a crash loop. If the PVC is empty, each restart of etcd could bootstrap a new, empty cluster.
         """
-        service = self.service(deadline)
+        service = self._open_service(deadline)
         pod = service.report.pods.get(self.name)
         if pod is None or is_gated(pod) or "deletionTimestamp" in pod["metadata"] or service.is_running():
             return
@@ -454,18 +447,6 @@ class PodService(EtcdService):
             report = self._pods.report(with_volumes=True)
             self._gate.hold(recovery_id=self.session.recovery_id, report=report, scales_up=True, until=until)
             self._gate.stop(self._name, until=until)
-
-    def fence_writers(self) -> tuple[str, ...]:
-        return ()
-
-    def lift_fence(self) -> tuple[str, ...]:
-        return ()
-
-    def writer_log(self, name: str) -> tuple[str, ...]:  # noqa: ARG002 - this platform has no known writers
-        return ()
-
-    def restart_kubelet(self) -> bool:
-        return False
 
     def stop(self) -> bool:
         with as_node_errors(self._name):

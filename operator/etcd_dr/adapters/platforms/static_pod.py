@@ -42,7 +42,7 @@ from etcd_dr.adapters.platforms.manifest import (
     manifest_for_join,
     read_manifest,
 )
-from etcd_dr.adapters.platforms.node import KUBELET, EtcdService, NodeGroup, open_over_ssh
+from etcd_dr.adapters.platforms.node import FencingService, FencingShellNode, NodeGroup, open_over_ssh
 from etcd_dr.adapters.platforms.shell import LOG_LINES, NodeSession
 from etcd_dr.config.connections import ControlPlaneSection, StaticPodSection
 from etcd_dr.domain.members.observation import ProbeResult
@@ -52,6 +52,7 @@ from etcd_dr.domain.text import join_host_port, singular_or_plural
 from etcd_dr.errors import Failure, NodeFault, NodeUnreachable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
+from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.ports.kubernetes import ApiAccess
 
 # Components that write to etcd only through kube-apiserver, in the order in which they are stopped.
@@ -60,6 +61,7 @@ _DEPENDENT_MANIFESTS = ("kube-scheduler.yaml", "kube-controller-manager.yaml")
 # be killed during a write.
 _WRITER_GRACE_SECONDS = 0
 _ETCD_GRACE_SECONDS = 20
+_KUBELET_UNIT = "kubelet.service"
 _KUBELET_STOP_SECONDS = 2
 _KUBELET_START_SECONDS = 15.0
 _API_PORT = "6443"
@@ -80,11 +82,11 @@ def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Node
         section,
         cancellation,
         create_service=lambda session, address: StaticPodService(session, section.static_pod, address=address),
-        node_type=ShellKubeadmNode,
+        node_type=StaticPodNode,
     )
 
 
-class StaticPodService(EtcdService):
+class StaticPodService(FencingService):
     """Controls the etcd static pod on one node.
 
     `address` is the fallback address for the node's API server, used if none is advertised.
@@ -185,7 +187,7 @@ class StaticPodService(EtcdService):
         container = manifest.container if manifest is not None else "etcd"
         if probe.is_for_doctor:
             return _with_runtime(
-                report, probe.query(static_pod_scripts.INSPECT_RUNTIME, container, str(LOG_LINES), KUBELET)
+                report, probe.query(static_pod_scripts.INSPECT_RUNTIME, container, str(LOG_LINES), _KUBELET_UNIT)
             )
         return replace(report, log_tail=probe.log(static_pod_scripts.ETCD_LOG, container))
 
@@ -247,6 +249,23 @@ class StaticPodService(EtcdService):
             return ()
         container, _ = self._container_of(file, self._find_manifests(file).get(file))
         return self.session.log(static_pod_scripts.LOG, container)
+
+    def restart_kubelet(self) -> bool:
+        """Restart the kubelet, and return whether it was restarted.
+
+        Nothing is done if the kubelet is not installed or was stopped manually.
+        """
+        result = self.session.run_polling(scripts.RESTART_UNIT, _KUBELET_UNIT)
+        if result.status == scripts.EXIT_STILL_RUNNING:
+            raise self.session.fault(
+                "timed out waiting for the kubelet to restart",
+                next_step=hint(
+                    "systemd is still restarting the kubelet. To find the cause of the delay, run on the node:",
+                    ShellCommand("systemctl status kubelet"),
+                    ShellCommand("journalctl -u kubelet -n 50"),
+                ),
+            )
+        return result.status != scripts.EXIT_NOT_FOUND
 
     def api_access(self) -> ApiAccess | None:
         for file, (_, text) in self._find_manifests(*self._writers, "kube-apiserver.yaml").items():
@@ -438,6 +457,22 @@ class StaticPodService(EtcdService):
         )
 
 
+class StaticPodNode(FencingShellNode[StaticPodService], ShellKubeadmNode[StaticPodService], KubeadmNode):
+    """A node on which the kubelet runs etcd and kube-apiserver as static pods."""
+
+    def start_writers(self, *, recovery_id: str, deadline: float) -> None:
+        self._open_service(deadline, recovery_id).start_writers()
+
+    def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
+        return self._open_service(deadline).writer_log(name)
+
+    def restart_kubelet(self, *, deadline: float) -> bool:
+        return self._open_service(deadline).restart_kubelet()
+
+    def api_access(self, *, deadline: float) -> ApiAccess | None:
+        return self._open_service(deadline).api_access()
+
+
 def _check_open_files(report: NodeReport, manifest: EtcdManifest, probe: NodeProbe) -> NodeReport:
     """Mark the data directory as uncertain if etcd's --config-file no longer describes the running process.
 
@@ -473,7 +508,7 @@ def _with_runtime(report: NodeReport, sections: ScriptSections) -> NodeReport:
     units = (parse_unit_state(unit, sections.text(f"runtime:{unit}")) for unit in _RUNTIMES)
     return replace(
         report,
-        kubelet=parse_unit_state(KUBELET, sections.text("kubelet")),
+        kubelet=parse_unit_state(_KUBELET_UNIT, sections.text("kubelet")),
         kubelet_log=sections.lines("kubelet_log"),
         runtime_units=tuple(unit for unit in units if unit is not None and unit.exists),
         containers=_parse_containers(sections),

@@ -21,7 +21,7 @@ from dataclasses import replace
 from etcd_dr.adapters.platforms import scripts
 from etcd_dr.adapters.platforms.inspection import PRINT_VERSION, NodeProbe, parse_unit_state, parse_version_output
 from etcd_dr.adapters.platforms.launch.settings import find_join_settings
-from etcd_dr.adapters.platforms.node import EtcdService, NodeGroup, open_over_ssh
+from etcd_dr.adapters.platforms.node import FencingService, FencingShellNode, NodeGroup, open_over_ssh
 from etcd_dr.adapters.platforms.shell import NodeSession, check_script_result
 from etcd_dr.adapters.platforms.systemd_discovery import find_etcd_units
 from etcd_dr.adapters.platforms.systemd_startup import (
@@ -148,10 +148,10 @@ def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Node
         unit = next((node.unit for node in section.nodes if node.name == session.node), None)
         return SystemdService(session, section.systemd.model_copy(update={"unit": unit}) if unit else section.systemd)
 
-    return open_over_ssh(section, cancellation, create_service=create_service)
+    return open_over_ssh(section, cancellation, create_service=create_service, node_type=FencingShellNode)
 
 
-class SystemdService(EtcdService):
+class SystemdService(FencingService):
     def __init__(self, session: NodeSession, settings: SystemdSection) -> None:
         super().__init__(session)
         self._settings = settings
@@ -249,10 +249,6 @@ class SystemdService(EtcdService):
             elif was_running == b"no":
                 self.session.output(_UNFENCE, *self._script_arguments(name))
         return tuple(restarted)
-
-    def writer_log(self, name: str) -> tuple[str, ...]:
-        unit = next((unit for unit in self._settings.writers if _service_name(unit) == name), None)
-        return self.session.log(_LOG, unit) if unit is not None else ()
 
     def stop(self) -> bool:
         _, startup = self._inspect_unit(NodeProbe(self.session, is_for_doctor=False))

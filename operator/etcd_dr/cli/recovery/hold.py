@@ -11,11 +11,10 @@ from etcd_dr.cli.parameters import yes_option
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.session_setup import open_session
 from etcd_dr.documents.recovery import SchedulingBlockedDocument, SchedulingUnblockedDocument
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.journal import JournalProgress
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.control_plane import ControlPlane
+from etcd_dr.ports.control_plane import SchedulingBlocker
 from etcd_dr.workflows.recovery.run import unblock_scheduling
 from etcd_dr.workflows.recovery.session import RecoverySession
 
@@ -108,7 +107,7 @@ def offer_to_block_scheduling(session: RecoverySession, prompter: Prompter) -> b
     """
     plane = session.control_plane
     screen = prompter.screen
-    if plane is None or not get_platform(plane.platform).recreates_members:
+    if not isinstance(plane, SchedulingBlocker):
         return False
     if session.is_statefulset_held():
         draw(screen, f"Pod scheduling is already blocked for {_statefulset_label(session)}.", _BLOCKING_EXPLANATION)
@@ -127,13 +126,13 @@ def offer_to_block_scheduling(session: RecoverySession, prompter: Prompter) -> b
 
 
 def unblock_and_report(session: RecoverySession, screen: Screen) -> None:
-    for warning in unblock_scheduling(_require_statefulset(session)):
+    for warning in unblock_scheduling(session.control_plane):
         draw(screen, hint_block(session.complete_commands(warning), label="warning: "))
 
 
-def _require_statefulset(session: RecoverySession) -> ControlPlane:
+def _require_statefulset(session: RecoverySession) -> SchedulingBlocker:
     plane = session.control_plane
-    if plane is None or not get_platform(plane.platform).recreates_members:
+    if not isinstance(plane, SchedulingBlocker):
         raise UsageError(
             "`recover hold` and `recover release` apply only to etcd in a StatefulSet, and no StatefulSet is specified",
             next_step=hint(

@@ -23,11 +23,5 @@ class SelectedNodes:
     def nodes(self) -> Sequence[Node]:
         return [node for node in self.control_plane.nodes if node.name in self.names]
 
-    def hold(self, *, stops_failing: bool = False, deadline: float) -> bool:
-        return self.control_plane.hold(stops_failing=stops_failing, deadline=deadline)
-
-    def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:
-        return self.control_plane.release(starts_waiting=starts_waiting, deadline=deadline)
-
     def close(self) -> None:
         """Do nothing, because the owner of `control_plane` closes the connections."""

@@ -74,8 +74,9 @@ class ApiServerPoller:
             raise self._node_fault(error.message) from error
 
     def _node_fault(self, message: str) -> NodeFault:
+        node = self.execution.kubelet_node(self.node)
         try:
-            log = self.execution.node(self.node).writer_log(API_SERVER, deadline=self.execution.limits.node_deadline)
+            log = node.writer_log(API_SERVER, deadline=self.execution.limits.node_deadline)
         except NodeError:
             log = ()
         webhook_hint = check_webhooks(self).get("closed_webhooks") if "webhook" in message else None
@@ -96,7 +97,7 @@ def open_api_server(
     seconds: float,
     dropped_seconds: float = _DROPPED_PACKETS_TIMEOUT_SECONDS,
 ) -> Iterator[ApiServerPoller]:
-    access = execution.node(node).api_access(deadline=execution.limits.node_deadline)
+    access = execution.kubelet_node(node).api_access(deadline=execution.limits.node_deadline)
     if access is None or execution.ports.kubernetes is None:
         raise ApiServerInaccessible(f"{node}: {NO_API_ACCESS}")
     try:

@@ -24,7 +24,6 @@ from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.kubeadm_access import (
     call_api,
-    kubeadm_node,
     planned_setup,
     read_live_settings,
     run_kubeadm,
@@ -60,10 +59,10 @@ def undo_update_endpoint(step: UpdateEndpoint, execution: RecoveryExecution) -> 
     if execution.plan.expected is None:  # Otherwise, the abort discards the data that contains the ConfigMaps.
         settings = read_live_settings(execution).with_endpoint(old)
         call_api(execution, lambda objects: _update_objects(objects, settings, new, old, execution))
-    for node in map(execution.node, step.nodes):
+    for name in step.nodes:
         for path in _KUBECONFIGS:
-            node.revert_file(path, recovery_id=execution.recovery_id, deadline=deadline)
-        node.restart_kubelet(deadline=deadline)
+            execution.node(name).revert_file(path, recovery_id=execution.recovery_id, deadline=deadline)
+        execution.kubeadm_node(name).restart_kubelet(deadline=deadline)
     return {"endpoint": old}
 
 
@@ -85,7 +84,7 @@ def _update_objects(
 
 def _update_kubeconfigs(name: str, old: str, new: str, execution: RecoveryExecution) -> None:
     deadline = execution.limits.node_deadline
-    for path, file in kubeadm_node(execution, name).read_files(_KUBECONFIGS, deadline=deadline).items():
+    for path, file in execution.kubeadm_node(name).read_files(_KUBECONFIGS, deadline=deadline).items():
         body = replace_server(file.body.decode(errors="surrogateescape"), old, new).encode(errors="surrogateescape")
         execution.node(name).replace_file(
             path, body, mode=file.mode, recovery_id=execution.recovery_id, deadline=deadline
@@ -94,7 +93,7 @@ def _update_kubeconfigs(name: str, old: str, new: str, execution: RecoveryExecut
 
 def _reissue_certificate(name: str, settings: KubeadmSettings, host: str, execution: RecoveryExecution) -> None:
     """Add `host` to the certificate of a node's API server, which reloads the certificate by itself."""
-    node = kubeadm_node(execution, name)
+    node = execution.kubeadm_node(name)
     recovery_id = execution.recovery_id
     deadline = execution.limits.node_deadline
     directory = settings.certificates_directory

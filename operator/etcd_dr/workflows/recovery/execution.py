@@ -37,9 +37,10 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
-from etcd_dr.ports.control_plane import ControlPlane, Node, TalosAdmin, TalosFleet
+from etcd_dr.ports.control_plane import ControlPlane, FencingNode, KubeletNode, Node, TalosAdmin, TalosFleet
 from etcd_dr.ports.etcd import AdminConnector, EtcdAdmin, EtcdConnector, EtcdMember
 from etcd_dr.ports.files import FileSink, JournalStore, PartialFile, Workspace, Workspaces, atomic_file
+from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
 from etcd_dr.ports.programs import Restorer
 from etcd_dr.ports.volumes import Volumes
@@ -286,6 +287,24 @@ class RecoveryExecution:
             "--config FILE, then resume the recovery.",
         )
 
+    def fencing_node(self, name: str) -> FencingNode:
+        node = self.node(name)
+        if not isinstance(node, FencingNode):
+            raise _missing_requirement_error(FencingNode)
+        return node
+
+    def kubelet_node(self, name: str) -> KubeletNode:
+        node = self.node(name)
+        if not isinstance(node, KubeletNode):
+            raise _missing_requirement_error(KubeletNode)
+        return node
+
+    def kubeadm_node(self, name: str) -> KubeadmNode:
+        node = self.node(name)
+        if not isinstance(node, KubeadmNode):
+            raise _missing_requirement_error(KubeadmNode)
+        return node
+
     @property
     def talos_fleet(self) -> TalosFleet:
         if self.ports.talos is None:
@@ -411,3 +430,8 @@ class RecoveryExecution:
             error_code=error.code,
             reason=error.message,
         )
+
+
+def _missing_requirement_error(protocol: type) -> AssertionError:
+    """Return the error for a handler that uses a protocol that `check_platform_supports` has not checked."""
+    return AssertionError(f"the step's handler must specify requires={protocol.__name__}")

@@ -55,12 +55,14 @@ def execute_steps(execution: RecoveryExecution) -> None:
 
 def undo_steps(execution: RecoveryExecution) -> None:
     """Undo every started step, in reverse phase order. Raises StepFailed, Cancelled or Busy."""
-    touched = set(execution.recorder.progress.started_steps)
-    undoable = [
-        step for step in execution.plan.steps if step.id in touched and STEP_HANDLERS[type(step)].undo is not None
-    ]
-    for phase in reversed(_group_by_phase(undoable)):
+    for phase in reversed(_group_by_phase(find_steps_to_undo(execution))):
         _run_phase(phase, execution, undo=True)
+
+
+def find_steps_to_undo(execution: RecoveryExecution) -> list[Step]:
+    """Return the steps that have started and can be undone, in plan order."""
+    started = set(execution.recorder.progress.started_steps)
+    return [step for step in execution.plan.steps if step.id in started and STEP_HANDLERS[type(step)].undo is not None]
 
 
 def _group_by_phase(steps: Sequence[Step]) -> list[list[Step]]:

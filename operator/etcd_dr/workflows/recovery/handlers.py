@@ -1,16 +1,20 @@
-"""Maps each type of recovery step to the functions that execute and undo it.
+"""Maps each type of recovery step to the functions that execute and undo it, and to the protocol that they need.
 
 mypy checks that the functions accept their step type, and a test checks that every step type has a handler.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.errors import UsageError
+from etcd_dr.ports.control_plane import FencingNode, KubeletNode
+from etcd_dr.ports.kubeadm import KubeadmNode
+from etcd_dr.ports.volumes import Volumes
 from etcd_dr.workflows.recovery import (
     cluster_steps,
     data_directories,
@@ -26,7 +30,7 @@ from etcd_dr.workflows.recovery import (
     talos_steps,
     volume_steps,
 )
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
 
 _StepT = TypeVar("_StepT", bound=steps.PlanStep)
 _Action = Callable[[_StepT, RecoveryExecution], StepFacts]
@@ -34,16 +38,28 @@ _Action = Callable[[_StepT, RecoveryExecution], StepFacts]
 
 @dataclass(frozen=True, slots=True)
 class StepHandler:
-    """The functions that execute and undo one type of recovery step. `undo` is None if there is nothing to undo."""
+    """The functions that execute and undo one type of recovery step.
+
+    Attributes:
+        undo: None if there is nothing to undo.
+        requires: The optional protocol that the functions use, if any: either a node protocol or `Volumes`.
+    """
 
     step_type: type[steps.PlanStep]
     execute: _Action[Any]
     undo: _Action[Any] | None
+    requires: type | None
 
 
-def _handler(step_type: type[_StepT], execute: _Action[_StepT], *, undo: _Action[_StepT] | None = None) -> StepHandler:
+def _handler(
+    step_type: type[_StepT],
+    execute: _Action[_StepT],
+    *,
+    undo: _Action[_StepT] | None = None,
+    requires: type | None = None,
+) -> StepHandler:
     """Return a handler. Unlike the constructor, this signature lets mypy compare the functions with `step_type`."""
-    return StepHandler(step_type, execute, undo)
+    return StepHandler(step_type, execute, undo, requires)
 
 
 _HANDLERS = (
@@ -53,8 +69,8 @@ _HANDLERS = (
     _handler(steps.FetchSurvivor, source_data.fetch_survivor),
     _handler(steps.BuildData, data_directories.build_data),
     # Stopping and starting etcd, and replacing its files
-    _handler(steps.FenceWriters, node_steps.fence_writers, undo=node_steps.lift_fence),
-    _handler(steps.LiftFence, node_steps.lift_fence, undo=node_steps.fence_writers),
+    _handler(steps.FenceWriters, node_steps.fence_writers, undo=node_steps.lift_fence, requires=FencingNode),
+    _handler(steps.LiftFence, node_steps.lift_fence, undo=node_steps.fence_writers, requires=FencingNode),
     _handler(steps.StopEtcd, node_steps.stop_etcd, undo=node_steps.undo_stop_etcd),
     _handler(steps.StartEtcd, node_steps.start_etcd, undo=node_steps.undo_start_etcd),
     _handler(steps.CopyData, node_steps.copy_data),
@@ -78,10 +94,12 @@ _HANDLERS = (
     _handler(steps.AcceptClusterId, cluster_steps.accept_cluster_id, undo=cluster_steps.keep_both_ids),
     _handler(steps.TakeSnapshot, cluster_steps.take_fresh_snapshot),
     # The volumes of a StatefulSet
-    _handler(steps.ReserveVolume, volume_steps.reserve_volume),
-    _handler(steps.BindVolume, volume_steps.bind_volume, undo=volume_steps.unbind_volume),
+    _handler(steps.ReserveVolume, volume_steps.reserve_volume, requires=Volumes),
+    _handler(steps.BindVolume, volume_steps.bind_volume, undo=volume_steps.unbind_volume, requires=Volumes),
     _handler(steps.CheckVolumes, volume_steps.check_volumes),
-    _handler(steps.AbandonVolumes, volume_steps.abandon_volumes, undo=volume_steps.undo_abandon_volumes),
+    _handler(
+        steps.AbandonVolumes, volume_steps.abandon_volumes, undo=volume_steps.undo_abandon_volumes, requires=Volumes
+    ),
     # Talos
     _handler(steps.TalosPreflight, talos_steps.preflight),
     _handler(steps.TalosCopyData, talos_steps.copy_data),
@@ -99,22 +117,58 @@ _HANDLERS = (
     _handler(steps.TalosDisarmAlarms, member_steps.disarm_alarms),
     # Starting and verifying Kubernetes
     _handler(steps.RemoveAddresses, kubernetes_steps.remove_addresses),
-    _handler(steps.RestartKubelet, kubernetes_steps.restart_kubelet),
-    _handler(steps.StartFirstApiServer, kubernetes_steps.start_first_node, undo=node_steps.fence_writers),
-    _handler(steps.AwaitApiServer, kubernetes_steps.await_api_server),
-    _handler(steps.VerifyKubernetes, kubernetes_steps.verify_kubernetes),
-    _handler(steps.AwaitNodes, kubernetes_steps.await_nodes),
+    _handler(steps.RestartKubelet, kubernetes_steps.restart_kubelet, requires=KubeletNode),
+    _handler(
+        steps.StartFirstApiServer,
+        kubernetes_steps.start_first_node,
+        undo=node_steps.fence_writers,
+        requires=KubeletNode,
+    ),
+    _handler(steps.AwaitApiServer, kubernetes_steps.await_api_server, requires=KubeletNode),
+    _handler(steps.VerifyKubernetes, kubernetes_steps.verify_kubernetes, requires=KubeletNode),
+    _handler(steps.AwaitNodes, kubernetes_steps.await_nodes, requires=KubeletNode),
     # Setting up blank machines with kubeadm
-    _handler(steps.CheckMachines, machine_check.check_machines),
-    _handler(steps.PrepareMachine, machine_steps.prepare_machine, undo=machine_steps.make_blank),
-    _handler(steps.StartKubelet, machine_steps.start_kubelet),
-    _handler(steps.InitControlPlane, machine_steps.init_control_plane),
-    _handler(steps.JoinControlPlane, machine_steps.join_control_plane, undo=machine_steps.undo_join),
-    _handler(steps.UpdateEndpoint, endpoint_step.update_endpoint, undo=endpoint_step.undo_update_endpoint),
-    _handler(steps.RecordNodes, machine_steps.record_nodes),
-    _handler(steps.MarkNode, machine_steps.mark_node),
-    _handler(steps.DeleteNodes, machine_steps.delete_nodes, undo=machine_steps.recreate_nodes),
+    _handler(steps.CheckMachines, machine_check.check_machines, requires=KubeadmNode),
+    _handler(steps.PrepareMachine, machine_steps.prepare_machine, undo=machine_steps.make_blank, requires=KubeadmNode),
+    _handler(steps.StartKubelet, machine_steps.start_kubelet, requires=KubeadmNode),
+    _handler(steps.InitControlPlane, machine_steps.init_control_plane, requires=KubeadmNode),
+    _handler(
+        steps.JoinControlPlane, machine_steps.join_control_plane, undo=machine_steps.undo_join, requires=KubeadmNode
+    ),
+    _handler(
+        steps.UpdateEndpoint,
+        endpoint_step.update_endpoint,
+        undo=endpoint_step.undo_update_endpoint,
+        requires=KubeadmNode,
+    ),
+    _handler(steps.RecordNodes, machine_steps.record_nodes, requires=KubeadmNode),
+    _handler(steps.MarkNode, machine_steps.mark_node, requires=KubeadmNode),
+    _handler(steps.DeleteNodes, machine_steps.delete_nodes, undo=machine_steps.recreate_nodes, requires=KubeadmNode),
     # Manual steps
     _handler(steps.ManualStep, manual_step.await_manual_step),
 )
 STEP_HANDLERS = {handler.step_type: handler for handler in _HANDLERS}
+
+
+def check_platform_supports(planned_steps: Iterable[steps.Step], ports: RecoveryPorts) -> None:
+    """Raise UsageError if a step requires a protocol that the configured platform does not implement.
+
+    The planner uses only the protocols of the assessed platform, but a plan can be run with another configuration.
+    """
+    control_plane = ports.control_plane
+    if control_plane is None:  # No step can stop etcd, and the first step that needs a node reports the error.
+        return
+    for step in planned_steps:
+        protocol = STEP_HANDLERS[type(step)].requires
+        if protocol is None:
+            continue
+        if protocol is Volumes:
+            is_supported = ports.volumes is not None
+        else:
+            is_supported = all(isinstance(node, protocol) for node in control_plane.nodes)
+        if not is_supported:
+            raise UsageError(
+                f"the configured platform ({control_plane.platform}) does not support this step: {step.title}",
+                subject=f"step {step.id}",
+                next_step="Run the command again with the configuration that was used to create the plan.",
+            )

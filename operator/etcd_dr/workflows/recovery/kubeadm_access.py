@@ -9,8 +9,8 @@ from etcd_dr.domain.nodes.kubeadm import SETTINGS_CONFIG_MAPS, KubeadmSettings
 from etcd_dr.domain.recovery.steps import CheckMachines
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, parse_name
 from etcd_dr.domain.snapshots.rebuild_files import RebuildFiles, find_needed_paths, select_rebuild_files
-from etcd_dr.errors import NodeFault, NodeUnreachable, SnapshotNotFound
-from etcd_dr.ports.kubeadm import KubeadmNode, MachineFile
+from etcd_dr.errors import NodeUnreachable, SnapshotNotFound
+from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.companions import read_companions
 from etcd_dr.workflows.recovery.api_server import ApiServerInaccessible, open_api_server
@@ -29,19 +29,8 @@ def planned_setup(execution: RecoveryExecution) -> CheckMachines:
     return next(step for step in execution.plan.steps if isinstance(step, CheckMachines))
 
 
-def kubeadm_node(execution: RecoveryExecution, name: str) -> KubeadmNode:
-    node = execution.node(name)
-    if not isinstance(node, KubeadmNode):
-        raise NodeFault(
-            "the plan runs kubeadm, but the node is not on the static-pod platform",
-            subject=name,
-            next_step="Resume the recovery with the configuration that was used to create the plan.",
-        )
-    return node
-
-
 def run_kubeadm(execution: RecoveryExecution, node: str, *arguments: str) -> str:
-    runner = kubeadm_node(execution, node)
+    runner = execution.kubeadm_node(node)
     return runner.run_kubeadm(*arguments, recovery_id=execution.recovery_id, deadline=KUBEADM_SECONDS)
 
 
@@ -91,13 +80,13 @@ def read_stored_files(execution: RecoveryExecution) -> Files:
 
 def read_node_files(execution: RecoveryExecution, name: str) -> Files:
     """Return a node's static pod manifests, and the keys and files that they need."""
-    manifests = kubeadm_node(execution, name).read_static_pods(deadline=execution.limits.node_deadline)
+    manifests = execution.kubeadm_node(name).read_static_pods(deadline=execution.limits.node_deadline)
     return with_files_of_node(execution, name, manifests)
 
 
 def with_files_of_node(execution: RecoveryExecution, name: str, files: Files) -> Files:
     """Read the files that the manifests in `files` need from a node. The node's versions take precedence."""
-    node = kubeadm_node(execution, name)
+    node = execution.kubeadm_node(name)
     requested: set[str] = set()
     while True:
         needed = find_needed_paths({path: file.body for path, file in files.items()})

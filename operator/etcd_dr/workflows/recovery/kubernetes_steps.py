@@ -46,7 +46,7 @@ def start_first_node(step: steps.StartFirstApiServer, execution: RecoveryExecuti
     roles, it would deny their requests, delaying leader election by 2 to 4.4 seconds (client-go, leaderelection).
     """
     clock = execution.context.clock
-    node = execution.node(step.node)
+    node = execution.kubelet_node(step.node)
     expires_at = clock.monotonic() + step.deadline_seconds
     try:
         node.start_writers(recovery_id=execution.recovery_id, deadline=step.deadline_seconds)
@@ -77,8 +77,9 @@ def restart_kubelet(step: steps.RestartKubelet, execution: RecoveryExecution) ->
             "restarted": False,
             "why": ("the kubelet was already restarted during this recovery and is starting pods"),
         }
+    node = execution.kubelet_node(step.node)
     try:
-        return {"restarted": execution.node(step.node).restart_kubelet(deadline=execution.limits.node_deadline)}
+        return {"restarted": node.restart_kubelet(deadline=execution.limits.node_deadline)}
     except NodeFault as error:
         execution.warn("recovery.kubelet_not_restarted", node=step.node, error=error)
         return {"restarted": False, "why": error.message}
@@ -158,7 +159,7 @@ def await_nodes(step: steps.AwaitNodes, execution: RecoveryExecution) -> StepFac
         return {"silent_nodes": ", ".join(unresponsive) or None}
 
     def query(poller: ApiServerPoller) -> StepFacts:
-        accesses = {node: execution.node(node).api_access(deadline=limits.node_deadline) for node in step.nodes}
+        accesses = {node: execution.kubelet_node(node).api_access(deadline=limits.node_deadline) for node in step.nodes}
         hosts = {node: access.host for node, access in accesses.items() if access is not None}
         facts = poller.poll(partial(check, hosts=hosts)) | check_webhooks(poller)
         if unchecked := [f"{node}: {NO_API_ACCESS}" for node in step.nodes if node not in hosts]:

@@ -43,7 +43,6 @@ from etcd_dr.workflows.recovery.kubeadm_access import (
     Files,
     as_companions,
     call_api,
-    kubeadm_node,
     read_live_settings,
     read_node_files,
     read_stored_files,
@@ -125,7 +124,7 @@ def _read_files_without_donor(step: CheckMachines, execution: RecoveryExecution)
     selection, shared = shared_files(files)
     _check_own_files(step.first_node, [path for path in selection.identity if path in shared], shared, execution)
     path = selection.encryption_config or _USUAL_ENCRYPTION_CONFIG
-    node = kubeadm_node(execution, step.first_node)
+    node = execution.kubeadm_node(step.first_node)
     return {**files, **node.read_files([path], deadline=execution.limits.node_deadline)}
 
 
@@ -184,7 +183,7 @@ def _check_machine(
     step: CheckMachines, machine: KubeadmMachine, blueprint: _Blueprint, execution: RecoveryExecution
 ) -> dict[str, bytes]:
     """Check one machine, and return the manifests that kubeadm generates for it, by their paths."""
-    node = kubeadm_node(execution, machine.node)
+    node = execution.kubeadm_node(machine.node)
     recovery_id = execution.recovery_id
     deadline = execution.limits.node_deadline
     settings = blueprint.settings
@@ -256,7 +255,7 @@ def _verify_files(step: CheckMachines, execution: RecoveryExecution, files: File
 
 def _check_own_files(node: str, paths: Sequence[str], shared: Files, execution: RecoveryExecution) -> None:
     """Check that a machine has no file at `paths` other than the cluster's, because its files are never overwritten."""
-    for path, file in kubeadm_node(execution, node).read_files(paths, deadline=execution.limits.node_deadline).items():
+    for path, file in execution.kubeadm_node(node).read_files(paths, deadline=execution.limits.node_deadline).items():
         if path not in shared or file.body.strip() != shared[path].body.strip():
             raise NodeFault(
                 f"the machine has its own {path}, which is not one of the cluster's files",
@@ -286,6 +285,6 @@ def _save_patches(
         if edit.operations
     }
     if patches:
-        node = kubeadm_node(execution, machine.node)
+        node = execution.kubeadm_node(machine.node)
         node.write_work_files(patches, recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
     return edits

@@ -23,7 +23,6 @@ from etcd_dr.workflows.recovery.kubeadm_access import (
     KUBEADM_SECONDS,
     Files,
     call_api,
-    kubeadm_node,
     planned_setup,
     read_live_settings,
     read_node_files,
@@ -51,7 +50,7 @@ def prepare_machine(step: steps.PrepareMachine, execution: RecoveryExecution) ->
 
 
 def make_blank(step: steps.PrepareMachine | steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
-    node = kubeadm_node(execution, step.node)
+    node = execution.kubeadm_node(step.node)
     return {
         "was_set_up": node.make_blank(recovery_id=execution.recovery_id, deadline=execution.limits.copy_deadline(0))
     }
@@ -127,7 +126,7 @@ def mark_node(step: steps.MarkNode | steps.JoinControlPlane, execution: Recovery
 def join_control_plane(step: steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
     setup = planned_setup(execution)
     machine = setup.machine(step.node)
-    node = kubeadm_node(execution, step.node)
+    node = execution.kubeadm_node(step.node)
     recovery_id = execution.recovery_id
     deadline = execution.limits.node_deadline
     selection, files = shared_files(read_node_files(execution, setup.first_node))
@@ -191,7 +190,7 @@ def _delete_own_node(step: steps.JoinControlPlane, execution: RecoveryExecution)
 
 
 def _install_files(node: str, files: Files, execution: RecoveryExecution) -> tuple[str, ...]:
-    return kubeadm_node(execution, node).install_files(
+    return execution.kubeadm_node(node).install_files(
         files,
         data_dir=str(_checked(execution)["data_dir"]),
         recovery_id=execution.recovery_id,

@@ -129,19 +129,15 @@ def _final_revision(node: Node, execution: RecoveryExecution) -> StepFacts:
 def fence_writers(
     step: steps.FenceWriters | steps.LiftFence | steps.StartFirstApiServer, execution: RecoveryExecution
 ) -> StepFacts:
-    deadline = execution.limits.node_deadline
-    return {
-        "writers": ", ".join(
-            execution.node(step.node).fence_writers(recovery_id=execution.recovery_id, deadline=deadline)
-        )
-    }
+    node = execution.fencing_node(step.node)
+    writers = node.fence_writers(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
+    return {"writers": ", ".join(writers)}
 
 
 def lift_fence(step: steps.FenceWriters | steps.LiftFence, execution: RecoveryExecution) -> StepFacts:
-    deadline = execution.limits.node_deadline
-    return {
-        "writers": ", ".join(execution.node(step.node).lift_fence(recovery_id=execution.recovery_id, deadline=deadline))
-    }
+    node = execution.fencing_node(step.node)
+    writers = node.lift_fence(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
+    return {"writers": ", ".join(writers)}
 
 
 def stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:

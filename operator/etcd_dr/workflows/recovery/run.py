@@ -6,6 +6,8 @@
 3. Execute or undo the steps (see `executor.py`).
 4. Write the final journal entry and the report, unblock pod scheduling and release the recovery lock.
 
+A run changes nothing unless the configured platform supports all of the steps that it would execute or undo.
+
 If a run is interrupted, its journal and lock remain in the store, so another machine can resume or abort the recovery.
 """
 
@@ -34,7 +36,7 @@ from etcd_dr.errors import (
     UsageError,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.control_plane import ControlPlane
+from etcd_dr.ports.control_plane import ControlPlane, SchedulingBlocker
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
 from etcd_dr.workflows.fallback import call_store
@@ -50,8 +52,9 @@ from etcd_dr.workflows.recovery import (
     source_data,
 )
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
-from etcd_dr.workflows.recovery.executor import execute_steps, undo_steps
+from etcd_dr.workflows.recovery.executor import execute_steps, find_steps_to_undo, undo_steps
 from etcd_dr.workflows.recovery.foreign_stores import mark_foreign_copies
+from etcd_dr.workflows.recovery.handlers import check_platform_supports
 from etcd_dr.workflows.store_writes import STORE_FAILURES
 
 ReadPlanFacts = Callable[[], PlanFacts]
@@ -96,9 +99,10 @@ def run_plan(
 ) -> RecoveryOutcome:
     """Run a confirmed plan from its first step.
 
-    `on_entry` is called with each journal entry, possibly from another thread. Raises RecoveryLocked, PlanStale,
-    HandsNeeded, Cancelled, Busy or StepFailed (chained to its cause). Journal write errors propagate.
+    `on_entry` is called with each journal entry, possibly from another thread. Raises UsageError, RecoveryLocked,
+    PlanStale, HandsNeeded, Cancelled, Busy or StepFailed (chained to its cause). Journal write errors propagate.
     """
+    check_platform_supports(plan.steps, ports)
     with _open_run(plan, ports, by=by, on_entry=on_entry, is_new=True) as run:
         state = run.execution.recorder.progress.state
         if run.execution.recorder.entries:
@@ -132,6 +136,8 @@ def resume_recovery(
             return run.finalize()
         if state is RecoveryState.ABORTING:
             raise _already_started_error(recovery_id, state)
+        done = run.execution.recorder.progress.done
+        check_platform_supports([step for step in plan.steps if step.id not in done], ports)
         if state is RecoveryState.NEW:
             run.start(read_facts)
         else:
@@ -178,6 +184,7 @@ def abort_recovery(
                 context={"state": state.value},
             )
         if state is not RecoveryState.ABORTED:
+            check_platform_supports(find_steps_to_undo(run.execution), ports)
             if state is not RecoveryState.ABORTING:
                 recorder.write(EntryKind.ABORTING, facts=run.origin_facts())
             undo_steps(run.execution)
@@ -200,8 +207,10 @@ def release_orphaned_lock(recovery_id: str, ports: RecoveryPorts) -> None:
 
 
 def unblock_scheduling(control_plane: ControlPlane | None) -> list[str]:
+    if not isinstance(control_plane, SchedulingBlocker):
+        return []
     try:
-        blocked_pods = control_plane.release(deadline=_UNBLOCK_TIMEOUT_SECONDS) if control_plane is not None else ()
+        blocked_pods = control_plane.release(deadline=_UNBLOCK_TIMEOUT_SECONDS)
     except NodeError as error:
         return [
             hint(
@@ -371,7 +380,7 @@ class _RecoveryRun:
         control_plane = self.execution.ports.control_plane
         deadline = self.execution.limits.node_deadline
         return (
-            control_plane is not None
+            isinstance(control_plane, SchedulingBlocker)
             and bool(self.execution.plan.required_nodes)
             and control_plane.hold(deadline=deadline)
         )

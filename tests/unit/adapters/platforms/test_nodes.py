@@ -13,10 +13,9 @@ import pytest
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.platforms.inspection import NodeProbe
 from etcd_dr.adapters.platforms.local import local_node
-from etcd_dr.adapters.platforms.node import ShellNode
 from etcd_dr.adapters.platforms.selection import open_nodes
 from etcd_dr.adapters.platforms.shell import AfterMarkerWriter, LocalShell, NodeSession
-from etcd_dr.adapters.platforms.static_pod import StaticPodService
+from etcd_dr.adapters.platforms.static_pod import StaticPodNode, StaticPodService
 from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSection, StaticPodSection
 from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
 from etcd_dr.errors import NodeFault
@@ -119,9 +118,9 @@ def test_api_server_url_comes_from_its_manifest(tmp_path: Path, command: str, ur
     paths = {"manifests_dir": str(files.manifests), "kubeconfig": str(tmp_path / "admin.conf")}
     settings = StaticPodSection(**paths, writers=(f"{name}.yaml",))
 
-    access = ShellNode(LOCAL_SHELL, lambda session: StaticPodService(session, settings, address="fd00::1")).api_access(
-        deadline=60
-    )
+    node = StaticPodNode(LOCAL_SHELL, lambda session: StaticPodService(session, settings, address="fd00::1"))
+
+    access = node.api_access(deadline=60)
 
     if url is None:
         assert access is None

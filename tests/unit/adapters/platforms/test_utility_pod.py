@@ -103,7 +103,6 @@ def test_inspection_mounts_the_pvc_read_only(api: PodApi, node: PodNode, inspect
 
 
 def test_inspection_stays_read_only_after_a_recovery_step_that_does_not_write(api: PodApi, node: PodNode) -> None:
-    node.fence_writers(recovery_id="r1", deadline=DEADLINE)
     node.restore_launch_settings(recovery_id="r1", deadline=DEADLINE)
 
     node.inspect(deadline=DEADLINE)

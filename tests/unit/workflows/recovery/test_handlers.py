@@ -1,12 +1,17 @@
-"""Every step type can be stored in a plan and has a handler."""
+"""Every step type can be stored in a plan and has a handler that declares the protocol that it uses."""
 
 from __future__ import annotations
 
+import inspect
+from types import CodeType, FunctionType
 from typing import get_args
 
 import pytest
 
 from etcd_dr.domain.recovery import steps
+from etcd_dr.ports.control_plane import FencingNode, KubeletNode
+from etcd_dr.ports.kubeadm import KubeadmNode
+from etcd_dr.ports.volumes import Volumes
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 
 STEP_TYPES = {
@@ -14,6 +19,34 @@ STEP_TYPES = {
     for value in vars(steps).values()
     if isinstance(value, type) and issubclass(value, steps.PlanStep) and "kind" in value.model_fields
 }
+PROTOCOLS_BY_ACCESSOR = {
+    "fencing_node": FencingNode,
+    "kubelet_node": KubeletNode,
+    "kubeadm_node": KubeadmNode,
+    "_open_volumes": Volumes,
+}
+
+
+def names_in(code: CodeType) -> set[str]:
+    nested = [names_in(constant) for constant in code.co_consts if isinstance(constant, CodeType)]
+    return set(code.co_names).union(*nested)
+
+
+def names_used_by(*functions: object) -> set[str]:
+    """Return the global and attribute names in the functions, and in the recovery functions that they call."""
+    names: set[str] = set()
+    visited = set()
+    pending = list(functions)
+    while pending:
+        function = inspect.unwrap(pending.pop())
+        if not isinstance(function, FunctionType) or function in visited:
+            continue
+        visited.add(function)
+        if function.__module__.startswith("etcd_dr.workflows.recovery"):
+            own_names = names_in(function.__code__)
+            names |= own_names
+            pending += [function.__globals__.get(name) for name in own_names]
+    return names
 
 
 def test_every_step_type_can_be_stored_in_a_plan() -> None:
@@ -32,3 +65,18 @@ def test_every_step_type_has_a_handler() -> None:
 )
 def test_changes_to_a_node_can_be_undone(step_type: type[steps.PlanStep]) -> None:
     assert STEP_HANDLERS[step_type].undo is not None
+
+
+@pytest.mark.parametrize("step_type", STEP_HANDLERS, ids=lambda step_type: step_type.__name__)
+def test_handler_requires_the_protocols_that_it_uses(step_type: type[steps.PlanStep]) -> None:
+    """Otherwise, a recovery on the wrong platform could fail after it has stopped etcd."""
+    handler = STEP_HANDLERS[step_type]
+    names = names_used_by(handler.execute, handler.undo)
+
+    used = {protocol for accessor, protocol in PROTOCOLS_BY_ACCESSOR.items() if accessor in names}
+
+    if handler.requires is None:
+        assert not used
+    else:
+        assert used
+        assert used <= set(handler.requires.__mro__)
