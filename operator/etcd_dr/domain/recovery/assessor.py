@@ -40,7 +40,7 @@ from etcd_dr.domain.recovery.shared_history import classify_histories, find_unre
 from etcd_dr.domain.recovery.talos_machines import skip_if_declared_lost
 from etcd_dr.domain.recovery.versions import most_common_version
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
-from etcd_dr.domain.snapshots.hidden_findings import hidden_warnings
+from etcd_dr.domain.snapshots.evaluation import hidden_warnings
 from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds, find_unacknowledged_deletion
 from etcd_dr.domain.snapshots.revision_bump import highest_logged, written_range, written_ranges
 from etcd_dr.domain.stored_membership import RoleEvidence

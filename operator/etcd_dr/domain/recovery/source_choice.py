@@ -228,7 +228,7 @@ def choose_snapshot(
     """
     choice = _with_log(_choose_snapshot(catalog, known_cluster_ids, options, log_result, incomplete), log_result)
     caution = catalog.cautions.get(choice.snapshot.summary.id) if choice.snapshot is not None else None
-    cautions = () if caution is None else (caution.message,)
+    cautions = () if caution is None else (caution.summary,)
     return replace(choice, warnings=(*cautions, *describe_unreadable_stores(catalog)))
 
 
