@@ -102,7 +102,7 @@ def test_reports_the_number_of_objects_without_a_manifest(env: FakeEnvironment, 
     assert phrase in leftover.reason
 
 
-@pytest.mark.parametrize(("minutes", "age"), [(-5, "0 min"), (59, "59 min"), (60, "1 h"), (2400 * 60, "2400 h")])
+@pytest.mark.parametrize(("minutes", "age"), [(-5, "0 s"), (59, "59 min"), (60, "1 h"), (2400 * 60, "100 d")])
 def test_reports_the_age_of_an_upload(env: FakeEnvironment, minutes: int, age: str) -> None:
     """The age is negative if the store's clock is ahead."""
     env.store.add_unfinished_upload(env.layout.data(FIRST_ID), started_at=env.clock.now() - timedelta(minutes=minutes))

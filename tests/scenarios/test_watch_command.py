@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -33,7 +34,9 @@ def test_watch_needs_only_a_read_only_directory(backups: BackupDirectory) -> Non
     document = backups.cli("watch", backups.path, "-o", "json").document
 
     assert result.status == 0, result.err
-    assert result.out.startswith("GOOD: the newest good backup is 12.0 hours old (4 of 4 checked backups intact)\n")
+    assert re.match(
+        r"GOOD: the newest good backup is 12 h( \d+ min)? old \(4 of 4 checked backups intact\)\n", result.out
+    )
     assert read_file_state(backups.path) == before
     assert [file["proven"] for file in document["files"]] == ["intact"] * 4
     assert list(differences(examples()["watch"], document)) == []
@@ -47,7 +50,7 @@ def test_reports_empty_files_and_the_last_good_backup(backups: BackupDirectory) 
     result = backups.cli("watch", backups.path)
 
     assert result.status == 2
-    assert "the newest good backup is 26.0 hours old, and 2 newer files are unusable" in result.out
+    assert "the newest good backup is 1 d 3 h old, and 2 newer files are unusable" in result.out
     assert "has written 2 empty files since" in result.out
     assert "Check the log of the backup job" in result.out
     assert "Show the status of each file" not in result.out, "the page already lists the files"

@@ -97,7 +97,7 @@ def test_watch_explains_why_a_newer_file_with_a_lower_revision_is_not_used(tmp_p
 
     document = backups.cli("watch", backups.path, "-o", "json").document
 
-    assert "4.0 hours old" in document["summary"]
+    assert "is 4 h " in document["summary"]
     [finding] = document["findings"]
     assert finding["code"] == "watch.newer_file_not_used"
     assert finding["evidence"]["newest"] == "copy.db"
@@ -111,5 +111,5 @@ def test_watch_explains_why_a_backup_of_an_emptied_cluster_is_not_used(tmp_path:
 
     document = backups.cli("watch", backups.path, "-o", "json").document
 
-    assert "4.0 hours old" in document["summary"]
+    assert "is 4 h " in document["summary"]
     assert [finding["code"] for finding in document["findings"]] == ["watch.newer_file_not_used"]

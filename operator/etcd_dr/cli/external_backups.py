@@ -12,7 +12,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from pathlib import Path
 
 import click
@@ -373,7 +373,7 @@ def _notes(report: ExternalBackupReport, location: _BackupLocation) -> Iterator[
     if report.drill_error is not None:
         yield hint(f"cannot run the drill: {report.drill_error}.", report.drill_error.next_step)
     elif report.drill is not None and report.drill.is_restorable:
-        elapsed = format_duration(timedelta(seconds=report.restored_seconds or report.drill.duration_seconds))
+        elapsed = format_duration(report.restored_seconds or report.drill.duration_seconds)
         yield (
             f"drill passed: restored the newest good backup and started etcd {report.drill.record.started_with} "
             f"in {elapsed}"

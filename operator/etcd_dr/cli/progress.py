@@ -6,7 +6,6 @@ A progress bar is shown on a terminal. If the output is redirected, one line is 
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -96,7 +95,7 @@ class ProgressLines:
 
     def finish(self) -> None:
         seconds = self._monotonic() - self._started_at
-        details = [format_duration(timedelta(seconds=seconds))]
+        details = [format_duration(seconds)]
         if self._done_bytes:
             details = [f"{format_size(self._done_bytes)} in {details[0]}", format_rate(self._done_bytes, seconds)]
         self._screen.line(f"{_PHASE_LABELS.get(self._phase, self._phase)}: {', '.join(filter(None, details))}")

@@ -7,7 +7,6 @@ also checks the nodes and the identity of the running cluster, if it can reach t
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import timedelta
 
 import click
 
@@ -28,7 +27,7 @@ from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatu
 from etcd_dr.domain.readiness.ownership import RunningCluster
 from etcd_dr.domain.readiness.rpo_history import RpoHistory
 from etcd_dr.domain.readiness.verdict import Readiness, ReadinessFacts, ReadinessSeverity, evaluate_readiness
-from etcd_dr.domain.text import format_duration, format_prose_duration, format_timestamp
+from etcd_dr.domain.text import format_duration, format_timestamp
 from etcd_dr.errors import Failure, MemberUnreachable, NodeError
 from etcd_dr.wiring.members import mass_deletion_thresholds, node_access
 from etcd_dr.wiring.recovery import find_differences
@@ -104,20 +103,17 @@ def _objective_rows(report: ObjectivesReport) -> _FactRows:
     if rpo.covered_until is not None:
         yield "change log", f"recorded up to {format_timestamp(rpo.covered_until)}"
     elif rpo.projected is not None:
-        yield "projected data loss", f"{format_prose_duration(rpo.projected)} by the next snapshot"
+        yield "projected data loss", f"{format_duration(rpo.projected)} by the next snapshot"
     if rpo.max_scheduled_loss is not None and rpo.covered_until is None:
         warning = " (exceeds the RPO)" if rpo.schedule_is_too_slow else ""
         yield (
             "scheduled worst case",
-            (
-                f"up to {format_prose_duration(rpo.max_scheduled_loss)} of data loss even if every snapshot "
-                f"succeeds{warning}"
-            ),
+            (f"up to {format_duration(rpo.max_scheduled_loss)} of data loss even if every snapshot succeeds{warning}"),
         )
     if rto.measured is not None and rto.drilled_at is not None:
         yield (
             "measured restore time",
-            f"{format_prose_duration(rto.measured)} (snapshot {rto.snapshot_id}, {format_timestamp(rto.drilled_at)})",
+            f"{format_duration(rto.measured)} (snapshot {rto.snapshot_id}, {format_timestamp(rto.drilled_at)})",
         )
 
 
@@ -128,14 +124,14 @@ def _history_rows(history: RpoHistory) -> _FactRows:
         yield "RPO met", f"{history.share:.3%} of the time (objective: {history.target_share:.3%})"
         yield (
             "RPO missed",
-            f"for {format_prose_duration(history.missed)} (allowed: {format_prose_duration(history.allowed)})",
+            f"for {format_duration(history.missed)} (allowed: {format_duration(history.allowed)})",
         )
         yield "error budget", f"{budget_left:.0%} remaining" if budget_left > 0 else ("exhausted", "bad")
-    yield "worst case", f"{format_prose_duration(history.worst)} of writes would have been lost"
+    yield "worst case", f"{format_duration(history.worst)} of writes would have been lost"
     if history.unknown:
         yield (
             "no data",
-            f"for {format_prose_duration(history.unknown)} (snapshots deleted by retention)",
+            f"for {format_duration(history.unknown)} (snapshots deleted by retention)",
         )
 
 
@@ -242,7 +238,7 @@ def _readiness_rows(readiness: Readiness) -> _FactRows:
             basis = f"based on a drill {format_time_ago(estimate.drilled_at, now=readiness.evaluated_at)}"
         yield (
             "recovery time",
-            f"about {format_duration(timedelta(seconds=estimate.seconds))}, excluding manual steps ({basis})",
+            f"about {format_duration(estimate.seconds)}, excluding manual steps ({basis})",
         )
     if source is not None:
         yield "snapshot", f"{source.id} ({source.level})"

@@ -21,7 +21,7 @@ from etcd_dr.domain.snapshots.catalog import Catalog, find_misdated
 from etcd_dr.domain.snapshots.evaluation import evaluate_age
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification
-from etcd_dr.domain.text import format_count, format_rough_duration, singular_or_plural
+from etcd_dr.domain.text import format_count, format_duration, singular_or_plural
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.hints import ShellCommand, hint
 
@@ -135,7 +135,7 @@ def _evaluate_age(
     written_at = good.restorable_since
     if written_at - good.taken_at > timedelta(days=1):
         next_step = (
-            f"The file was written {format_rough_duration(now - written_at)} ago. It may be a copy of an older "
+            f"The file was written {format_duration(now - written_at)} ago. It may be a copy of an older "
             "backup, or the backup "
             f"host's clock may be wrong. {next_step}"
         )
@@ -176,7 +176,7 @@ def _explain_newer_files(good: Snapshot, catalog: Catalog, *, now: datetime) -> 
 
 
 def _summarize(good: Snapshot, catalog: Catalog, ledger: ExternalBackupLedger, *, now: datetime) -> str:
-    age = format_rough_duration(now - good.taken_at)
+    age = format_duration(now - good.taken_at)
     newer = ledger.failed_since(good.taken_at)
     if newer:
         files = "a newer file" if len(newer) == 1 else f"{len(newer)} newer files"

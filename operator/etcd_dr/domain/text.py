@@ -6,10 +6,13 @@ import codecs
 import re
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from math import ceil, inf
 
 # Matches whitespace, including line breaks and tabs that Go's %q or JSON has escaped one or more times.
 _WHITESPACE = re.compile(r"(?:\s|\\+[nrt])+")
 _SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB")
+_DURATION_PRECISIONS = ((600, 1), (86400, 60), (inf, 3600))
+"""The precision of the durations below each limit, in seconds."""
 
 
 def format_size(size_bytes: int) -> str:
@@ -26,59 +29,28 @@ def format_rate(size_bytes: int, seconds: float) -> str:
     return f"{format_size(int(size_bytes / seconds))}/s" if seconds > 0.05 else ""
 
 
-def format_duration(length: timedelta) -> str:
-    seconds = length.total_seconds()
-    if seconds < 0:
-        return f"-{format_duration(-length)}"
-    if seconds < 9.95:
-        return f"{seconds:.1f}s"
-    rest = round(seconds)
+def format_duration(length: timedelta | float) -> str:
+    """Format a duration or a number of seconds with at most two units, such as `2 h 5 min` or `4.1 s`.
+
+    The result is rounded up, so that it never understates a loss. Negative durations are shown as zero.
+    """
+    seconds = max(length.total_seconds() if isinstance(length, timedelta) else length, 0.0)
+    tenths = ceil(round(seconds * 10, 3))  # `round` removes floating-point noise.
+    if tenths < 100:
+        return f"{tenths / 10:g} s"
+
+    precision = next(precision for limit, precision in _DURATION_PRECISIONS if seconds < limit)
+    rest = ceil(tenths / 10 / precision) * precision
     parts = []
-    for unit, unit_seconds in (("d", 86400), ("h", 3600), ("m", 60), ("s", 1)):
+    for unit, unit_seconds in (("d", 86400), ("h", 3600), ("min", 60), ("s", 1)):
         count, rest = divmod(rest, unit_seconds)
         if count:
-            parts.append(f"{count}{unit}")
-        if parts and (len(parts) == 2 or not count):
-            break
-    return " ".join(parts[:2])
-
-
-def format_prose_duration(length: timedelta) -> str:
-    """Format a duration for use in a sentence, with at most two units, such as `2 h 5 min` or `41 s`.
-
-    Durations under ten minutes include seconds, so that rounding does not hide a narrowly missed recovery objective.
-    """
-    seconds = max(length.total_seconds(), 0.0)
-    if seconds < 10:
-        return f"{seconds:.1f} s"
-    if seconds < 600:
-        minutes, rest = divmod(round(seconds), 60)
-        return " ".join(f"{amount} {unit}" for amount, unit in ((minutes, "min"), (rest, "s")) if amount)
-    minutes = round(seconds / 60)
-    hours, minutes = divmod(minutes, 60)
-    days, hours = divmod(hours, 24)
-    parts = [f"{amount} {unit}" for amount, unit in ((days, "d"), (hours, "h"), (minutes, "min")) if amount]
-    return " ".join(parts[:2])
-
-
-def format_duration_over_limit(length: timedelta, limit: timedelta) -> str:
-    formatted = format_prose_duration(length)
-    return (
-        f"slightly more than {formatted}" if length > limit and formatted == format_prose_duration(limit) else formatted
-    )
-
-
-def format_rough_duration(length: timedelta) -> str:
-    total_hours = length / timedelta(hours=1)
-    if total_hours >= 48:
-        return f"{total_hours / 24:.1f} days"
-    if total_hours >= 1:
-        return f"{total_hours:.1f} hours"
-    return f"{total_hours * 60:.0f} min"
+            parts.append(f"{count} {unit}")
+    return " ".join(parts)
 
 
 def format_age(timestamp: datetime, *, now: datetime) -> str:
-    """Format the time since `timestamp`, such as `90s` or `9d`, or `in 5m` for a future time."""
+    """Format the time since `timestamp` as kubectl does, such as `90s` or `9d`, or `in 5m` for a future time."""
     seconds = (now - timestamp).total_seconds()
     if seconds < 0:
         return f"in {format_age(now, now=timestamp)}" if seconds < -1 else "0s"

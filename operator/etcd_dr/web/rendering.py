@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from functools import cache, partial
+from functools import cache
 from typing import Any, TypeAlias
 
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from markupsafe import Markup
 
 from etcd_dr.domain.clock_skew import is_in_future
-from etcd_dr.domain.text import escape_unprintable, format_age, format_duration, format_prose_duration, format_size
+from etcd_dr.domain.text import escape_unprintable, format_age, format_duration, format_size
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
@@ -87,12 +87,8 @@ def format_relative_time(timestamp: datetime, now: datetime) -> str:
     return text if text.startswith("in ") else f"{text} ago"
 
 
-def format_optional_duration(
-    value: timedelta | float | None, formatter: Callable[[timedelta], str] = format_duration
-) -> str:
-    if value is None:
-        return DASH
-    return formatter(value if isinstance(value, timedelta) else timedelta(seconds=value))
+def format_optional_duration(value: timedelta | float | None) -> str:
+    return DASH if value is None else format_duration(value)
 
 
 def format_number(value: int | None) -> str:
@@ -118,7 +114,6 @@ _FILTERS: dict[str, Any] = {
     "to_minute": format_to_minute,
     "is_future": lambda timestamp, now: is_in_future(timestamp, now=now),
     "duration": format_optional_duration,
-    "long_duration": partial(format_optional_duration, formatter=format_prose_duration),
     "rfc3339": format_rfc3339,
     "number": format_number,
     "to_second": format_to_second,

@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 from etcd_dr.domain.changes.recording import ChangeLogStatus
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
-from etcd_dr.domain.text import format_prose_duration, format_timestamp
+from etcd_dr.domain.text import format_duration, format_timestamp
 from etcd_dr.web.rendering import TimelineBar, label
 
 RANGES: dict[str, timedelta | None] = {
@@ -110,7 +110,7 @@ def _change_log_bars(changes: ChangeLogStatus | None, range_start: datetime, now
         ("covered", period.since, period.until, "point-in-time recovery available") for period in changes.windows
     ]
     gaps = [
-        ("gap", start, end, f"change log gap of {format_prose_duration(end - start)} (only snapshots are available)")
+        ("gap", start, end, f"change log gap of {format_duration(end - start)} (only snapshots are available)")
         for start, end in changes.gaps
     ]
     for kind, since, until, description in (*covered, *gaps):

@@ -245,7 +245,7 @@ def test_progress_lines_print_one_line_per_phase() -> None:
     clock.advance(2)
     progress.finish()
 
-    assert stream.getvalue() == "receiving the snapshot: 1.3 GB in 5.0s, 260 MB/s\nchecking the database: 2.0s\n"
+    assert stream.getvalue() == "receiving the snapshot: 1.3 GB in 5 s, 260 MB/s\nchecking the database: 2 s\n"
 
 
 def test_progress_bar_is_erased_when_it_finishes(monkeypatch: pytest.MonkeyPatch) -> None:

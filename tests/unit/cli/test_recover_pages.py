@@ -205,7 +205,7 @@ def test_json_keeps_the_values_that_programs_match(recovered: RecoveryHarness) -
 
 def test_loss_description_starts_with_the_lost_writes_and_repeats_no_number() -> None:
     """`It loses: everything until 18:59 is there` was read as losing everything."""
-    loss = Loss(seconds=8.2, revisions=3, text="the last 9 s of writes before the failure")
+    loss = Loss(seconds=8.2, revisions=3, text="the last 8.2 s of writes before the failure")
 
     assert describe_loss(loss) == f"{loss.text} (total: 3 revisions)"
     assert describe_loss(NO_LOSS) == "none"

@@ -31,10 +31,24 @@ def test_sizes_are_decimal_with_two_digits() -> None:
 
 
 def test_durations_have_two_units_at_most() -> None:
-    texts = {0: "0.0s", 0.44: "0.4s", 12: "12s", 200: "3m 20s", 3600: "1h", 14700: "4h 5m", 792000: "9d 4h"}
+    texts = {0: "0 s", 0.3: "0.3 s", 12: "12 s", 200: "3 min 20 s", 3600: "1 h", 14700: "4 h 5 min", 792000: "9 d 4 h"}
 
     assert {seconds: format_duration(timedelta(seconds=seconds)) for seconds in texts} == texts
-    assert format_duration(timedelta(seconds=-5)) == "-5.0s"
+    assert format_duration(-5) == "0 s"
+
+
+def test_durations_are_rounded_up() -> None:
+    texts = {
+        0.41: "0.5 s",
+        9.96: "10 s",
+        59.2: "1 min",
+        599.6: "10 min",
+        3609: "1 h 1 min",
+        86399: "1 d",
+        86401: "1 d 1 h",
+    }
+
+    assert {seconds: format_duration(seconds) for seconds in texts} == texts
 
 
 def test_ages_have_one_unit() -> None:

@@ -170,8 +170,8 @@ def test_cluster_page_starts_with_the_verdict_and_its_figures(client: PageClient
     page = client.request("/clusters/staging").body.partition("<main")[2]
 
     assert page.index('class="verdict yes-but"') < page.index('class="figures"') < page.index('id="members"')
-    assert "<dd>12m 40s</dd>" in page
-    assert '<dd class="note">grows to 1h ' in page
+    assert "<dd>13 min</dd>" in page
+    assert '<dd class="note">grows to 1 h ' in page
     assert "etcd-dr drill run --cluster staging" in page
 
 

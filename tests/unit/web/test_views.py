@@ -42,8 +42,8 @@ def test_unknown_values_are_shown_as_a_dash() -> None:
     """An empty cell would look like a mistake."""
     assert format_optional_duration(None) == "\N{EN DASH}"
     assert format_number(None) == "\N{EN DASH}"
-    assert format_optional_duration(timedelta(seconds=90)) == "1m 30s"
-    assert format_optional_duration(90.0) == "1m 30s"
+    assert format_optional_duration(timedelta(seconds=90)) == "1 min 30 s"
+    assert format_optional_duration(90.0) == "1 min 30 s"
     assert format_number(0) == "0"
 
 

@@ -23,7 +23,7 @@ from etcd_dr.domain.database import parse_record_key
 from etcd_dr.domain.object_keys import ANY_PREFIX, guess_prefix, normalize_etcd_prefix
 from etcd_dr.domain.objects.selector import ObjectSelector
 from etcd_dr.domain.snapshots.selection import parse_time_selector
-from etcd_dr.domain.text import format_count, format_prose_duration, format_timestamp
+from etcd_dr.domain.text import format_count, format_duration, format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import SnapshotNotFound, UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -139,7 +139,7 @@ def _coverage_warnings(
             if gap.adjacent_snapshots
             else "Deletions in this gap are not listed."
         )
-        length = format_prose_duration(gap.until - gap.since)
+        length = format_duration(gap.until - gap.since)
         yield (
             f"Nothing was recorded from {format_timestamp(gap.since)} to {format_timestamp(gap.until)} ({length}). "
             f"{detail}"

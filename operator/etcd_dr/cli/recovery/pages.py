@@ -37,7 +37,6 @@ from etcd_dr.domain.recovery.assessment import (
     cause_label,
 )
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.estimates import format_duration_estimate
 from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.losses import Loss
@@ -47,6 +46,7 @@ from etcd_dr.domain.recovery.steps import Step
 from etcd_dr.domain.text import (
     escape_unprintable,
     format_count,
+    format_duration,
     format_size,
     format_timestamp,
     mask_host,
@@ -342,7 +342,7 @@ def candidate_block(
             blocks.append(hint_block(candidate.summary, label="summary: "))
         blocks += _effects(candidate)
         if candidate.expected_seconds:  # doing nothing takes no time, and was not measured
-            estimate = f"about {format_duration_estimate(candidate.expected_seconds)}, based on typical step durations"
+            estimate = f"about {format_duration(candidate.expected_seconds)}, based on typical step durations"
             blocks.append(hint_block(estimate, label="estimated time: "))
     label = "  " if number is None else f"{number}  "
     title = hint_block(f"{method_title(candidate)}{mark}", label=label, style="strong")
@@ -369,7 +369,7 @@ def merge_similar(sentences: Iterable[str], *, placeholder: str = "") -> Iterato
 
 
 def describe_loss(loss: Loss) -> str:
-    numbers = [format_duration_estimate(loss.seconds)] if loss.seconds else []
+    numbers = [format_duration(loss.seconds)] if loss.seconds else []
     numbers += [format_count(loss.revisions, "revision")] if loss.revisions else []
     numbers += [format_count(loss.keys, "key")] if loss.keys else []
     missing = [number for number in numbers if number not in loss.text]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from threading import Lock
 
 from etcd_dr.adapters.local_copies import LocalCopy
@@ -178,10 +178,10 @@ def _describe_kubernetes_check(results: StepFacts) -> Iterator[str]:
 
 
 def _recovery_time(report: RecoveryReport) -> str:
-    until_etcd = format_duration(timedelta(seconds=report.recovery_seconds or 0))
+    until_etcd = format_duration(report.recovery_seconds or 0)
     if report.kubernetes_seconds is None:
         return until_etcd
-    until_kubernetes = format_duration(timedelta(seconds=report.kubernetes_seconds))
+    until_kubernetes = format_duration(report.kubernetes_seconds)
     return (
         f"{until_etcd} until etcd was recovered and verified, {until_kubernetes} until Kubernetes could run a test pod"
     )
@@ -231,7 +231,7 @@ def status_page(status: RecoveryStatus, *, now: datetime) -> Page:
         (
             step.title,
             (_state_label(step.state), STATUS_STYLES.get(step.state, "")),
-            format_duration(timedelta(seconds=step.seconds)) if step.seconds is not None else None,
+            format_duration(step.seconds) if step.seconds is not None else None,
         )
         for step in status.steps
     )
@@ -310,7 +310,7 @@ class RecoveryProgressPrinter:
         if entry.kind is EntryKind.DONE:
             self._done.add(entry.step)
             counter = f"[{len(self._done):>2}/{len(self._plan.steps)}]"
-        elapsed = f" in {format_duration(timedelta(seconds=entry.seconds))}" if entry.seconds is not None else ""
+        elapsed = f" in {format_duration(entry.seconds)}" if entry.seconds is not None else ""
         detail = f": {problem_summary(entry.detail)}" if entry.kind is EntryKind.FAILED else ""
         result = f"{_STEP_RESULT_LABELS[entry.kind]}{elapsed}{detail}"
         if skip_reason := entry.facts.get("skipped"):

@@ -6,7 +6,6 @@ import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
-from datetime import timedelta
 
 import click
 
@@ -205,7 +204,7 @@ def _result_page(sync: StoreSync, seconds: float, *, dry_run: bool) -> Page:
         yield from outcome.copied
         yield f"dry run: would copy {copied or 'nothing'} to {sync.store}"
     elif copied:
-        yield f"copied {copied} to {sync.store} in {format_duration(timedelta(seconds=seconds))}"
+        yield f"copied {copied} to {sync.store} in {format_duration(seconds)}"
     elif sync.first_error is None:
         yield f"nothing to copy to {sync.store}"
     if outcome.present:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from datetime import timedelta
 from typing import TYPE_CHECKING
 
 import click
@@ -129,7 +128,7 @@ def run_drill(
 
     def page() -> Page:
         snapshot = outcome.snapshot
-        elapsed = format_duration(timedelta(seconds=outcome.duration_seconds))
+        elapsed = format_duration(outcome.duration_seconds)
         yield f"drill finished in {elapsed} (snapshot {snapshot.id}, cluster {snapshot.summary.cluster})"
         yield table(
             ("CHECK", "RESULT", "DETAIL"),

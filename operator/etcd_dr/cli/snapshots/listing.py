@@ -49,7 +49,7 @@ from etcd_dr.domain.snapshots.keys import AvailableKeys, NeededKey, needed_keys
 from etcd_dr.domain.snapshots.selection import describe_all_unsigned
 from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import format_count, format_prose_duration, format_size, format_timestamp
+from etcd_dr.domain.text import format_count, format_duration, format_size, format_timestamp
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.clusters import find_nearby_clusters
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -77,7 +77,7 @@ def _coverage_page(invocation: Invocation, log: ChangeLog | None, catalog: Catal
     window = replace(covered[0], since=covered[-1].since)
     yield f"the change log covers {window.describe(now=now)}"
     for later, earlier in islice(pairwise(covered), _MAX_GAPS):
-        length = format_prose_duration(later.since - earlier.until)
+        length = format_duration(later.since - earlier.until)
         yield f"  gap from {format_timestamp(earlier.until)} to {format_timestamp(later.since)} ({length})"
     if len(covered) - 1 > _MAX_GAPS:
         yield f"  {format_count(len(covered) - 1 - _MAX_GAPS, 'older gap')} not shown (use -o json)"

@@ -18,7 +18,6 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
-from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
@@ -267,7 +266,7 @@ def _save_snapshot(
     rows: dict[Cell, Cell] = {
         "stored at": location,
         "from": f"{source.label} at {source.endpoint}, {outcome.source.reason}",
-        "took": format_duration(timedelta(seconds=outcome.duration_seconds)),
+        "took": format_duration(outcome.duration_seconds),
     }
     lines = [f"skipped {member.observed.label}: {member.reason}" for member in outcome.choice.rejected]
     return _SaveResult(

@@ -6,7 +6,7 @@ The output includes the metadata of companion files, but never their content.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import datetime, timedelta
+from datetime import datetime
 
 import click
 
@@ -178,7 +178,7 @@ def _snapshot_rows(snapshot: Snapshot, now: datetime) -> Iterator[tuple[str, Cel
                 "used"
             ),
         )
-    yield "taken by", f"{manifest.taken_by} in {format_duration(timedelta(seconds=manifest.duration_seconds))}"
+    yield "taken by", f"{manifest.taken_by} in {format_duration(manifest.duration_seconds)}"
     if source.kind == "import":
         yield "from", f"imported from {source.original_name or 'a file'}"
     else:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from datetime import timedelta
 
 from etcd_dr.cli.error_reporting import exit_status_for_code
 from etcd_dr.cli.invocation import Invocation
@@ -113,7 +112,7 @@ def _verification_page(invocation: Invocation, outcomes: Sequence[VerifyOutcome]
     obstacles = _obstacles(outcomes)
     if len(outcomes) == 1:
         [only] = outcomes
-        elapsed = format_duration(timedelta(seconds=only.duration_seconds))
+        elapsed = format_duration(only.duration_seconds)
         yield f"checked snapshot {only.snapshot.id} (cluster {only.snapshot.summary.cluster}) in {elapsed}"
         yield table(("CHECK", "RESULT", "DETAIL"), verification_rows(only))
     else:

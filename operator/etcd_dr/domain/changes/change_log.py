@@ -46,7 +46,7 @@ from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.snapshots.revision_bump import revision_of, share_history
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import format_prose_duration
+from etcd_dr.domain.text import format_duration
 
 MAX_REVISION = (1 << 63) - 1
 MAX_HEADER_BYTES = 64 << 10
@@ -292,9 +292,7 @@ class RecoveryWindow:
     def describe(self, *, now: datetime) -> str:
         """Return a description such as "any point in time from 12 Dec 03:00 UTC until 8 s ago"."""
         ago = max(now - self.until, timedelta(0))
-        until = (
-            f"{ago.total_seconds():.0f} s ago" if ago < timedelta(minutes=1) else f"{format_prose_duration(ago)} ago"
-        )
+        until = f"{ago.total_seconds():.0f} s ago" if ago < timedelta(minutes=1) else f"{format_duration(ago)} ago"
         if is_in_future(self.until, now=now):
             until = (
                 f"{self.until.astimezone(UTC):%-d %b %H:%M:%S} UTC (in the future according to this machine's clock)"

@@ -9,7 +9,7 @@ from etcd_dr.domain.changes.recording import ChangeLogStatus, is_store_failure
 from etcd_dr.domain.clock_skew import CHECK_CLOCKS_HINT, describe_future_time
 from etcd_dr.domain.findings import EvidenceValue, Finding, Severity
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import format_prose_duration, format_size, format_timestamp
+from etcd_dr.domain.text import format_duration, format_size, format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, hint
 
@@ -48,9 +48,7 @@ def _check_progress(status: ChangeLogStatus, newest_verified_at: datetime) -> It
     failure = status.failure
     limit = status.settings.max_lag
     end_note = (
-        f"change log ends at {format_timestamp(until)} ({format_prose_duration(age or timedelta(0))} ago)"
-        if until
-        else ""
+        f"change log ends at {format_timestamp(until)} ({format_duration(age or timedelta(0))} ago)" if until else ""
     )
     is_old = age is not None and age > limit
     evidence: dict[str, EvidenceValue] = {
@@ -108,7 +106,7 @@ def _check_gaps(status: ChangeLogStatus) -> Iterator[Finding]:
         start = gap.since
         end = status.observed_at
         severity = Severity.WARNING
-        length = format_prose_duration(max(end - start, timedelta(0)))
+        length = format_duration(max(end - start, timedelta(0)))
         summary = (
             f"point-in-time recovery is not available after {format_timestamp(start)} ({length} ago): {gap.reason}"
         )
@@ -127,7 +125,7 @@ def _check_gaps(status: ChangeLogStatus) -> Iterator[Finding]:
         )
         summary = (
             f"the change log has a gap from {format_timestamp(start)} to {format_timestamp(end)} "
-            f"({format_prose_duration(end - start)}){reason}"
+            f"({format_duration(end - start)}){reason}"
         )
         next_step = hint(
             "Recording has resumed from a new snapshot. Within the gap, you can restore only from snapshots. List "

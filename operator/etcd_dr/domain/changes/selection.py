@@ -30,7 +30,7 @@ from etcd_dr.domain.snapshots.selection import (
     select,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import format_count, format_prose_duration
+from etcd_dr.domain.text import format_count, format_duration
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import SnapshotNotFound, UsageError
 from etcd_dr.hints import hint
@@ -193,7 +193,7 @@ class _RestorePointResolver:
         end = max(span.until for span in self.log.spans)
         if self.now is not None and is_in_future(end, now=self.now):
             yield (
-                f"the change log ends at {format_rfc3339(end)}, which is {format_prose_duration(end - self.now)} "
+                f"the change log ends at {format_rfc3339(end)}, which is {format_duration(end - self.now)} "
                 "ahead of "
                 "this machine's clock. If the clock is wrong, specify an absolute date and time"
             )
@@ -240,7 +240,7 @@ class _RestorePointResolver:
     def _time_fallback_notes(self, selector: AtTime, fallback: RestorePoint) -> Iterator[str]:
         if selector.assumption:
             yield f"interpreted the time as {format_rfc3339(selector.timestamp)} (assuming {selector.assumption})"
-        earlier = format_prose_duration(selector.timestamp - fallback.at.replace(microsecond=0))
+        earlier = format_duration(selector.timestamp - fallback.at.replace(microsecond=0))
         requested = format_rfc3339(selector.timestamp)
         fallback_note = f"Using {format_rfc3339(fallback.at)}, which is {earlier} earlier"
         is_newest = selector.timestamp > max(span.until for span in self.log.spans)

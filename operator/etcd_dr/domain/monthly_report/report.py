@@ -29,7 +29,7 @@ from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.signatures import ALLOWED_SIGNERS_NAME, fingerprint
 from etcd_dr.domain.snapshots.catalog import Catalog, CheckedRemoval
 from etcd_dr.domain.snapshots.verification import Verification, VerificationResult
-from etcd_dr.domain.text import format_count, format_prose_duration, singular_or_plural
+from etcd_dr.domain.text import format_count, format_duration, singular_or_plural
 
 _ZERO = timedelta(0)
 _INITIAL_GRACE_PERIOD = timedelta(days=1)
@@ -376,11 +376,11 @@ class MonthlyReport:
             return "It is unknown whether there were gaps in coverage."
         unknown = sum((gap.length for gap in self.unknown), _ZERO)
         gaps = self.gaps
-        longest = format_prose_duration(max((gap.length for gap in gaps), default=_ZERO))
+        longest = format_duration(max((gap.length for gap in gaps), default=_ZERO))
         text = f"There was one gap in coverage, lasting {longest}." if gaps else "No gaps in coverage were found."
         if len(gaps) > 1:
             text = f"There were {len(gaps)} gaps in coverage. The longest lasted {longest}."
-        return f"{text} Evidence is missing for {format_prose_duration(unknown)}." if unknown else text
+        return f"{text} Evidence is missing for {format_duration(unknown)}." if unknown else text
 
     @property
     def remarks(self) -> tuple[str, ...]:

@@ -22,7 +22,7 @@ from etcd_dr.domain.snapshots.key_files import KeyFileProblem
 from etcd_dr.domain.snapshots.keys import AvailableKeys, NeededKey, needed_keys, unavailable_next_recipients
 from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import format_count, format_prose_duration, format_timestamp
+from etcd_dr.domain.text import format_count, format_duration, format_timestamp
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -225,7 +225,7 @@ def check_change_log(changes: ChangeLogStatus, problem: EtcdDrError | None, *, v
     gaps = f", except for {format_count(len(changes.windows) - 1, 'gap')}" if len(changes.windows) > 1 else ""
     times = (
         f"point-in-time recovery is possible from {format_timestamp(changes.windows[0].since)} until "
-        f"{format_prose_duration(changes.age)} "
+        f"{format_duration(changes.age)} "
         f"ago{gaps}"
     )
     return passed_check("log of changes", f"{times}; the available keys can read the newest changes")

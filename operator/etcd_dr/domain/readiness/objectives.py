@@ -28,7 +28,7 @@ from etcd_dr.domain.snapshots.evaluation import EXTERNAL_TOOL_HINT, evaluate_acc
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import RECOVERY_PHASES, DrillRecord
-from etcd_dr.domain.text import format_duration_over_limit, format_prose_duration, singular_or_plural
+from etcd_dr.domain.text import format_duration, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 AT_RISK_SHARE = 0.8
@@ -207,7 +207,7 @@ def _change_log_rpo_status(
     text = _describe_loss(age, objective)
     interval = changes.settings.interval
     if interval > objective:
-        interval_text = format_duration_over_limit(interval, objective)
+        interval_text = format_duration(interval)
         return ObjectiveStatus.AT_RISK, f"{text}, and changes are uploaded to the store only every {interval_text}"
     if age <= objective:
         return ObjectiveStatus.MET, text
@@ -231,22 +231,19 @@ def _typical_snapshot_duration(catalog: Catalog) -> timedelta:
 
 
 def _describe_loss(age: timedelta, objective: timedelta) -> str:
-    return (
-        f"{format_duration_over_limit(age, objective)} of writes would be lost (RPO: "
-        f"{format_prose_duration(objective)})"
-    )
+    return f"{format_duration(age)} of writes would be lost (RPO: {format_duration(objective)})"
 
 
 def _rpo_status(
     age: timedelta, projected: timedelta | None, objective: timedelta | None, *, failures: int
 ) -> tuple[ObjectiveStatus, str]:
     if objective is None:
-        return ObjectiveStatus.UNSET, f"{format_prose_duration(age)} of writes would be lost"
+        return ObjectiveStatus.UNSET, f"{format_duration(age)} of writes would be lost"
     text = _describe_loss(age, objective)
     if age > objective:
         return ObjectiveStatus.BROKEN, text
     if projected is not None and projected > objective:
-        projected_text = format_duration_over_limit(projected, objective)
+        projected_text = format_duration(projected)
         return ObjectiveStatus.AT_RISK, f"{text}, rising to {projected_text} before the next snapshot is verified"
     if age >= AT_RISK_SHARE * objective and (projected is None or failures):
         cause = (
@@ -341,14 +338,14 @@ def evaluate_rto(catalog: Catalog, objective: timedelta | None) -> RtoStatus:
 def _rto_status(
     expected: timedelta, objective: timedelta | None, *, basis: RtoBasis, growth: float, has_failed: bool
 ) -> tuple[ObjectiveStatus, str]:
-    text = f"a restore would take about {format_prose_duration(expected)}"
+    text = f"a restore would take about {format_duration(expected)}"
     if growth > 1.05:
         text += f", adjusted for {growth - 1:.0%} database growth since the drill"
     if basis is RtoBasis.DRILL_WITHOUT_FETCHING:
         text += ", including an estimated download time"
     if objective is None:
         return ObjectiveStatus.UNSET, text
-    text += f" (RTO: {format_prose_duration(objective)})"
+    text += f" (RTO: {format_duration(objective)})"
     if expected > objective:
         return ObjectiveStatus.BROKEN, text
     if has_failed:
@@ -365,7 +362,7 @@ def _estimate_rto(newest: Snapshot, objective: timedelta | None) -> RtoStatus:
     return RtoStatus(
         ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.UNKNOWN,
         "no drill has measured the restore time; at typical rates, a restore would take about "
-        f"{format_prose_duration(expected)}",
+        f"{format_duration(expected)}",
         _DRILL_NOW,
         objective=objective,
         expected=expected,

@@ -65,7 +65,7 @@ from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import PassedDryRun, VerificationLevel
-from etcd_dr.domain.text import format_count, format_rough_duration
+from etcd_dr.domain.text import format_count, format_duration
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
@@ -251,8 +251,7 @@ def _check_store(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
         yield _unknown("store.not_asked", "the store has not been read yet", "Check again in a moment.")
     elif facts.now - read_at > facts.settings.reading_max_age:
         summary = (
-            f"the store was last read {format_rough_duration(facts.now - read_at)} ago, so its current contents are "
-            "unknown"
+            f"the store was last read {format_duration(facts.now - read_at)} ago, so its current contents are unknown"
         )
         yield _unknown("store.reading_old", summary, hint(_LIST_SNAPSHOTS_HINT, "Also check the operator's log."))
 
@@ -451,7 +450,7 @@ def _check_snapshot_age(facts: ReadinessFacts, source: Snapshot) -> Iterator[Rea
             "To use the actual schedule, specify the operator's configuration or Helm values with --config FILE.",
         )
     elif gap is None and not is_external:
-        so_far = f" ({format_rough_duration(evaluation.age)} so far)" if evaluation.age is not None else ""
+        so_far = f" ({format_duration(evaluation.age)} so far)" if evaluation.age is not None else ""
         yield _warning(
             "schedule.none",
             f"no snapshot schedule is configured, so the potential data loss keeps growing{so_far}",
@@ -560,7 +559,7 @@ def _check_drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[Readines
     if not evaluation.is_ok:
         yield _to_reason(replace(evaluation, next_step=hint(evaluation.next_step, _signing_advice(facts))))
     elif recovered is not None and (drilled_at is None or recovered.at > drilled_at):
-        since = format_rough_duration(facts.now - recovered.at)
+        since = format_duration(facts.now - recovered.at)
         summary = (
             f"the cluster was recovered from snapshot {recovered.snapshot_id} {since} ago, which counts as a "
             "successful drill"

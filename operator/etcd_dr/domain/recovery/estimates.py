@@ -3,18 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from math import ceil
 
 from etcd_dr.domain.recovery.assessment import Assessment
-
-
-def format_duration_estimate(seconds: float) -> str:
-    minutes = ceil(seconds / 60)
-    if seconds < 120:
-        return f"{ceil(seconds)} s"
-    if minutes < 120:
-        return f"{minutes} min"
-    return f"{minutes // 60} h {minutes % 60} min" if minutes < 48 * 60 else f"{ceil(minutes / 1440)} days"
 
 
 def format_size_estimate(size_bytes: int) -> str:

@@ -9,10 +9,9 @@ from pydantic import BaseModel, ConfigDict
 from etcd_dr.domain.clock_skew import describe_future_time, is_in_future
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, RevisionRegression
-from etcd_dr.domain.recovery.estimates import format_duration_estimate
 from etcd_dr.domain.recovery.later_writes import LaterWrites
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import format_count, format_timestamp, singular_or_plural
+from etcd_dr.domain.text import format_count, format_duration, format_timestamp, singular_or_plural
 
 _MTIME_RESOLUTION = timedelta(seconds=1)
 """The resolution of file modification times. Both `stat` (%Y) and Talos (FileInfo.modified) report seconds."""
@@ -69,10 +68,7 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
     if last_write is not None and seconds == 0 and not later.message_suffix:
         return NO_LOSS
     clock = " by the store's clock" if snapshot.clock_lead else ""
-    text = (
-        f"up to {format_duration_estimate(seconds)} of writes (all writes after "
-        f"{format_timestamp(snapshot.taken_at)}{clock})"
-    )
+    text = f"up to {format_duration(seconds)} of writes (all writes after {format_timestamp(snapshot.taken_at)}{clock})"
     if last_write is not None:
         text += f". The last write was at {format_timestamp(last_write)}"
     elif not assessment.has_quorum:
@@ -90,7 +86,7 @@ def restore_loss_after_data_loss(assessment: Assessment, regression: RevisionReg
     so_far = f" (up to {format_count(regression.new_revisions, 'revision')} so far)" if regression.new_revisions else ""
     return Loss(
         seconds=seconds,
-        text=f"up to {format_duration_estimate(seconds)} of writes (all writes after {format_timestamp(at)}). The "
+        text=f"up to {format_duration(seconds)} of writes (all writes after {format_timestamp(at)}). The "
         "restore discards all "
         f"writes made since the cluster lost its data{so_far}. The number of writes between the restore point "
         "and the data loss is unknown",
@@ -149,7 +145,7 @@ def end_of_log_loss(
         return Loss(
             seconds=seconds,
             revisions=later.revisions,
-            text=f"the last {format_duration_estimate(seconds)} of writes before the failure. "
+            text=f"the last {format_duration(seconds)} of writes before the failure. "
             f"{restored_note}{later.message_suffix}",
         )
 
@@ -157,7 +153,7 @@ def end_of_log_loss(
     if segment_interval:
         limit_note = (
             ". If change log recording was running until the failure and the store is not a copy, the loss is at "
-            f"most {format_duration_estimate(segment_interval.total_seconds())} of writes"
+            f"most {format_duration(segment_interval)} of writes"
         )
     return Loss(
         revisions=later.revisions,
@@ -169,9 +165,7 @@ def end_of_log_loss(
 def point_in_time_loss(assessment: Assessment, later: LaterWrites, *, at: datetime, revision: int) -> Loss:
     last_write = last_possible_write_time(assessment) or assessment.assessed_at
     seconds = max(0.0, (last_write - at).total_seconds())
-    text = (
-        f"{format_duration_estimate(seconds)} of writes (all writes after {format_timestamp(at)}, revision {revision})"
-    )
+    text = f"{format_duration(seconds)} of writes (all writes after {format_timestamp(at)}, revision {revision})"
     return Loss(seconds=seconds, revisions=later.revisions, text=text + later.message_suffix)
 
 

@@ -27,7 +27,7 @@ from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot, first_deletion_time
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification
-from etcd_dr.domain.text import format_count, format_rough_duration, format_timestamp, singular_or_plural
+from etcd_dr.domain.text import format_count, format_duration, format_timestamp, singular_or_plural
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.hints import ShellCommand, hint, hint_commands
 
@@ -81,8 +81,7 @@ def evaluate_newest(newest: Snapshot, verified: Snapshot) -> BackupEvaluation:
     if newest.is_verified:
         return BackupEvaluation(Severity.OK, f"the newest snapshot ({newest.id}) is verified")
     fallback = (
-        f"A recovery would fall back to a snapshot taken {format_rough_duration(newest.taken_at - verified.taken_at)} "
-        "earlier"
+        f"A recovery would fall back to a snapshot taken {format_duration(newest.taken_at - verified.taken_at)} earlier"
     )
     if newest.is_damaged:
         summary = f"the newest snapshot is damaged ({newest.damage}). {fallback}"
@@ -179,16 +178,14 @@ def evaluate_age(
     expectation = "no schedule is configured"
     if interval:
         limit = interval * thresholds.snapshot_stale_warning_intervals
-        expectation = f"expected every {format_rough_duration(interval)}"
+        expectation = f"expected every {format_duration(interval)}"
         is_critical = age >= interval * thresholds.snapshot_stale_critical_intervals
         severity = Severity.CRITICAL if is_critical else Severity.WARNING
     elif is_external:
         limit = _external_age_limit(thresholds)
         severity = Severity.WARNING
-        expectation = (
-            f"the default limit of {format_rough_duration(limit)} applies because the backup schedule is unknown"
-        )
-    summary = f"the newest {noun} is {format_rough_duration(age)} old"
+        expectation = f"the default limit of {format_duration(limit)} applies because the backup schedule is unknown"
+    summary = f"the newest {noun} is {format_duration(age)} old"
     if age < limit:
         return BackupEvaluation(Severity.OK, summary, age=age, limit=limit)
     return BackupEvaluation(severity, f"{summary} ({expectation})", next_step=_SAVE_HINT, age=age, limit=limit)
@@ -277,12 +274,12 @@ def evaluate_drills(
         return BackupEvaluation(severity, summary, _DRILL_HINT, code="drill.never", limit=limit)
     age = time_since(succeeded_at, now=now)
     if age is not None and age <= limit:
-        return BackupEvaluation(Severity.OK, f"{last} {format_rough_duration(age)} ago", age=age, limit=limit)
+        return BackupEvaluation(Severity.OK, f"{last} {format_duration(age)} ago", age=age, limit=limit)
     summary = (
         f"cannot determine when a drill last passed: the result is dated {describe_future_time(succeeded_at, now=now)}"
     )
     if age is not None:
-        summary = f"{last} {format_rough_duration(age)} ago (a drill is expected every {format_rough_duration(limit)})"
+        summary = f"{last} {format_duration(age)} ago (a drill is expected every {format_duration(limit)})"
     return BackupEvaluation(Severity.WARNING, summary, _DRILL_HINT, code="drill.stale", age=age, limit=limit)
 
 

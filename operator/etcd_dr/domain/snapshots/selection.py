@@ -33,7 +33,7 @@ from etcd_dr.domain.snapshots.revision_bump import (
     written_ranges,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import format_count, format_prose_duration, format_timestamp, singular_or_plural
+from etcd_dr.domain.text import format_count, format_duration, format_timestamp, singular_or_plural
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import (
     EtcdDrError,
@@ -444,7 +444,7 @@ def _at_time(catalog: Catalog, timestamp: datetime, assumption: str) -> Snapshot
     earlier = timestamp - selected.taken_at
     notes = [f"interpreted the time as {format_rfc3339(timestamp)} (assuming {assumption})"] if assumption else []
     if earlier:
-        notes.append(f"the snapshot was taken {format_prose_duration(earlier)} before {format_rfc3339(timestamp)}")
+        notes.append(f"the snapshot was taken {format_duration(earlier)} before {format_rfc3339(timestamp)}")
     if newer := describe_skipped(catalog, after=selected, until=timestamp):
         notes.append(newer)
     return SnapshotSelection(selected, is_exact=not earlier, note=hint(*notes))

@@ -28,7 +28,7 @@ from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.upgrade_facts import DATABASE_MEMBERSHIP_SINCE, RollbackSnapshot
 from etcd_dr.domain.nodes.platforms import Platform
 from etcd_dr.domain.nodes.releases import KNOWN_MINORS, MinorVersion, format_minor, next_minor_version, parse_minor
-from etcd_dr.domain.text import format_age, format_count, singular_or_plural
+from etcd_dr.domain.text import format_count, format_duration, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 MIN_DOWNGRADE_VERSION: MinorVersion = (3, 6)
@@ -562,7 +562,7 @@ def _snapshot_path(facts: RollbackFacts) -> RollbackPath:
         ),
         run_step,
     )
-    data_loss = f"all writes made in the last {format_age(rollback_snapshot.taken_at, now=facts.now)}{revision_note}"
+    data_loss = f"all writes made in the last {format_duration(facts.now - rollback_snapshot.taken_at)}{revision_note}"
     return RollbackPath(
         RollbackPathName.SNAPSHOT,
         is_available=True,

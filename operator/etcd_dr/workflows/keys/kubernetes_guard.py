@@ -16,7 +16,7 @@ from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.kubernetes import find_kubernetes_content, infer_cluster_prefix
 from etcd_dr.domain.keys.ranges import KeyRange, escape_bytes
 from etcd_dr.domain.object_keys import DEFAULT_ETCD_PREFIX, marker_keys_for
-from etcd_dr.domain.text import format_prose_duration
+from etcd_dr.domain.text import format_duration
 from etcd_dr.errors import AccessDenied, KubernetesKeysProtected, PrefixInUse, RevisionUnavailable, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
@@ -204,7 +204,7 @@ def wait_for_quiet_prefix(
     """
     period = max(quiet_period, MIN_QUIET_PERIOD)
     note = " This is the minimum time needed to detect an idle API server." if period > quiet_period else ""
-    report_progress(f"Waiting {format_prose_duration(period)} to confirm that nothing writes to {key_range}.{note}")
+    report_progress(f"Waiting {format_duration(period)} to confirm that nothing writes to {key_range}.{note}")
     try:
         monitor = _WriteMonitor(client, key_range, since_revision)
         quiet_until = context.clock.monotonic() + period.total_seconds()

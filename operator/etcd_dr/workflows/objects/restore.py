@@ -22,7 +22,6 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -366,7 +365,7 @@ def restore_and_verify(
     )
     created_count = sum(result.outcome is ObjectOutcome.CREATED for result in done.results)
     if created_count:
-        elapsed = format_duration(timedelta(seconds=clock.monotonic() - started))
+        elapsed = format_duration(clock.monotonic() - started)
         ports.report_progress(
             f"{format_count(created_count, 'object')} created in {elapsed}; waiting {RECHECK_DELAY_SECONDS:g} s to "
             "check "

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.text import format_duration
 from etcd_dr.errors import ObjectLocked, StoreError, StoreUnreachable
 from etcd_dr.ports.object_store import UnfinishedUpload
 from etcd_dr.workflows.archive import Archive
@@ -87,7 +88,9 @@ def _find_unfinished_uploads(archive: Archive, now: datetime, grace: timedelta) 
             name = upload.key.removeprefix(prefix).partition("/")[0]
             if parse_folder_name(name) is not None:
                 age = now - upload.started_at
-                yield Leftover(name, f"unfinished upload, started {_format_age(age)}", age > grace, upload=upload)
+                yield Leftover(
+                    name, f"unfinished upload, started {format_duration(age)} ago", age > grace, upload=upload
+                )
 
 
 def _find_uncommitted_folders(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
@@ -98,7 +101,7 @@ def _find_uncommitted_folders(archive: Archive, now: datetime, grace: timedelta)
             yield Leftover(entry.name, reason, is_stale=False)
             continue
         objects = "1 object" if entry.object_count == 1 else f"{entry.object_count} objects"
-        reason = f"{objects} without a manifest, last written {_format_age(now - entry.newest_object_at)}"
+        reason = f"{objects} without a manifest, last written {format_duration(now - entry.newest_object_at)} ago"
         yield Leftover(entry.name, reason, is_stale)
 
 
@@ -114,8 +117,3 @@ def _remove_leftover(archive: Archive, leftover: Leftover) -> bool:
     for stored in list(store.list(layout.folder(snapshot_id))):
         store.delete(stored.key)
     return True
-
-
-def _format_age(age: timedelta) -> str:
-    hours = age.total_seconds() / 3600
-    return f"{hours:.0f} h ago" if hours >= 1 else f"{max(0, hours * 60):.0f} min ago"

@@ -17,7 +17,6 @@ from etcd_dr.domain.readiness.objectives import (
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult, drill_record
-from etcd_dr.domain.text import format_duration_over_limit, format_prose_duration
 from fakes.catalog import catalog_of, snapshot, utc_time, with_verification
 
 SECOND = timedelta(seconds=1)
@@ -116,12 +115,8 @@ def test_snapshot_dated_slightly_in_the_future_has_age_zero() -> None:
 def test_durations_are_precise_enough_to_distinguish_the_data_loss_from_the_rpo() -> None:
     """A message such as "1 min would be lost (RPO: 1 min)" would not explain why the RPO is broken."""
     rpo = evaluate_rpo(catalog_of(snapshot(at("03:00"))), 50 * SECOND, now=at("03:01"))
-    expected = {9.96: "10.0 s", 59.7: "1 min", 72: "1 min 12 s", 599.6: "10 min", 3700: "1 h 2 min"}
 
     assert rpo.reason.startswith("1 min of writes would be lost (RPO: 50 s)")
-    assert format_duration_over_limit(timedelta(minutes=60, seconds=9), HOUR) == "slightly more than 1 h"
-    assert format_duration_over_limit(HOUR, HOUR) == "1 h"
-    assert {seconds: format_prose_duration(seconds * SECOND) for seconds in expected} == expected
 
 
 PHASES = {"fetching": 40.0, "verifying": 10.0, "restoring": 30.0, "starting": 20.0, "comparing": 500.0}

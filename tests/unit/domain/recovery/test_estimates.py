@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.recovery.estimates import format_duration_estimate
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from fakes.catalog import snapshot
 
@@ -33,9 +32,3 @@ def test_measured_rate_replaces_the_default_only_for_large_snapshots() -> None:
 
     assert RestoreRates.observed([small]) == RestoreRates()
     assert RestoreRates.observed([small.with_records(manifest=large)]).snapshot_bytes_per_second == 15_000_000
-
-
-def test_formatted_estimate_is_rounded_up() -> None:
-    expected = {45: "45 s", 406: "7 min", 720: "12 min", 12_000: "3 h 20 min", 400_000: "5 days"}
-
-    assert {seconds: format_duration_estimate(seconds) for seconds in expected} == expected

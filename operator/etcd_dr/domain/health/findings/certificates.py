@@ -21,7 +21,7 @@ from etcd_dr.domain.members.observation import Certificate, CertificateRole, Obs
 from etcd_dr.domain.nodes.platforms import get_platform, show_certificate_command
 from etcd_dr.domain.nodes.pod_clients import print_key_command
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
-from etcd_dr.domain.text import format_count
+from etcd_dr.domain.text import format_count, format_duration
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint
 
@@ -117,10 +117,10 @@ def validity(check: ClusterCheck) -> Iterator[RuleMatch]:
             problem = "is not valid yet"
         elif remaining <= timedelta(0):
             code = "certificate.expired"
-            problem = f"expired {_format_duration(-remaining)} ago"
+            problem = f"expired {format_duration(-remaining)} ago"
         elif remaining <= warning:
             code = "certificate.expiring"
-            problem = f"expires in {_format_duration(remaining)}"
+            problem = f"expires in {format_duration(remaining)}"
             if remaining > critical:
                 severity = Severity.WARNING
         else:
@@ -167,15 +167,6 @@ def _expiry_thresholds(check: ClusterCheck, certificate: Certificate) -> tuple[t
     max_warning_days = share * (certificate.lifetime / _DAY)
     scale = min(1.0, max_warning_days / warning) if warning else 0.0
     return warning * scale * _DAY, critical * scale * _DAY
-
-
-def _format_duration(duration: timedelta) -> str:
-    hours = duration / timedelta(hours=1)
-    if hours >= 48:
-        return f"{hours / 24:.0f} days"
-    if hours >= 1:
-        return format_count(round(hours), "hour")
-    return "less than an hour"
 
 
 @rule.cluster(

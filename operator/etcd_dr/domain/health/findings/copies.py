@@ -10,7 +10,7 @@ from etcd_dr.domain.findings import FindingCode
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.text import format_count, format_prose_duration
+from etcd_dr.domain.text import format_count, format_duration
 from etcd_dr.hints import ShellCommand, hint
 
 
@@ -56,7 +56,7 @@ def lagging_store(facts: SnapshotFacts, now: datetime) -> Iterator[RuleMatch]:
         lag = measure_copy_lag(store, stores, now=now, interval=facts.interval, monitored_since=facts.monitored_since)
         if store.catalog is not None and lag > MAX_COPY_LAG:
             yield RuleMatch(
-                f"store {store.name} is {format_prose_duration(lag)} behind the cluster's newest backups",
+                f"store {store.name} is {format_duration(lag)} behind the cluster's newest backups",
                 hint("Copy the missing backups:", ShellCommand(f"etcd-dr snapshot copy --to {store.name}")),
                 evidence={"store": store.name, "lag_seconds": round(lag.total_seconds())},
                 about=store.name,

@@ -40,7 +40,7 @@ from etcd_dr.domain.snapshots.evaluation import (
 from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 from etcd_dr.domain.snapshots.key_files import newest_key_file_problem
 from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
-from etcd_dr.domain.text import format_duration_over_limit, format_prose_duration
+from etcd_dr.domain.text import format_duration
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint
 
@@ -646,9 +646,9 @@ def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatc
                 "frequent schedule in schedule.cron or increase objectives.rpo."
             )
         yield RuleMatch(
-            f"the snapshot schedule allows up to {format_duration_over_limit(rpo.max_scheduled_loss, rpo.objective)} "
+            f"the snapshot schedule allows up to {format_duration(rpo.max_scheduled_loss)} "
             "of data "
-            f"loss even if every snapshot succeeds (RPO: {format_prose_duration(rpo.objective)})",
+            f"loss even if every snapshot succeeds (RPO: {format_duration(rpo.objective)})",
             hint(f"{advice} For details, run:", ShellCommand("etcd-dr objectives")),
             evidence={
                 "schedule_seconds": rpo.max_scheduled_loss.total_seconds(),
@@ -670,9 +670,9 @@ def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     if history is None or history.budget_left is None or history.budget_left > 0 or not history.missed:
         return
     yield RuleMatch(
-        f"the RPO was missed for a total of {format_prose_duration(history.missed)} since {history.since:%Y-%m-%d}, "
+        f"the RPO was missed for a total of {format_duration(history.missed)} since {history.since:%Y-%m-%d}, "
         "which "
-        f"exhausts the error budget of {format_prose_duration(history.allowed)}",
+        f"exhausts the error budget of {format_duration(history.allowed)}",
         hint(
             "Show the RPO history and the longest gap:",
             ShellCommand("etcd-dr objectives"),
