@@ -179,6 +179,7 @@ nav:
           - reference/alerts.md
           - reference/metrics.md
           - reference/findings.md
+          - reference/readiness-reasons.md
           - reference/health-thresholds.md
       - Platforms:
           - reference/store-support.md

@@ -1,24 +1,29 @@
-"""Generate findings.md and etcd-releases.md in docs/reference from the health rules: `python -m
-tools.findings_page`.
+"""Generate findings.md, readiness-reasons.md and etcd-releases.md in docs/reference from the rules.
+
+Run `python -m tools.findings_page`.
 """
 
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Iterable
 
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.doctor import LEGACY_CODES
-from etcd_dr.domain.health.findings.evaluation import finding_codes
+from etcd_dr.domain.health.findings.evaluation import RULES, finding_codes
 from etcd_dr.domain.health.findings.rule import FindingCode
+from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
 from etcd_dr.domain.nodes.bundled_etcd import release_rows
+from etcd_dr.domain.readiness.verdict import IGNORED_CODES
 
 from .reference import MANUAL, REFERENCE, rebase_links
 
 PAGE = REFERENCE / "findings.md"
+READINESS_PAGE = REFERENCE / "readiness-reasons.md"
 RELEASES_PAGE = REFERENCE / "etcd-releases.md"
 _INTRODUCTION = """# Findings
 
@@ -32,6 +37,26 @@ To learn how the checks work, see [Health checks](concepts/health-checks.md) and
 listed first.
 
 <!-- Generated from the rules by `python -m tools.findings_page`. -->
+"""
+
+_READINESS = """# Readiness reasons
+
+This page lists the codes of the reasons that `etcd-dr readiness` and the operator give for a readiness result.
+[Recovery readiness](concepts/recovery-readiness.md#reason-codes) explains how the reasons determine the result.
+
+<!-- Generated from the rules by `python -m tools.findings_page`. -->
+
+## Findings shared with health checks
+
+The following [findings](reference/findings.md) of `etcd-dr health` are also readiness reasons:
+
+{shared}
+
+## Other reasons
+
+Readiness has its own rules for the following codes. If the severity can vary, the most common severity is listed first.
+
+{own}
 """
 
 _RELEASES = """# etcd versions in Kubernetes, Talos, k3s and RKE2
@@ -97,6 +122,18 @@ def render_page() -> str:
     return rebase_links("\n".join(parts))
 
 
+def render_readiness_page() -> str:
+    shared: list[str] = []
+    own: list[FindingCode] = []
+    for rule in RULES[ReadinessFacts]:
+        if rule in RULES[ClusterCheck]:
+            shared += (f"`{code.name}`" for code in rule.codes if code.name not in IGNORED_CODES)
+        else:
+            own += rule.codes
+    listed = textwrap.fill(", ".join(sorted(shared)), width=120)
+    return rebase_links(_READINESS.format(shared=listed, own=codes_table(sorted(own, key=lambda code: code.name))))
+
+
 def render_releases_page() -> str:
     rows = "\n".join(f"| {release} | {etcd} |" for release, etcd in release_rows())
     return f"{_RELEASES}\n| Release | etcd version |\n| --- | --- |\n{rows}\n"
@@ -104,4 +141,5 @@ def render_releases_page() -> str:
 
 if __name__ == "__main__":
     PAGE.write_text(render_page(), encoding="utf-8")
+    READINESS_PAGE.write_text(render_readiness_page(), encoding="utf-8")
     RELEASES_PAGE.write_text(render_releases_page(), encoding="utf-8")

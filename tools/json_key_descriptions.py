@@ -12,6 +12,8 @@ from collections.abc import Mapping
 from enum import StrEnum
 
 from etcd_dr.documents.key_restore import KeyOutcome
+from etcd_dr.documents.kit import CheckResult
+from etcd_dr.documents.readiness import ReasonWeight
 from etcd_dr.domain.database import DamageSeverity
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.report import MemberRole
@@ -25,10 +27,9 @@ from etcd_dr.domain.nodes.owners import OwnerState
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome
 from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.domain.operator.requests import RequestPhase
-from etcd_dr.domain.readiness.kit import KitResult
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus, RtoBasis
 from etcd_dr.domain.readiness.rebuild import RebuildAnswer
-from etcd_dr.domain.readiness.verdict import ReadinessSeverity, ReadinessVerdict
+from etcd_dr.domain.readiness.verdict import ReadinessVerdict
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import RecoveryState
@@ -373,7 +374,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "in `trusted_unsigned`"
         ),
     },
-    "restore --dry-run": {"result": (KitResult, "the worst result of the checks")},
+    "restore --dry-run": {"result": (CheckResult, "the worst result of the checks")},
     "recover run": {
         "state": (
             RecoveryState,
@@ -418,7 +419,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "needed_keys": "the keys that are required to decrypt the other snapshots",
         "signers": "the signers that the kit trusts",
     },
-    "kit check": {"result": (KitResult, "the worst result of the checks")},
+    "kit check": {"result": (CheckResult, "the worst result of the checks")},
     "request snapshot": {
         "phase": (RequestPhase, "the phase at the time the command exits"),
         "snapshot": "null for a drill, and with `--no-wait`",
@@ -504,7 +505,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "either measured in a drill and scaled by database size, or based on typical rates",
         ),
         "estimate.nodes_seconds": "the estimated time of the steps on the nodes, which a drill does not measure",
-        "reasons.weight": ReadinessSeverity,
+        "reasons.weight": ReasonWeight,
     },
     "objectives": {
         "status": (

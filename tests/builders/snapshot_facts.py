@@ -11,9 +11,9 @@ from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import RecordingGap, RecordingState
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.external_backups.ledger import BadFile, ExternalBackupCluster, ExternalBackupLedger, ServerToken
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.readiness.objectives import Objectives, ScheduleForecast
-from etcd_dr.domain.retention.lifecycle import LifecycleProblem
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import ClusterMarker, UnreadableEntry, VanishedSnapshot
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
@@ -162,7 +162,14 @@ class SnapshotFactsBuilder:
         self._update_catalog(hidden_check_failure=failure)
 
     def set_lifecycle_problem(self, code: str, *, rule_id: str) -> None:
-        problem = LifecycleProblem(code, "a rule conflicts", "Change the bucket's rule.", rule_id)
+        problem = Finding(
+            code,
+            Severity.WARNING,
+            "a rule conflicts",
+            "Change the bucket's rule.",
+            evidence={"rule_id": rule_id},
+            about=rule_id,
+        )
         self._facts = replace(self._facts, lifecycle_problems=(problem,))
 
     # Optional features

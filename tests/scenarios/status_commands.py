@@ -14,8 +14,7 @@ from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import STATIC_PODS, TalosResource
-from etcd_dr.domain.readiness.kit import KitResult
-from etcd_dr.domain.readiness.verdict import Readiness, ReadinessSeverity
+from etcd_dr.domain.readiness.verdict import Readiness
 from etcd_dr.errors import StoreError
 from etcd_dr.wiring.recovery import kit_ports
 from etcd_dr.workflows.health.check_health import HealthMonitor
@@ -46,11 +45,11 @@ class StatusCommands:
         monitor = HealthMonitor(cluster="prod", observer=self._observer(), events=self._operator.events)
         return _severity_by_code(monitor.run_round(self._snapshot_facts()).findings)
 
-    def doctor_with_endpoints(self, *, platform: str) -> SeverityByCode:
+    def doctor_with_endpoints(self) -> SeverityByCode:
         """Return the findings of `etcd-dr doctor` over SSH. With etcd endpoints, it also runs a health check."""
         observation = examine_hosts(
             [_HealthyNode(member) for member in self._operator.cluster.members],
-            platform=platform,
+            platform="systemd",
             clock=self._clock,
             deadline=60.0,
             etcd=EtcdCheckOptions(self._observer().observe),
@@ -104,7 +103,7 @@ class StatusCommands:
             check_nodes=lambda: check_node_access(FakeControlPlane.of("m1", "m2", "m3")),
         )
         checks = check_kit(operator.directory, ports=ports)
-        return {check.name for check in checks if check.result in (KitResult.WARNING, KitResult.FAILED)}
+        return {check.code for check in checks if check.severity in (Severity.WARNING, Severity.CRITICAL)}
 
     def _observer(self) -> ClusterObserver:
         return ClusterObserver(self._operator.connector, None, clock=self._clock)
@@ -118,7 +117,7 @@ def _severity_by_code(findings: tuple[Finding, ...]) -> SeverityByCode:
 
 
 def _problem_codes(readiness: Readiness) -> set[str]:
-    return {reason.code for reason in readiness.reasons if reason.severity is not ReadinessSeverity.NOTE}
+    return {reason.code for reason in readiness.reasons if reason.severity is not Severity.INFO}
 
 
 class _HealthyNode:

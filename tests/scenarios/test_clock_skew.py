@@ -85,7 +85,7 @@ def test_age_is_unknown_if_the_upload_time_is_also_in_the_future(env: FakeEnviro
     assert rpo.projected is None
     assert rpo.status == ObjectiveStatus.UNKNOWN
     assert "timedatectl" in rpo.next_step
-    assert evaluation.age is None
+    assert evaluation.code == "snapshot.clock"
     assert evaluation.severity == Severity.WARNING
     assert catalog.last_taken_at(now=earlier) is None
 
@@ -111,7 +111,7 @@ def test_drill_dated_in_the_future_does_not_count_as_recent(env: FakeEnvironment
 
     evaluation = evaluate_drills(catalog_of(drilled), now=NOON, max_age=30 * 24 * HOUR)
 
-    assert evaluation.age is None
+    assert evaluation.code == "drill.stale"
     assert not evaluation.is_ok
     assert "2031-01-01" in evaluation.summary
     assert drill_is_due(env.catalog, CronSchedule("0 3 * * *", "UTC", "prod"), now=NOON)

@@ -16,9 +16,11 @@ import pytest
 from builders.environment import FakeEnvironment
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.manual import Manual
+from etcd_dr.documents.kit import CheckResult
 from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
-from etcd_dr.domain.readiness.kit import KitArchive, KitCheck, KitFacts, KitFile, KitResult, worst_result
+from etcd_dr.domain.readiness.kit import KitArchive, KitFacts, KitFile
 from etcd_dr.domain.readiness.recovery_page import render_recovery_page
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import RecoveryLock
@@ -80,7 +82,7 @@ class KitChecker:
         self._env.decoder = FakeDecoder(identities=tuple(identities))
         self._available_keys = AvailableKeys(frozenset(identities), next_recipients=frozenset(next_recipients))
 
-    def run(self) -> dict[str, KitCheck]:
+    def run(self) -> dict[str, Finding]:
         """Return the checks by name."""
         ports = KitPorts(
             archive=self._env.archive,
@@ -92,9 +94,9 @@ class KitChecker:
             interval=self.snapshot_interval,
             available_keys=self._available_keys,
         )
-        checks = {check.name: check for check in check_kit(self._kit, ports=ports)}
+        checks = {check.code: check for check in check_kit(self._kit, ports=ports)}
         assert "restore tool" in checks, "the tools must be checked even if other checks fail"
-        assert not any(NodeUnreachable.__name__ in check.detail for check in checks.values())
+        assert not any(NodeUnreachable.__name__ in check.summary for check in checks.values())
         return checks
 
 
@@ -164,7 +166,7 @@ def test_complete_kit_passes_all_checks_except_the_drill_and_writes_nothing(
 
     checks = checker.run()
 
-    assert {name for name, check in checks.items() if check.result is not KitResult.PASSED} == {"drill"}
+    assert {name for name, check in checks.items() if check.severity is not Severity.OK} == {"drill"}
     assert {"store", "key", "restore tool", "etcd for drills", "members", "node cp1", "node cp2"} < set(checks)
     assert not {"other recoveries", "log of changes"} & set(checks)
     assert list(env.store.list("")) == before
@@ -173,19 +175,19 @@ def test_complete_kit_passes_all_checks_except_the_drill_and_writes_nothing(
 def test_fails_if_the_store_is_unreachable(env: FakeEnvironment, checker: KitChecker) -> None:
     env.store.fail("list", StoreUnreachable("no route"), times=9)
 
-    assert checker.run()["store"].result is KitResult.FAILED
+    assert checker.run()["store"].severity is Severity.CRITICAL
 
 
 def test_warns_if_the_store_is_read_only(env: FakeEnvironment, checker: KitChecker) -> None:
     env.store.fail("guarantees", StoreMisconfigured("read-only"))
 
-    assert checker.run()["lock"].result is KitResult.WARNING
+    assert checker.run()["lock"].severity is Severity.WARNING
 
 
 def test_fails_without_a_private_key(checker: KitChecker) -> None:
     checker.set_identities([])
 
-    assert checker.run()["key"].result is KitResult.FAILED
+    assert checker.run()["key"].severity is Severity.CRITICAL
 
 
 def test_reports_a_wrong_key_only_once(checker: KitChecker) -> None:
@@ -193,7 +195,7 @@ def test_reports_a_wrong_key_only_once(checker: KitChecker) -> None:
 
     checks = checker.run()
 
-    assert checks["key"].result is KitResult.FAILED
+    assert checks["key"].severity is Severity.CRITICAL
     assert "all snapshots" not in checks
 
 
@@ -207,7 +209,7 @@ def test_passes_if_the_key_decrypts_all_snapshots(env: FakeEnvironment, checker:
     checker.set_identities(["age1alice"])
     env.take_snapshot()
 
-    assert checker.run()["all snapshots"].result is KitResult.PASSED
+    assert checker.run()["all snapshots"].severity is Severity.OK
 
 
 def test_warns_if_older_snapshots_need_a_rotated_key(env: FakeEnvironment, checker: KitChecker) -> None:
@@ -217,52 +219,52 @@ def test_warns_if_older_snapshots_need_a_rotated_key(env: FakeEnvironment, check
 
     checks = checker.run()
 
-    assert checks["key"].result is KitResult.PASSED
-    assert checks["all snapshots"].result is KitResult.WARNING
-    assert "age1alice" in checks["all snapshots"].detail
+    assert checks["key"].severity is Severity.OK
+    assert checks["all snapshots"].severity is Severity.WARNING
+    assert "age1alice" in checks["all snapshots"].summary
 
 
 def test_reports_an_unavailable_key_for_future_snapshots(env: FakeEnvironment, checker: KitChecker) -> None:
     env.take_snapshot()
     checker.set_identities(["age1alice"], next_recipients=("age1bob",))
 
-    assert "age1bob, which is not available" in checker.run()["all snapshots"].detail
+    assert "age1bob, which is not available" in checker.run()["all snapshots"].summary
 
 
 def test_warns_if_only_the_archive_has_a_matching_etcdutl(checker: KitChecker) -> None:
     checker.restorer.versions = [EtcdVersion(3, 6, 1)]
 
-    assert checker.run()["restore tool"].result is KitResult.WARNING
+    assert checker.run()["restore tool"].severity is Severity.WARNING
 
 
 def test_fails_without_any_etcdutl(kit: Path, checker: KitChecker) -> None:
     checker.restorer.versions = []
     (kit / FakeProgram.archive.name).unlink()
 
-    assert checker.run()["restore tool"].result is KitResult.FAILED
+    assert checker.run()["restore tool"].severity is Severity.CRITICAL
 
 
 def test_warns_if_etcd_is_not_installed(checker: KitChecker) -> None:
     checker.host.versions = []
 
-    assert checker.run()["etcd for drills"].result is KitResult.WARNING
+    assert checker.run()["etcd for drills"].severity is Severity.WARNING
 
 
 @pytest.mark.parametrize(
     ("age", "interval", "expected"),
     [
-        pytest.param(timedelta(hours=5), None, KitResult.PASSED, id="five hours without a schedule"),
-        pytest.param(timedelta(hours=5), timedelta(hours=2), KitResult.WARNING, id="missed scheduled snapshots"),
-        pytest.param(timedelta(days=1, seconds=1), None, KitResult.WARNING, id="over a day without a schedule"),
+        pytest.param(timedelta(hours=5), None, Severity.OK, id="five hours without a schedule"),
+        pytest.param(timedelta(hours=5), timedelta(hours=2), Severity.WARNING, id="missed scheduled snapshots"),
+        pytest.param(timedelta(days=1, seconds=1), None, Severity.WARNING, id="over a day without a schedule"),
     ],
 )
 def test_snapshot_age_limit_depends_on_the_schedule(
-    env: FakeEnvironment, checker: KitChecker, age: timedelta, interval: timedelta | None, expected: KitResult
+    env: FakeEnvironment, checker: KitChecker, age: timedelta, interval: timedelta | None, expected: Severity
 ) -> None:
     env.clock.advance(age.total_seconds())
     checker.snapshot_interval = interval
 
-    assert checker.run()["snapshot age"].result is expected
+    assert checker.run()["snapshot age"].severity is expected
 
 
 def test_warns_if_the_newest_snapshot_is_damaged(env: FakeEnvironment, checker: KitChecker) -> None:
@@ -271,15 +273,15 @@ def test_warns_if_the_newest_snapshot_is_damaged(env: FakeEnvironment, checker: 
 
     checks = checker.run()
 
-    assert checks["newest snapshot"].result is KitResult.WARNING
-    assert checks["store"].result is KitResult.PASSED
-    assert checks["key"].result is KitResult.PASSED
+    assert checks["newest snapshot"].severity is Severity.WARNING
+    assert checks["store"].severity is Severity.OK
+    assert checks["key"].severity is Severity.OK
 
 
 def test_fails_if_a_node_denies_access(checker: KitChecker) -> None:
     checker.control_plane.node("cp2").deny()
 
-    assert checker.run()["node cp2"].result is KitResult.FAILED
+    assert checker.run()["node cp2"].severity is Severity.CRITICAL
 
 
 def test_checks_the_other_nodes_if_one_is_unreachable(checker: KitChecker) -> None:
@@ -287,51 +289,51 @@ def test_checks_the_other_nodes_if_one_is_unreachable(checker: KitChecker) -> No
 
     checks = checker.run()
 
-    assert checks["node cp1"].result is KitResult.FAILED
-    assert checks["node cp2"].result is KitResult.PASSED
+    assert checks["node cp1"].severity is Severity.CRITICAL
+    assert checks["node cp2"].severity is Severity.OK
 
 
 def test_warns_if_node_access_is_not_configured(checker: KitChecker) -> None:
     checker.control_plane = None
 
-    assert checker.run()["nodes"].result is KitResult.WARNING
+    assert checker.run()["nodes"].severity is Severity.WARNING
 
 
 def test_warns_if_the_members_changed_after_the_kit_was_created(kit: Path, checker: KitChecker) -> None:
     with edit_kit_json(kit) as document:
         document["peer_urls"] = ["https://old:2380"]
 
-    assert checker.run()["members"].result is KitResult.WARNING
+    assert checker.run()["members"].severity is Severity.WARNING
 
 
 def test_warns_if_the_archive_is_missing(kit: Path, checker: KitChecker) -> None:
     (kit / FakeProgram.archive.name).unlink()
 
-    assert checker.run()["archive"].result is KitResult.WARNING
+    assert checker.run()["archive"].severity is Severity.WARNING
 
 
 def test_warns_if_the_archive_is_damaged(kit: Path, checker: KitChecker) -> None:
     (kit / FakeProgram.archive.name).write_text("half")
 
-    assert checker.run()["archive"].result is KitResult.WARNING
+    assert checker.run()["archive"].severity is Severity.WARNING
 
 
 def test_warns_if_the_archive_is_for_another_architecture(checker: KitChecker) -> None:
     checker.program.fault = ToolFailed("is for arm64")
 
-    assert checker.run()["archive"].result is KitResult.WARNING
+    assert checker.run()["archive"].severity is Severity.WARNING
 
 
 def test_warns_if_the_archive_has_an_older_version(checker: KitChecker) -> None:
     checker.program.version = "0.0.9"
 
-    assert checker.run()["archive"].result is KitResult.WARNING
+    assert checker.run()["archive"].severity is Severity.WARNING
 
 
 def test_warns_if_the_archive_has_no_matching_etcdutl(checker: KitChecker) -> None:
     checker.program.restorer.versions = [EtcdVersion(3, 6, 1)]
 
-    assert checker.run()["archive"].result is KitResult.WARNING
+    assert checker.run()["archive"].severity is Severity.WARNING
 
 
 def test_skips_the_archive_if_the_kit_was_created_without_one(kit: Path, checker: KitChecker) -> None:
@@ -340,7 +342,7 @@ def test_skips_the_archive_if_the_kit_was_created_without_one(kit: Path, checker
 
     check = checker.run()["archive"]
 
-    assert check.result is KitResult.SKIPPED
+    assert check.severity is Severity.INFO
     assert "--archive FILE" in check.next_step
 
 
@@ -348,22 +350,22 @@ def test_skips_the_archive_for_a_kit_from_an_earlier_release(kit: Path, checker:
     with edit_kit_json(kit) as document:
         del document["archive"]
 
-    assert checker.run()["archive"].result is KitResult.SKIPPED
+    assert checker.run()["archive"].severity is Severity.INFO
 
 
 @pytest.mark.parametrize(
     ("decrypted", "expected"),
-    [pytest.param(5, KitResult.PASSED, id="all"), pytest.param(0, KitResult.WARNING, id="none")],
+    [pytest.param(5, Severity.OK, id="all"), pytest.param(0, Severity.WARNING, id="none")],
 )
 def test_reports_whether_the_key_file_decrypts_the_secrets(
-    env: FakeEnvironment, snapshot: Snapshot, checker: KitChecker, decrypted: int, expected: KitResult
+    env: FakeEnvironment, snapshot: Snapshot, checker: KitChecker, decrypted: int, expected: Severity
 ) -> None:
     trial = KeyFileTrial(name="cp1/etc/kubernetes/enc/enc.yaml", tried=5, opened=decrypted)
     env.store.add_object(
         env.layout.manifest(snapshot.id), canonical_json(snapshot.manifest.replace(key_files=(trial,)))
     )
 
-    assert checker.run()["encrypted Secrets"].result is expected
+    assert checker.run()["encrypted Secrets"].severity is expected
 
 
 def test_warns_about_an_unfinished_recovery(env: FakeEnvironment, checker: KitChecker) -> None:
@@ -371,7 +373,7 @@ def test_warns_about_an_unfinished_recovery(env: FakeEnvironment, checker: KitCh
 
     check = checker.run()["other recoveries"]
 
-    assert check.result is KitResult.WARNING
+    assert check.severity is Severity.WARNING
     assert "etcd-dr recover status r1" in check.next_step
 
 
@@ -380,7 +382,7 @@ def test_passes_if_the_change_log_can_be_decrypted(
 ) -> None:
     record_changes(env, snapshot)
 
-    assert checker.run()["log of changes"].result is KitResult.PASSED
+    assert checker.run()["log of changes"].severity is Severity.OK
 
 
 def test_warns_if_the_change_log_cannot_be_decrypted(
@@ -389,7 +391,7 @@ def test_warns_if_the_change_log_cannot_be_decrypted(
     record_changes(env, snapshot)
     checker.set_identities(["age1bob"])
 
-    assert checker.run()["log of changes"].result is KitResult.WARNING
+    assert checker.run()["log of changes"].severity is Severity.WARNING
 
 
 def test_checksum_file_has_the_format_of_sha256sum(kit: Path) -> None:
@@ -398,7 +400,7 @@ def test_checksum_file_has_the_format_of_sha256sum(kit: Path) -> None:
     lines = (kit / "SHA256SUMS").read_text().splitlines()
 
     assert set(lines) == {f"{hashlib.sha256((kit / name).read_bytes()).hexdigest()}  {name}" for name in names}
-    assert next(check_files(kit, ())).result is KitResult.PASSED
+    assert next(check_files(kit, ())).severity is Severity.OK
 
 
 def test_reports_modified_and_missing_files(kit: Path, tmp_path: Path) -> None:
@@ -406,9 +408,9 @@ def test_reports_modified_and_missing_files(kit: Path, tmp_path: Path) -> None:
 
     checksums, files = check_files(kit, (("etcd.key", tmp_path / "missing.key"),))
 
-    assert checksums.result is KitResult.WARNING
-    assert files.result is KitResult.FAILED
-    assert "missing.key (etcd.key)" in files.detail
+    assert checksums.severity is Severity.WARNING
+    assert files.severity is Severity.CRITICAL
+    assert "missing.key (etcd.key)" in files.summary
 
 
 def test_does_not_overwrite_an_existing_kit(facts: KitFacts, kit: Path) -> None:
@@ -517,16 +519,16 @@ def test_kit_whose_page_has_the_wording_of_an_earlier_release_passes(kit: Path, 
     checksums.write_text(checksums.read_text().replace(*digests))
     page.write_bytes(old_page)
 
-    assert worst_result([*check_files(kit, ())]) is KitResult.PASSED
-    assert checker.run()["members"].result is KitResult.PASSED
+    assert CheckResult.worst_of(check_files(kit, ())) is CheckResult.PASSED
+    assert checker.run()["members"].severity is Severity.OK
 
 
 def test_overall_result_is_the_worst_result_and_ignores_skipped_checks() -> None:
-    passed = KitCheck("a", KitResult.PASSED, "")
-    skipped = KitCheck("b", KitResult.SKIPPED, "")
-    warning = KitCheck("c", KitResult.WARNING, "")
-    failed = KitCheck("d", KitResult.FAILED, "")
+    passed = Finding("a", Severity.OK, "")
+    skipped = Finding("b", Severity.INFO, "")
+    warning = Finding("c", Severity.WARNING, "")
+    failed = Finding("d", Severity.CRITICAL, "")
 
-    assert worst_result([passed, skipped]) is KitResult.PASSED
-    assert worst_result([passed, skipped, warning]) is KitResult.WARNING
-    assert worst_result([passed, skipped, warning, failed, warning]) is KitResult.FAILED
+    assert CheckResult.worst_of([passed, skipped]) is CheckResult.PASSED
+    assert CheckResult.worst_of([passed, skipped, warning]) is CheckResult.WARNING
+    assert CheckResult.worst_of([passed, skipped, warning, failed, warning]) is CheckResult.FAILED

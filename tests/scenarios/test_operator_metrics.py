@@ -15,7 +15,7 @@ from builders.operator import OperatorHarness
 from etcd_dr.config.cluster import ObjectivesSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.domain.changes.recording import RecordingSettings, RecordingState
-from etcd_dr.domain.readiness.verdict import ReadinessSeverity
+from etcd_dr.domain.findings import Severity
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from fakes.clock import START_TIME
 from fakes.codec import FakeEncoder
@@ -230,7 +230,7 @@ def test_reports_the_state_of_the_change_recording(operator: OperatorHarness) ->
 def test_warns_about_a_wrong_identity_as_soon_as_its_file_exists(operator: OperatorHarness) -> None:
     """The file is read together with the catalog, so a changed Secret does not require a restart."""
 
-    def key_reasons() -> dict[str, ReadinessSeverity]:
+    def key_reasons() -> dict[str, Severity]:
         operator.scope.read_catalog()
         reasons = operator.scope.state.readiness(operator.clock.now()).reasons
         return {
@@ -244,10 +244,10 @@ def test_warns_about_a_wrong_identity_as_soon_as_its_file_exists(operator: Opera
     operator.encoder = FakeEncoder(recipients=("age1bob",))
     operator.clock.advance(3600)
     operator.take_snapshot()
-    assert key_reasons() == {"key.of_older": ReadinessSeverity.NOTE}
+    assert key_reasons() == {"key.of_older": Severity.INFO}
     operator.configure(encryption=EncryptionSection(identity_files=(identity_file,)))
-    assert key_reasons() == {"key.of_older": ReadinessSeverity.NOTE}
+    assert key_reasons() == {"key.of_older": Severity.INFO}
 
     assert CommandLine(operator.directory)("keygen", "--to", identity_file).status == 0
 
-    assert key_reasons() == {"key.not_at_hand": ReadinessSeverity.WARNING, "key.of_older": ReadinessSeverity.NOTE}
+    assert key_reasons() == {"key.not_at_hand": Severity.WARNING, "key.of_older": Severity.INFO}

@@ -12,7 +12,8 @@ import pytest
 from builders.operator import OperatorHarness
 from etcd_dr.cli.readiness import evaluate_store_readiness
 from etcd_dr.config.cluster import ObjectivesSection
-from etcd_dr.domain.readiness.verdict import Readiness, ReadinessSeverity
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.readiness.verdict import Readiness
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
@@ -38,7 +39,7 @@ def operator(tmp_path: Path) -> OperatorHarness:
 
 
 def commands_by_warning(readiness: Readiness) -> dict[str, list[str]]:
-    warnings = [reason for reason in readiness.reasons if reason.severity is not ReadinessSeverity.NOTE]
+    warnings = [reason for reason in readiness.reasons if reason.severity is not Severity.INFO]
     return {reason.code: hint_commands(reason.next_step) for reason in warnings}
 
 

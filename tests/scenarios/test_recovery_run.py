@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
+from builders.readiness import readiness_facts
 from builders.recovery import ALICE, BOB, NODES, RecoveryHarness, after_step
-from etcd_dr.domain.readiness.verdict import ReadinessFacts, evaluate_readiness
+from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
 from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.plan import PlanFacts
 from etcd_dr.domain.recovery.steps import ManualStep
@@ -117,7 +118,7 @@ def test_finished_recovery_counts_as_a_drill_and_cannot_be_rerun_or_aborted(reco
         archive = recovery.archive
         read_catalog(archive, with_recoveries=True)
         catalog = read_catalog(archive, with_recoveries=True)
-        facts = ReadinessFacts(cluster="prod", now=now, catalog=catalog, read_at=now)
+        facts = readiness_facts(catalog, now=now)
         return {reason.code for reason in evaluate_readiness(facts).reasons} & {"drill.never", "recovery.proven"}
 
     assert readiness() == {"drill.never"}

@@ -28,16 +28,16 @@ from etcd_dr.config.export import (
     list_kit_prerequisites,
     list_store_files,
 )
-from etcd_dr.documents.kit import CreatedKitDocument, KitCheckDocument, KitCheckReportDocument
+from etcd_dr.documents.kit import CheckDocument, CheckResult, CreatedKitDocument, KitCheckReportDocument
+from etcd_dr.domain.findings import Finding, worst_severity
 from etcd_dr.domain.readiness.kit import (
     CONFIG_NAME,
     NODES_CHECK,
-    KitCheck,
     KitFacts,
     KitFile,
-    KitResult,
     KitStore,
-    worst_result,
+    failed_check,
+    passed_check,
 )
 from etcd_dr.domain.snapshots.keys import needed_keys
 from etcd_dr.errors import Cancelled, EtcdDrError
@@ -49,11 +49,11 @@ from etcd_dr.workflows.readiness.settings import read_change_log_status
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _KIT_VERDICTS = {
-    KitResult.PASSED: (0, "This kit is ready for a recovery."),
-    KitResult.WARNING: (1, "This kit is usable for a recovery, but has warnings. Review them first."),
-    KitResult.FAILED: (2, "This kit cannot be used until you fix the failed checks."),
+    CheckResult.PASSED: "This kit is ready for a recovery.",
+    CheckResult.WARNING: "This kit is usable for a recovery, but has warnings. Review them first.",
+    CheckResult.FAILED: "This kit cannot be used until you fix the failed checks.",
 }
-_RESULT_LABELS = {KitResult.FAILED: "FAILED", KitResult.SKIPPED: "skipped"}
+_RESULT_LABELS = {CheckResult.FAILED: "FAILED", CheckResult.SKIPPED: "skipped"}
 _CHECK_TITLES = {"log of changes": "change log"}
 """Maps check names from the JSON output to the titles shown to users, if the two differ."""
 
@@ -205,48 +205,46 @@ def check(invocation: Invocation, *, directory: Path) -> int:
         replace(invocation.options, config=kit / CONFIG_NAME), invocation.process, invocation.cleanup
     )
     checks = list(_run_kit_checks(kit_invocation, kit))
-    result = worst_result(checks)
-    status, verdict = _KIT_VERDICTS[result]
-    if result is KitResult.WARNING and any(
-        kit_check.name == NODES_CHECK and kit_check.result is result for kit_check in checks
-    ):
-        verdict = "Node access was not checked, so this kit may not be able to recover the cluster."
-
-    def page() -> Page:
-        rows = (
-            (
-                _check_title(kit_check),
-                (_RESULT_LABELS.get(kit_check.result, kit_check.result), STATUS_STYLES[kit_check.result]),
-                kit_check.detail,
-            )
-            for kit_check in checks
-        )
-        yield table(("CHECK", "RESULT", "DETAIL"), rows)
-        for kit_check in checks:
-            if kit_check.next_step and kit_check.result is not KitResult.PASSED:
-                yield hint_block(kit_check.next_step, label=f"next ({_check_title(kit_check)}): ")
-        yield verdict
-
     document = KitCheckReportDocument(
-        directory=str(kit), result=result, checks=[KitCheckDocument.of(kit_check) for kit_check in checks]
+        directory=str(kit), result=CheckResult.worst_of(checks), checks=list(map(CheckDocument.of, checks))
     )
-    invocation.print_result(document, page)
-    return status
+    invocation.print_result(document, _check_page(document))
+    return worst_severity(checks).exit_status
 
 
-def _check_title(check: KitCheck) -> str:
+def _check_page(report: KitCheckReportDocument) -> Page:
+    rows = (
+        (
+            _check_title(kit_check),
+            (_RESULT_LABELS.get(kit_check.result, kit_check.result), STATUS_STYLES[kit_check.result]),
+            kit_check.detail,
+        )
+        for kit_check in report.checks
+    )
+    yield table(("CHECK", "RESULT", "DETAIL"), rows)
+    for kit_check in report.checks:
+        if kit_check.next_step and kit_check.result is not CheckResult.PASSED:
+            yield hint_block(kit_check.next_step, label=f"next ({_check_title(kit_check)}): ")
+    warnings = {kit_check.name for kit_check in report.checks if kit_check.result is CheckResult.WARNING}
+    if report.result is CheckResult.WARNING and NODES_CHECK in warnings:
+        yield "Node access was not checked, so this kit may not be able to recover the cluster."
+    else:
+        yield _KIT_VERDICTS[report.result]
+
+
+def _check_title(check: CheckDocument) -> str:
     return _CHECK_TITLES.get(check.name, check.name)
 
 
-def _run_kit_checks(invocation: Invocation, kit: Path) -> Iterator[KitCheck]:
+def _run_kit_checks(invocation: Invocation, kit: Path) -> Iterator[Finding]:
     try:
         target = invocation.target(needs_nodes=True)
     except EtcdDrError as error:
-        yield KitCheck("configuration", KitResult.FAILED, str(error), error.next_step)
+        yield failed_check("configuration", str(error), error.next_step)
         yield from check_files(kit, ())
     else:
         detail = f"{kit / CONFIG_NAME} describes {target.name or 'one cluster'}"
-        yield KitCheck("configuration", KitResult.PASSED, detail)
+        yield passed_check("configuration", detail)
         yield from check_files(kit, list_kit_prerequisites(target))
     try:
         with (
@@ -258,5 +256,5 @@ def _run_kit_checks(invocation: Invocation, kit: Path) -> Iterator[KitCheck]:
     except Cancelled:
         raise
     except EtcdDrError as error:
-        checks = [KitCheck("store", KitResult.FAILED, str(error), error.next_step)]
+        checks = [failed_check("store", str(error), error.next_step)]
     yield from checks

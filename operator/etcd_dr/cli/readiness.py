@@ -6,7 +6,7 @@ also checks the nodes and the identity of the running cluster, if it can reach t
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import click
 
@@ -21,12 +21,17 @@ from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reaso
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.readiness import ObjectivesDocument, ReadinessDocument
 from etcd_dr.domain.clock_skew import format_time_ago
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
+from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatus
 from etcd_dr.domain.readiness.ownership import RunningCluster
 from etcd_dr.domain.readiness.rpo_history import RpoHistory
-from etcd_dr.domain.readiness.verdict import Readiness, ReadinessFacts, ReadinessSeverity, evaluate_readiness
+from etcd_dr.domain.readiness.verdict import Readiness
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import Verification
 from etcd_dr.domain.text import format_duration, format_timestamp
 from etcd_dr.errors import Failure, MemberUnreachable, NodeError
 from etcd_dr.wiring.members import mass_deletion_thresholds, node_access
@@ -42,10 +47,10 @@ _STATUS_LABELS = {
     ObjectiveStatus.UNKNOWN: "unknown",
 }
 _WEIGHT_LABELS = {
-    ReadinessSeverity.NOTE: "NOTE",
-    ReadinessSeverity.WARNING: "WARNING",
-    ReadinessSeverity.UNKNOWN: "UNKNOWN",
-    ReadinessSeverity.BLOCKER: "BLOCKER",
+    Severity.INFO: "NOTE",
+    Severity.WARNING: "WARNING",
+    Severity.UNKNOWN: "UNKNOWN",
+    Severity.CRITICAL: "BLOCKER",
 }
 _FactRows = Iterator[tuple[Cell, Cell]]
 
@@ -73,22 +78,27 @@ def objectives(invocation: Invocation, *, drills: int) -> int:
     report = reading.objectives()
     recent_drills = reading.catalog.drills[:drills]
 
-    def page() -> Page:
-        for name, objective in (("RPO", report.rpo), ("RTO", report.rto)):
-            headline = (f"{name} {_STATUS_LABELS[objective.status]}", STATUS_STYLES[objective.status])
-            yield [
-                key_value_table([(headline, objective.reason)]),
-                _next_step_block(invocation, objective.next_step),
-                "",
-            ]
-        yield key_value_table(_objective_rows(report))
-        if report.history is not None:
-            yield ["", key_value_table(_history_rows(report.history))]
-        if recent_drills:
-            yield ["", drill_table(recent_drills)]
-
-    invocation.print_result(ObjectivesDocument.of(report, recent_drills), page)
+    invocation.print_result(
+        ObjectivesDocument.of(report, recent_drills), _objectives_page(invocation, report, recent_drills)
+    )
     return report.status.exit_status
+
+
+def _objectives_page(
+    invocation: Invocation, report: ObjectivesReport, recent_drills: Sequence[tuple[Snapshot, Verification]]
+) -> Page:
+    for name, objective in (("RPO", report.rpo), ("RTO", report.rto)):
+        headline = (f"{name} {_STATUS_LABELS[objective.status]}", STATUS_STYLES[objective.status])
+        yield [
+            key_value_table([(headline, objective.reason)]),
+            _next_step_block(invocation, objective.next_step),
+            "",
+        ]
+    yield key_value_table(_objective_rows(report))
+    if report.history is not None:
+        yield ["", key_value_table(_history_rows(report.history))]
+    if recent_drills:
+        yield ["", drill_table(recent_drills)]
 
 
 def _next_step_block(invocation: Invocation, text: str) -> HintBlock:
@@ -166,23 +176,7 @@ def readiness(invocation: Invocation) -> int:
     is_configured = config is not None and any(cluster.name == access.cluster for cluster in config.clusters)
     readiness = evaluate_store_readiness(reading, differences, nodes, running=running, is_configured=is_configured)
 
-    def page() -> Page:
-        yield (f"recoverable now: {readiness.verdict.label}", STATUS_STYLES[readiness.verdict])
-        yield from rebuild_headline(readiness.rebuild)
-        if readiness.source is not None:
-            yield ["", key_value_table(_readiness_rows(readiness))]
-        for reason in readiness.reasons:
-            weight = (_WEIGHT_LABELS[reason.severity], STATUS_STYLES[reason.severity])
-            yield [
-                "",
-                key_value_table([(weight, reason.summary)]),
-                f"  code: {reason.code}",
-                _next_step_block(invocation, reason.next_step),
-            ]
-        if readiness.source is not None:
-            yield from rebuild_reasons(invocation, readiness.rebuild)
-
-    invocation.print_result(ReadinessDocument.of(readiness), page)
+    invocation.print_result(ReadinessDocument.of(readiness), _readiness_page(invocation, readiness))
     return readiness.verdict.exit_status
 
 
@@ -199,7 +193,7 @@ def evaluate_store_readiness(
     facts = ReadinessFacts(
         cluster=reading.catalog.cluster,
         now=now,
-        catalog=reading.catalog,
+        snapshots=reading.snapshot_facts(),
         read_at=now,
         differences=differences,
         node_access=nodes,
@@ -207,15 +201,27 @@ def evaluate_store_readiness(
         mass_deletion=mass_deletion_thresholds(target),
         policy=target.retention.policy,
         settings=readiness_settings(target, now=now),
-        schedule_gap=reading.interval,
-        next_start_at=reading.next_start_at,
-        external_backups=reading.ledger,
-        changes=reading.changes,
         running=running,
         is_configured=is_configured,
-        marker_failure=reading.marker_failure,
     )
     return evaluate_readiness(facts)
+
+
+def _readiness_page(invocation: Invocation, readiness: Readiness) -> Page:
+    yield (f"recoverable now: {readiness.verdict.label}", STATUS_STYLES[readiness.verdict])
+    yield from rebuild_headline(readiness.rebuild)
+    if readiness.source is not None:
+        yield ["", key_value_table(_readiness_rows(readiness))]
+    for reason in readiness.reasons:
+        weight = (_WEIGHT_LABELS[reason.severity], STATUS_STYLES[reason.severity])
+        yield [
+            "",
+            key_value_table([(weight, reason.summary)]),
+            f"  code: {reason.code}",
+            _next_step_block(invocation, reason.next_step),
+        ]
+    if readiness.source is not None:
+        yield from rebuild_reasons(invocation, readiness.rebuild)
 
 
 def _readiness_rows(readiness: Readiness) -> _FactRows:

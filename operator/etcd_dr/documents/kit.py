@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from enum import StrEnum
 from pathlib import Path
 from typing import Self
 
 from etcd_dr.documents.base import JsonDocument, only_with_copies
 from etcd_dr.documents.kit_metadata import KitStoreDocument
 from etcd_dr.documents.snapshots import NeededKeyDocument
-from etcd_dr.domain.readiness.kit import KitCheck, KitFacts, KitFile, KitResult
+from etcd_dr.domain.findings import Finding, Severity, worst_severity
+from etcd_dr.domain.readiness.kit import KitFacts, KitFile
 
 
 class RequiredFileDocument(JsonDocument):
@@ -50,18 +52,39 @@ class CreatedKitDocument(JsonDocument):
         )
 
 
-class KitCheckDocument(JsonDocument):
+class CheckResult(StrEnum):
+    """The words that `kit check` and `restore --dry-run` use for severities."""
+
+    PASSED = "passed"
+    WARNING = "warning"
+    FAILED = "failed"
+    SKIPPED = "left-out"
+
+    @classmethod
+    def of(cls, severity: Severity) -> CheckResult:
+        results = {Severity.OK: cls.PASSED, Severity.INFO: cls.SKIPPED, Severity.CRITICAL: cls.FAILED}
+        return results.get(severity, cls.WARNING)
+
+    @classmethod
+    def worst_of(cls, checks: Iterable[Finding]) -> CheckResult:
+        """Return the overall result, which skipped checks do not affect."""
+        result = cls.of(worst_severity(checks))
+        return cls.PASSED if result is cls.SKIPPED else result
+
+
+class CheckDocument(JsonDocument):
     name: str
-    result: KitResult
+    result: CheckResult
     detail: str
     next_step: str
 
     @classmethod
-    def of(cls, check: KitCheck) -> Self:
-        return cls(name=check.name, result=check.result, detail=check.detail, next_step=check.next_step)
+    def of(cls, check: Finding) -> Self:
+        result = CheckResult.of(check.severity)
+        return cls(name=check.code, result=result, detail=check.summary, next_step=check.next_step)
 
 
 class KitCheckReportDocument(JsonDocument):
     directory: str
-    result: KitResult
-    checks: list[KitCheckDocument]
+    result: CheckResult
+    checks: list[CheckDocument]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import StrEnum
 from typing import Annotated, Self
 
 from pydantic import Field, PlainSerializer
@@ -10,16 +11,11 @@ from pydantic import Field, PlainSerializer
 from etcd_dr.documents.base import Duration, ExactTimestamp, JsonDocument, Number, Seconds
 from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.documents.verification import ListedDrillDocument
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatus, RpoStatus, RtoBasis, RtoStatus
 from etcd_dr.domain.readiness.redundancy import Redundancy, SnapshotPresence
 from etcd_dr.domain.readiness.rpo_history import RpoHistory
-from etcd_dr.domain.readiness.verdict import (
-    Readiness,
-    ReadinessReason,
-    ReadinessSeverity,
-    ReadinessVerdict,
-    RecoveryTimeEstimate,
-)
+from etcd_dr.domain.readiness.verdict import Readiness, ReadinessVerdict, RecoveryTimeEstimate
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel
 
@@ -163,15 +159,30 @@ class RecoveryEstimateDocument(JsonDocument):
         )
 
 
+class ReasonWeight(StrEnum):
+    """The words that the JSON output and the metrics use for the severity of a readiness reason."""
+
+    NOTE = "note"
+    WARNING = "reservation"
+    UNKNOWN = "doubt"
+    BLOCKER = "obstacle"
+
+    @classmethod
+    def of(cls, severity: Severity) -> ReasonWeight:
+        weights = {Severity.WARNING: cls.WARNING, Severity.UNKNOWN: cls.UNKNOWN, Severity.CRITICAL: cls.BLOCKER}
+        return weights.get(severity, cls.NOTE)
+
+
 class ReadinessReasonDocument(JsonDocument):
     code: str
-    weight: ReadinessSeverity
+    weight: ReasonWeight
     summary: str
     next_step: str
 
     @classmethod
-    def of(cls, reason: ReadinessReason) -> Self:
-        return cls(code=reason.code, weight=reason.severity, summary=reason.summary, next_step=reason.next_step)
+    def of(cls, reason: Finding) -> Self:
+        weight = ReasonWeight.of(reason.severity)
+        return cls(code=reason.code, weight=weight, summary=reason.summary, next_step=reason.next_step)
 
 
 class StorePresenceDocument(JsonDocument):

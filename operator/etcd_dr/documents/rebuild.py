@@ -23,7 +23,10 @@ class RebuildStatusDocument(JsonDocument):
     def of(cls, status: RebuildStatus) -> Self:
         reasons = [
             RebuildReasonDocument(
-                code=reason.code, answer=reason.answer, summary=reason.summary, next_step=reason.next_step
+                code=reason.code,
+                answer=RebuildAnswer.of(reason.severity),
+                summary=reason.summary,
+                next_step=reason.next_step,
             )
             for reason in status.reasons
         ]

@@ -13,6 +13,7 @@ from typing import Self
 from pydantic import Field
 
 from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
+from etcd_dr.documents.kit import CheckDocument, CheckResult
 from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.owners import OwnerState, OwningController
@@ -343,15 +344,8 @@ class SchedulingUnblockedDocument(JsonDocument):
     started: list[str]
 
 
-class RestorePrerequisiteDocument(JsonDocument):
-    name: str
-    result: str
-    detail: str
-    next_step: str
-
-
 class RestoreDryRunDocument(JsonDocument):
     cluster: str
-    result: str
-    checks: list[RestorePrerequisiteDocument]
+    result: CheckResult
+    checks: list[CheckDocument]
     rebuild: RebuildStatusDocument

@@ -16,8 +16,8 @@ from etcd_dr.documents.snapshots import (
     UnreadableEntryDocument,
     VanishedSnapshotDocument,
 )
+from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.snapshots.catalog import StoreCatalog
-from etcd_dr.domain.snapshots.cautions import Caution
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 
@@ -25,7 +25,7 @@ class ListedSnapshotDocument(SnapshotDocument):
     caution: CautionDocument | None
 
     @classmethod
-    def with_caution(cls, snapshot: Snapshot, caution: Caution | None) -> Self:
+    def with_caution(cls, snapshot: Snapshot, caution: Finding | None) -> Self:
         return cls.of(snapshot, caution=CautionDocument.of(caution) if caution is not None else None)
 
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Self
 
 from etcd_dr.documents.base import JsonDocument, Timestamp, only_with_copies
+from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import UncommittedEntry, UnreadableEntry, VanishedSnapshot
-from etcd_dr.domain.snapshots.cautions import Caution, CautionKind
+from etcd_dr.domain.snapshots.cautions import CautionKind
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.keys import NeededKey
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot, SnapshotLocation
@@ -93,8 +94,8 @@ class CautionDocument(JsonDocument):
     message: str
 
     @classmethod
-    def of(cls, caution: Caution) -> Self:
-        return cls(kind=caution.kind, message=caution.message)
+    def of(cls, caution: Finding) -> Self:
+        return cls(kind=CautionKind(caution.code), message=caution.summary)
 
 
 class VanishedSnapshotDocument(JsonDocument):

@@ -1,4 +1,8 @@
-"""Findings and their severities, shared by all checks."""
+"""Findings and their severities, shared by all checks.
+
+Every check reports its results as a `Finding` on this one scale. Some JSON output and metrics use other words for the
+severities. The `documents` package maps them.
+"""
 
 from __future__ import annotations
 
@@ -54,14 +58,14 @@ class FindingCode:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A problem or noteworthy condition that a check detected."""
+    """A problem or noteworthy condition that a check detected. If the severity is OK, the check passed."""
 
     code: str
     severity: Severity
     summary: str
     """A description that starts in lowercase and has no final period."""
-    next_step: str
-    """Advice in complete sentences, with a command that the user can paste."""
+    next_step: str = ""
+    """Advice in complete sentences, with a command that the user can paste. It is empty if no action is needed."""
     member: str | None = None
     """The label or endpoint of the affected member, or None if the finding applies to the cluster."""
     evidence: Mapping[str, EvidenceValue] = field(default_factory=dict)
@@ -78,9 +82,22 @@ class Finding:
         return f"{self.member}: {self.summary}" if self.member else self.summary
 
     @property
+    def message(self) -> str:
+        return self.summary
+
+    @property
+    def is_ok(self) -> bool:
+        return self.severity is Severity.OK
+
+    @property
     def is_data_loss(self) -> bool:
         return self.code in _DATA_LOSS_CODES
 
 
 def worst_severity(findings: Iterable[Finding]) -> Severity:
     return max((finding.severity for finding in findings), key=lambda severity: severity.rank, default=Severity.OK)
+
+
+def worst_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+    """Sort findings by descending severity. Findings of equal severity keep their order."""
+    return tuple(sorted(findings, key=lambda finding: -finding.severity.rank))

@@ -15,7 +15,9 @@ from typing import Any, TypeAlias
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from markupsafe import Markup
 
+from etcd_dr.documents.readiness import ReasonWeight
 from etcd_dr.domain.clock_skew import is_in_future
+from etcd_dr.domain.snapshots.cautions import CautionKind
 from etcd_dr.domain.text import escape_unprintable, format_age, format_duration, format_size
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, hint, hint_parts
@@ -23,6 +25,7 @@ from etcd_dr.hints import ShellCommand, hint, hint_parts
 DASH = "\N{EN DASH}"
 _LABELS = {
     "unproven": "unverified",
+    **{kind.value: kind.label for kind in CautionKind},
     "obstacle": "blocker",
     "doubt": "unknown",
     "reservation": "warning",
@@ -109,6 +112,7 @@ def _escape_invisible(value: Any) -> Any:
 
 _FILTERS: dict[str, Any] = {
     "label": label,
+    "weight": ReasonWeight.of,
     "with_command": with_command,
     "ago": format_relative_time,
     "to_minute": format_to_minute,

@@ -11,8 +11,8 @@ import pytest
 from etcd_dr.domain.copies.catalog import combine_catalogs
 from etcd_dr.domain.signatures import UNSIGNED
 from etcd_dr.domain.snapshots.catalog import Catalog, StoreCatalog, UncommittedEntry, UnreadableEntry, VanishedSnapshot
+from etcd_dr.domain.snapshots.evaluation import evaluate_hidden
 from etcd_dr.domain.snapshots.hidden import HiddenSnapshot
-from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.hints import hint_commands

@@ -19,6 +19,7 @@ from etcd_dr.domain.health.report import MemberHealth, MemberRole
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem
 from etcd_dr.domain.objects.inventory import NamespaceLoss, SnapshotObjects
+from etcd_dr.domain.readiness.verdict import IGNORED_CODES
 from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.domain.snapshots.catalog import Catalog, RecoveredSnapshot
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
@@ -436,8 +437,11 @@ def test_unknown_paths_and_path_traversal_return_404(client: PageClient) -> None
 
 
 def test_every_readiness_reason_is_documented() -> None:
-    text = (ROOT / "docs" / "concepts" / "recovery-readiness.md").read_text()
-    codes = set(re.findall(r'"(\w+\.\w+)"', (ROOT / "operator/etcd_dr/domain/readiness/verdict.py").read_text()))
+    pages = ("concepts/recovery-readiness.md", "reference/readiness-reasons.md")
+    text = "".join((ROOT / "docs" / page).read_text() for page in pages)
+    modules = ("readiness/verdict.py", "health/findings/readiness.py")
+    source = "".join((ROOT / "operator/etcd_dr/domain" / module).read_text() for module in modules)
+    codes = set(re.findall(r'"(\w+\.\w+)"', source)) - IGNORED_CODES
 
     assert len(codes) > 15
     assert {code for code in {*codes, *RebuildCode} if f"`{code}`" not in text} == set()

@@ -10,9 +10,11 @@ from etcd_dr.cli.output import STATUS_STYLES, Page, hint_block, table
 from etcd_dr.cli.recovery.parameters import RestoreOptions
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
+from etcd_dr.documents.kit import CheckDocument, CheckResult
 from etcd_dr.documents.rebuild import RebuildStatusDocument
-from etcd_dr.documents.recovery import RestoreDryRunDocument, RestorePrerequisiteDocument
-from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed_check, passed_check, worst_result
+from etcd_dr.documents.recovery import RestoreDryRunDocument
+from etcd_dr.domain.findings import Finding, Severity, worst_severity
+from etcd_dr.domain.readiness.kit import failed_check, passed_check
 from etcd_dr.domain.readiness.rebuild import RebuildStatus, evaluate_rebuild, without_usable_snapshot
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
@@ -34,9 +36,9 @@ from etcd_dr.workflows.recovery.prerequisites import (
 from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
 
 _VERDICTS = {
-    KitResult.PASSED: (0, "This machine is ready to run a restore."),
-    KitResult.WARNING: (1, "This machine is ready to run a restore, but check the warnings."),
-    KitResult.FAILED: (2, "This machine is not ready to run a restore."),
+    CheckResult.PASSED: "This machine is ready to run a restore.",
+    CheckResult.WARNING: "This machine is ready to run a restore, but check the warnings.",
+    CheckResult.FAILED: "This machine is not ready to run a restore.",
 }
 
 
@@ -58,32 +60,27 @@ def check_restore(invocation: Invocation, options: RestoreOptions, choice: Recov
         results, verified = _run_checks(session, choice, overview)
         checks = [_format_check(check, invocation) for check in results]
         rebuild = _evaluate_rebuild(session, verified)
-    result = worst_result(checks)
-    status, verdict = _VERDICTS[result]
-
-    def page() -> Page:
-        rows = [(check.name, (check.result.value, STATUS_STYLES[check.result]), check.detail) for check in checks]
-        yield table(("CHECK", "RESULT", "DETAIL"), rows)
-        for check in checks:
-            if check.next_step:
-                yield ["", hint_block(check.next_step, label=f"next ({check.name}): ")]
-        if verified is not None:
-            yield ""
-            yield from rebuild_headline(rebuild)
-            yield from rebuild_reasons(invocation, rebuild)
-        yield ["", (f"{verdict} The cluster was not changed.", STATUS_STYLES[result])]
-
-    documents = [
-        RestorePrerequisiteDocument(
-            name=check.name, result=check.result.value, detail=check.detail, next_step=check.next_step
-        )
-        for check in checks
-    ]
     document = RestoreDryRunDocument(
-        cluster=cluster, result=result.value, checks=documents, rebuild=RebuildStatusDocument.of(rebuild)
+        cluster=cluster,
+        result=CheckResult.worst_of(checks),
+        checks=list(map(CheckDocument.of, checks)),
+        rebuild=RebuildStatusDocument.of(rebuild),
     )
-    invocation.print_result(document, page)
-    return status
+    invocation.print_result(document, _page(invocation, document, rebuild if verified is not None else None))
+    return worst_severity(checks).exit_status
+
+
+def _page(invocation: Invocation, report: RestoreDryRunDocument, rebuild: RebuildStatus | None) -> Page:
+    rows = [(check.name, (check.result.value, STATUS_STYLES[check.result]), check.detail) for check in report.checks]
+    yield table(("CHECK", "RESULT", "DETAIL"), rows)
+    for check in report.checks:
+        if check.next_step:
+            yield ["", hint_block(check.next_step, label=f"next ({check.name}): ")]
+    if rebuild is not None:
+        yield ""
+        yield from rebuild_headline(rebuild)
+        yield from rebuild_reasons(invocation, rebuild)
+    yield ["", (f"{_VERDICTS[report.result]} The cluster was not changed.", STATUS_STYLES[report.result])]
 
 
 def _evaluate_rebuild(session: RecoverySession, verified: Snapshot | None) -> RebuildStatus:
@@ -92,14 +89,14 @@ def _evaluate_rebuild(session: RecoverySession, verified: Snapshot | None) -> Re
     return evaluate_rebuild(verified, remote_stores=remote_stores(session.target))
 
 
-def _format_check(check: KitCheck, invocation: Invocation) -> KitCheck:
-    next_step = hint(problem_advice(check.detail), check.next_step)
-    return replace(check, detail=problem_summary(check.detail), next_step=invocation.hints.complete(next_step))
+def _format_check(check: Finding, invocation: Invocation) -> Finding:
+    next_step = hint(problem_advice(check.summary), check.next_step)
+    return replace(check, summary=problem_summary(check.summary), next_step=invocation.hints.complete(next_step))
 
 
 def _run_checks(
     session: RecoverySession, choice: RecoveryChoice, overview: RecoveryOverview
-) -> tuple[list[KitCheck], Snapshot | None]:
+) -> tuple[list[Finding], Snapshot | None]:
     """Return the checks, and the snapshot if it is a backup of this cluster that was downloaded and verified."""
     ports = restore_check_ports(session.target, session.archive, state_dir=session.state_dir)
     checks = list(
@@ -121,9 +118,9 @@ def _run_checks(
     mismatch = check_ownership(overview.assessment, snapshot, ports, allows_foreign=choice.options.foreign_snapshot)
     if mismatch is not None:
         checks.append(mismatch)
-    if worst_result(checks) is not KitResult.FAILED:
+    if worst_severity(checks) is not Severity.CRITICAL:
         checks += _check_plan(session, choice, overview, snapshot, ports)
-    if worst_result(checks) is KitResult.FAILED:
+    if worst_severity(checks) is Severity.CRITICAL:
         return checks, None
     # The nodes that were checked for another cluster's snapshot are not the nodes of the store's cluster.
     dry_run = None if mismatch else PassedDryRun(at=session.context.clock.now(), by=session.author)
@@ -137,7 +134,7 @@ def _check_plan(
     overview: RecoveryOverview,
     snapshot: Snapshot,
     ports: RestoreCheckPorts,
-) -> Iterator[KitCheck]:
+) -> Iterator[Finding]:
     try:
         if overview.assessment.is_talos and overview.assessment.has_quorum:
             yield from check_healthy_talos(overview.assessment, snapshot, ports)
@@ -149,7 +146,7 @@ def _check_plan(
         yield failed_check("plan", str(error), error.next_step)
 
 
-def _check_talos_role(session: RecoverySession, assessment: Assessment) -> KitCheck:
+def _check_talos_role(session: RecoverySession, assessment: Assessment) -> Finding:
     # Lost machines and machines in maintenance mode cannot accept a talosconfig.
     unconfigured = {member.node for member in assessment.members if member.talos is None and assessment.new_machines}
     for node in node_access(session.target, session.context):

@@ -19,14 +19,14 @@ import click
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster_for_reading
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
-from etcd_dr.cli.output import Cell, OutputFormat, Page, Table, draw, hint_block, table
+from etcd_dr.cli.output import STATUS_STYLES, Cell, OutputFormat, Page, Table, draw, hint_block, table
 from etcd_dr.cli.parameters import POSITIVE
 from etcd_dr.cli.snapshots.formatting import signer_cell, verification_cell
-from etcd_dr.cli.snapshots.hidden import hidden_document, hidden_page
 from etcd_dr.cli.snapshots.selection import find_change_log
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.changes import ChangeLogCoverageDocument, CoveredRangeDocument
 from etcd_dr.documents.snapshot_list import (
+    HiddenWarningDocument,
     ListedSnapshotDocument,
     ListedStoreDocument,
     NearbyClusterDocument,
@@ -45,6 +45,8 @@ from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.clock_skew import format_table_age
 from etcd_dr.domain.layout import FORMAT_VERSION
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.cautions import CautionKind
+from etcd_dr.domain.snapshots.evaluation import evaluate_hidden
 from etcd_dr.domain.snapshots.keys import AvailableKeys, NeededKey, needed_keys
 from etcd_dr.domain.snapshots.selection import describe_all_unsigned
 from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
@@ -142,7 +144,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
                 advice = hint("To check the external backups, run:", ShellCommand("etcd-dr watch"))
                 yield hint_block(invocation.hints.complete(advice), label="")
 
-        yield from hidden_page(invocation, catalog)
+        yield from _hidden_page(invocation, catalog)
         yield from _explain_cautions(listed, catalog)
         yield from _coverage_page(invocation, log, catalog, now=now)
         for cluster in nearby[:_MAX_NEARBY_CLUSTERS]:
@@ -171,7 +173,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
         hidden_check_failure=HiddenCheckFailureDocument.of(failure) if failure is not None else None,
         unreadable=tuple(map(UnreadableEntryDocument.of, catalog.unreadable)),
         uncommitted=tuple(map(UncommittedEntryDocument.of, catalog.uncommitted)),
-        hidden_warning=hidden_document(invocation, catalog),
+        hidden_warning=_hidden_document(invocation, catalog),
         elsewhere=tuple(NearbyClusterDocument(cluster=cluster.name, store=cluster.url) for cluster in nearby),
         needed_keys=tuple(map(NeededKeyDocument.of, keys)),
         changes=_coverage_document(log, catalog, now=now),
@@ -245,13 +247,26 @@ def _notes_cell(snapshot: Snapshot, catalog: Catalog) -> Cell:
     if snapshot.is_archived:
         marks.append("archived")
     if caution := catalog.cautions.get(snapshot.summary.id):
-        return (", ".join([caution.kind.label, *marks]), "doubtful")
+        return (", ".join([CautionKind(caution.code).label, *marks]), "doubtful")
     return ", ".join(marks)
+
+
+def _hidden_page(invocation: Invocation, catalog: Catalog) -> Page:
+    if (finding := evaluate_hidden(catalog)) is not None:
+        yield f"warning: {finding.summary}", STATUS_STYLES[finding.severity]
+        yield hint_block(invocation.hints.complete(finding.next_step), label="  next: ")
+
+
+def _hidden_document(invocation: Invocation, catalog: Catalog) -> HiddenWarningDocument | None:
+    if (finding := evaluate_hidden(catalog)) is None:
+        return None
+    next_step = invocation.hints.complete(finding.next_step)
+    return HiddenWarningDocument(code=finding.code, summary=finding.summary, next_step=next_step)
 
 
 def _explain_cautions(listed: Sequence[Snapshot], catalog: Catalog) -> Page:
     cautions = (catalog.cautions.get(snapshot.summary.id) for snapshot in listed)
-    for kind, message in {caution.kind: caution.message for caution in cautions if caution}.items():
+    for kind, message in {CautionKind(caution.code): caution.summary for caution in cautions if caution}.items():
         yield f"{kind.label}: {message}"
     if any(snapshot.is_archived for snapshot in listed):
         yield "archived: the snapshot can be read only if it has been rehydrated. See `etcd-dr docs store-support`"

@@ -11,8 +11,8 @@ from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.copies.lag import StoreCondition
 from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger, group_backups_by_cluster
+from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.readiness.objectives import ObjectivesReport
-from etcd_dr.domain.retention.lifecycle import LifecycleProblem
 from etcd_dr.domain.snapshots.catalog import Catalog, ClusterMarker
 from etcd_dr.domain.snapshots.cluster_reset import is_confirmed
 from etcd_dr.domain.snapshots.manifest import Manifest
@@ -54,7 +54,7 @@ class SnapshotFacts:
     """The state of the change log, or None if it is not recorded. It can be set even if the store is unreachable."""
     can_enable_change_log: bool = False
     defragmentations: tuple[Defragmentation, ...] = ()
-    lifecycle_problems: tuple[LifecycleProblem, ...] = ()
+    lifecycle_problems: tuple[Finding, ...] = ()
     stores: tuple[StoreCondition, ...] = ()
     """The operator's view of each store, which is more detailed than `catalog.stores`."""
     monitored_since: datetime | None = None

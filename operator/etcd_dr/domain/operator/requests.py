@@ -417,7 +417,7 @@ def build_snapshot_result(snapshot: Snapshot, *, store: str, catalog: Catalog | 
             )
             for verification in sorted(newest.values(), key=lambda verification: verification.level.rank)
         ),
-        caution=caution.kind.value if caution is not None else NO_CAUTION,
+        caution=str(caution.code) if caution is not None else NO_CAUTION,
     )
 
 

@@ -1,1 +1,1 @@
-"""Recovery readiness: RPO and RTO evaluation, the readiness verdict, monthly reports and the break-glass kit."""
+"""Recovery readiness: RPO and RTO evaluation, the readiness verdict and the break-glass kit."""

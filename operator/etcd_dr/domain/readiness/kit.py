@@ -1,6 +1,9 @@
 """The contents and checks of the break-glass kit, which is kept outside the cluster for use in a recovery.
 
 A kit contains no secrets. It lists the required files by path and identifies private keys by their public keys.
+
+`kit check` and `restore --dry-run` report one finding for each check, including the checks that passed. The finding's
+code is the name of the check.
 """
 
 from __future__ import annotations
@@ -8,17 +11,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from enum import StrEnum
 
 from etcd_dr.domain.changes.findings import evaluate_change_log
 from etcd_dr.domain.changes.recording import ChangeLogStatus
-from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.retention.policy import RetentionForecast
 from etcd_dr.domain.signatures import Signer, principal
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.evaluation import BackupEvaluation
-from etcd_dr.domain.snapshots.key_files import KeyFileProblem
 from etcd_dr.domain.snapshots.keys import AvailableKeys, NeededKey, needed_keys, unavailable_next_recipients
 from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -35,43 +35,22 @@ NODES_CHECK = "nodes"
 RECREATE_KIT_HINT = hint("Create the kit again:", ShellCommand("etcd-dr kit create DIRECTORY"))
 
 
-class KitResult(StrEnum):
-    """The outcome of a kit check.
-
-    `FAILED` indicates a problem that would block a recovery. `WARNING` indicates a non-blocking problem. `SKIPPED`
-    means that the check does not apply or could not run because of an earlier check's result.
-    """
-
-    PASSED = "passed"
-    WARNING = "warning"
-    FAILED = "failed"
-    SKIPPED = "left-out"
+def passed_check(name: str, detail: str, next_step: str = "") -> Finding:
+    return Finding(name, Severity.OK, detail, next_step)
 
 
-@dataclass(frozen=True, slots=True)
-class KitCheck:
-    """The result of one kit check, with a hint if action is needed."""
-
-    name: str
-    result: KitResult
-    detail: str
-    next_step: str = ""
+def warning_check(name: str, detail: str, next_step: str = "") -> Finding:
+    return Finding(name, Severity.WARNING, detail, next_step)
 
 
-def passed_check(name: str, detail: str, next_step: str = "") -> KitCheck:
-    return KitCheck(name, KitResult.PASSED, detail, next_step)
+def failed_check(name: str, detail: str, next_step: str = "") -> Finding:
+    """Report a problem that would block a recovery."""
+    return Finding(name, Severity.CRITICAL, detail, next_step)
 
 
-def warning_check(name: str, detail: str, next_step: str = "") -> KitCheck:
-    return KitCheck(name, KitResult.WARNING, detail, next_step)
-
-
-def failed_check(name: str, detail: str, next_step: str = "") -> KitCheck:
-    return KitCheck(name, KitResult.FAILED, detail, next_step)
-
-
-def skipped_check(name: str, detail: str, next_step: str = "") -> KitCheck:
-    return KitCheck(name, KitResult.SKIPPED, detail, next_step)
+def skipped_check(name: str, detail: str, next_step: str = "") -> Finding:
+    """Report a check that does not apply, or that could not run because of an earlier check's result."""
+    return Finding(name, Severity.INFO, detail, next_step)
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,16 +126,12 @@ class KitFacts:
         return self.stores if len(self.stores) > 1 else ()
 
 
-def worst_result(checks: Sequence[KitCheck]) -> KitResult:
-    results = {check.result for check in checks}
-    return next((result for result in (KitResult.FAILED, KitResult.WARNING) if result in results), KitResult.PASSED)
+def check_from_finding(name: str, finding: Finding) -> Finding:
+    """Report a problem with the backups as a warning, because the kit itself is still usable."""
+    return (passed_check if finding.is_ok else warning_check)(name, finding.summary, finding.next_step)
 
 
-def check_from_evaluation(name: str, evaluation: BackupEvaluation) -> KitCheck:
-    return (passed_check if evaluation.is_ok else warning_check)(name, evaluation.summary, evaluation.next_step)
-
-
-def check_encryption_config(newest: Snapshot, undecryptable: KeyFileProblem | None) -> KitCheck | None:
+def check_encryption_config(newest: Snapshot, undecryptable: Finding | None) -> Finding | None:
     """Report whether the EncryptionConfiguration decrypts the snapshot's Secrets. Return None if it was not tested."""
     if undecryptable is not None:
         return warning_check("encrypted Secrets", undecryptable.summary, undecryptable.next_step)
@@ -167,7 +142,7 @@ def check_encryption_config(newest: Snapshot, undecryptable: KeyFileProblem | No
     )
 
 
-def check_signers(catalog: Catalog) -> KitCheck:
+def check_signers(catalog: Catalog) -> Finding:
     """Check that the kit trusts the signer of the newest snapshots.
 
     Call this only if the kit has trusted signers or the snapshots are signed.
@@ -204,7 +179,7 @@ def check_signers(catalog: Catalog) -> KitCheck:
     return passed_check("signers", f"{newest.id} is {newest.signature.summary}")
 
 
-def check_change_log(changes: ChangeLogStatus, problem: EtcdDrError | None, *, verified_at: datetime) -> KitCheck:
+def check_change_log(changes: ChangeLogStatus, problem: EtcdDrError | None, *, verified_at: datetime) -> Finding:
     """Check that the change log is up to date and readable.
 
     Any problem is reported as a warning rather than a failure, because a recovery can fall back to the newest snapshot.
@@ -237,7 +212,7 @@ def check_other_keys(
     *,
     tested_id: str,
     retention_of: Callable[[NeededKey], RetentionForecast | None] = lambda _: None,
-) -> KitCheck | None:
+) -> Finding | None:
     """Check that the available private keys can decrypt all retained snapshots.
 
     The key for the snapshot identified by `tested_id` is skipped, because it is checked separately. Returns None if
@@ -260,7 +235,7 @@ def check_other_keys(
     return passed_check("all snapshots", f"the available keys can decrypt all {len(snapshots)} snapshots")
 
 
-def check_topology(kit_urls: Sequence[str], snapshot_urls: Sequence[str]) -> KitCheck:
+def check_topology(kit_urls: Sequence[str], snapshot_urls: Sequence[str]) -> Finding:
     removed = sorted(set(kit_urls) - set(snapshot_urls))
     added = sorted(set(snapshot_urls) - set(kit_urls))
     if not removed and not added:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.findings import Finding, Severity, worst_first, worst_severity
 from etcd_dr.domain.nodes.expectations import RebuildProblem
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
@@ -48,6 +48,8 @@ _NEXT_STEPS: dict[str, str] = {
 
 
 class RebuildAnswer(StrEnum):
+    """The answer that follows from the most severe reason."""
+
     YES = "yes"
     UNKNOWN = "unknown"
     NO = "no"
@@ -58,33 +60,19 @@ class RebuildAnswer(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class RebuildReason:
-    """A reason for the answer `no` or `unknown`. `summary` is a lowercase phrase without a period."""
-
-    code: str
-    answer: RebuildAnswer
-    summary: str
-    next_step: str = ""
-
-    @property
-    def severity(self) -> Severity:
-        return Severity.CRITICAL if self.answer is RebuildAnswer.NO else Severity.UNKNOWN
-
-
-@dataclass(frozen=True, slots=True)
 class RebuildStatus:
     """Whether a backup survives the loss of all machines. `reasons` lists the most severe first."""
 
-    reasons: tuple[RebuildReason, ...]
+    reasons: tuple[Finding, ...]
 
     @property
     def answer(self) -> RebuildAnswer:
-        return self.reasons[0].answer if self.reasons else RebuildAnswer.YES
+        return RebuildAnswer.of(worst_severity(self.reasons))
 
 
 def without_usable_snapshot(*, is_certain: bool) -> RebuildStatus:
     if is_certain:
-        return RebuildStatus((RebuildReason(RebuildCode.NO_SNAPSHOT, RebuildAnswer.NO, "no snapshot can be restored"),))
+        return RebuildStatus((Finding(RebuildCode.NO_SNAPSHOT, Severity.CRITICAL, "no snapshot can be restored"),))
     summary = "it is unknown whether a snapshot of this cluster can be restored"
     return RebuildStatus((_unknown(RebuildCode.NO_SNAPSHOT, summary),))
 
@@ -104,14 +92,14 @@ def evaluate_rebuild(snapshot: Snapshot, *, remote_stores: frozenset[str]) -> Re
                 ),
             )
         )
-    return RebuildStatus(tuple(sorted(reasons, key=lambda reason: reason.answer is not RebuildAnswer.NO)))
+    return RebuildStatus(worst_first(reasons))
 
 
-def _unknown(code: str, summary: str, next_step: str = "") -> RebuildReason:
-    return RebuildReason(code, RebuildAnswer.UNKNOWN, summary, next_step)
+def _unknown(code: str, summary: str, next_step: str = "") -> Finding:
+    return Finding(code, Severity.UNKNOWN, summary, next_step)
 
 
-def _check_files(snapshot: Snapshot) -> Iterator[RebuildReason]:
+def _check_files(snapshot: Snapshot) -> Iterator[Finding]:
     expects = snapshot.expects
     manifest = snapshot.manifest
     if expects is not None and expects.is_kubernetes is False:
@@ -144,13 +132,13 @@ def _problems(snapshot: Snapshot) -> Sequence[RebuildProblem]:
     return (snapshot.expects.rebuild if snapshot.expects is not None else None) or ()
 
 
-def _check_machine_configs(companions: CompanionsFacts | None) -> Iterator[RebuildReason]:
+def _check_machine_configs(companions: CompanionsFacts | None) -> Iterator[Finding]:
     stored = [file for file in companions.files if file.name.endswith(_MACHINE_CONFIG)] if companions else []
     missing = [file for file in companions.missing if file.name.endswith(_MACHINE_CONFIG)] if companions else []
     if missing:
-        yield RebuildReason(
+        yield Finding(
             RebuildCode.FILE_MISSING,
-            RebuildAnswer.UNKNOWN if stored else RebuildAnswer.NO,
+            Severity.UNKNOWN if stored else Severity.CRITICAL,
             f"the machine configuration of {missing[0].name.partition('/')[0]} is not stored: {missing[0].reason}",
             hint("Check that the node responds and that the talosconfig has the role os:admin.", _NEW_SNAPSHOT),
         )
@@ -163,9 +151,7 @@ def _check_machine_configs(companions: CompanionsFacts | None) -> Iterator[Rebui
         )
 
 
-def _check_uncollected(
-    companions: CompanionsFacts | None, *, reported: Sequence[RebuildProblem]
-) -> Iterator[RebuildReason]:
+def _check_uncollected(companions: CompanionsFacts | None, *, reported: Sequence[RebuildProblem]) -> Iterator[Finding]:
     """Report a file that no node supplied. It may be part of a directory that a static pod mounts."""
     if companions is None:
         return
@@ -183,14 +169,14 @@ def _path_of(companion_name: str) -> str:
     return f"/{companion_name.partition('/')[2]}"
 
 
-def _to_reason(problem: RebuildProblem) -> RebuildReason:
+def _to_reason(problem: RebuildProblem) -> Finding:
     next_step = _NEXT_STEPS.get(problem.code, "")
     if problem.code == RebuildCode.FILE_MISSING:
         next_step = _missing_files_hint(problem.paths)
     elif problem.code == RebuildCode.IDENTITY_MISSING:
         next_step = hint(_ENABLE_FILES, _mount_hint(problem.paths), _NEW_SNAPSHOT)
-    answer = RebuildAnswer.UNKNOWN if problem.is_unknown else RebuildAnswer.NO
-    return RebuildReason(problem.code, answer, escape_unprintable(problem.summary), next_step)
+    severity = Severity.UNKNOWN if problem.is_unknown else Severity.CRITICAL
+    return Finding(problem.code, severity, escape_unprintable(problem.summary), next_step)
 
 
 def _missing_files_hint(paths: Sequence[str]) -> str:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from math import ceil
 
-from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.layout import DATA_NAME, MANIFEST_NAME, ClusterLayout
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.text import escape_unprintable, format_count, format_size
@@ -72,22 +72,6 @@ class RetainedObjects:
     """How long the objects are kept, or None if there is no age limit."""
     reason: str
     """An explanation of `max_age`, such as "retention.keep_daily keeps snapshots for up to 30 days"."""
-
-
-@dataclass(frozen=True, slots=True)
-class LifecycleProblem:
-    """A lifecycle rule that conflicts with the configuration, or a failure to read the rules."""
-
-    code: str
-    summary: str
-    next_step: str
-    rule_id: str | None = None
-    is_fixable: bool = True
-    """False if the provider does not let etcd-dr read the rules, whatever its permissions."""
-
-    @property
-    def severity(self) -> Severity:
-        return Severity.WARNING if self.is_fixable else Severity.INFO
 
 
 def retained_snapshots(
@@ -155,7 +139,7 @@ def _is_too_early(action: LifecycleAction, max_age: timedelta | None) -> bool:
     return action.after_days is None or max_age is None or action.after_days < max_age / _DAY
 
 
-def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> LifecycleProblem:
+def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> Finding:
     rule = f'lifecycle rule "{escape_unprintable(action.rule_id)}"' if action.rule_id else "an unnamed lifecycle rule"
     objects = retained.name + _format_filter(action, retained.folder)
     if action.after_days is not None:
@@ -165,16 +149,17 @@ def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> Lif
     next_step = f"Change the rule so that it does not match {retained.folder}"
     if retained.max_age is not None:
         next_step += f", or set its age threshold to more than {_format_days(retained.max_age)}"
+    evidence = {"rule_id": action.rule_id}
     if action.archive_class is None:
         summary = f"{rule} of the bucket deletes {objects} {when}, but {retained.reason}"
-        return LifecycleProblem(EXPIRES, summary, f"{next_step}.", action.rule_id)
+        return Finding(EXPIRES, Severity.WARNING, summary, f"{next_step}.", evidence=evidence, about=action.rule_id)
     summary = (
         f"{rule} of the bucket moves {objects} to the archive storage class "
         f"{escape_unprintable(action.archive_class)} {when}, but "
         f"{retained.reason}. Archived objects cannot be read until they are restored, which can take hours"
     )
     next_step += ", or use a storage class with instant access, such as GLACIER_IR."
-    return LifecycleProblem(ARCHIVES, summary, next_step, action.rule_id)
+    return Finding(ARCHIVES, Severity.WARNING, summary, next_step, evidence=evidence, about=action.rule_id)
 
 
 def _format_filter(action: LifecycleAction, folder: str) -> str:

@@ -27,10 +27,11 @@ from pydantic import AwareDatetime
 
 from etcd_dr.domain.clock_skew import MAX_SYNCED_CLOCK_SKEW, is_in_future
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
-from etcd_dr.domain.snapshots.cautions import Caution, find_cautions
+from etcd_dr.domain.snapshots.cautions import find_cautions
 from etcd_dr.domain.snapshots.cluster_reset import ClusterReset, find_unresolved_reset
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.manifest import (
@@ -330,7 +331,7 @@ class Catalog:
         return find_unresolved_reset(self.snapshots)
 
     @cached_property
-    def cautions(self) -> Mapping[str, Caution]:
+    def cautions(self) -> Mapping[str, Finding]:
         return find_cautions(self.snapshots)
 
     def has_cluster_data(self, snapshot: Snapshot) -> bool:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from enum import StrEnum
 
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.snapshots.cluster_reset import ClusterReset, find_resets
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count
 
 
 class CautionKind(StrEnum):
+    """The codes of the findings about a single snapshot."""
+
     EMPTIED_CLUSTER = "emptied-cluster"
     """The snapshot was taken after the cluster had lost its data and was bootstrapped again."""
     BEFORE_RECOVERY = "before-recovery"
@@ -22,17 +24,7 @@ class CautionKind(StrEnum):
         return self.value.replace("-", " ")
 
 
-@dataclass(frozen=True, slots=True)
-class Caution:
-    kind: CautionKind
-    message: str
-
-    @property
-    def summary(self) -> str:
-        return self.message
-
-
-def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Caution]:
+def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Finding]:
     """Return warnings about snapshots that probably should not be restored, keyed by snapshot ID.
 
     `snapshots` must be ordered oldest first.
@@ -48,18 +40,20 @@ def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Caution]:
     return cautions
 
 
-def _emptied_cluster(snapshot: Snapshot, reset: ClusterReset) -> Caution:
+def _emptied_cluster(snapshot: Snapshot, reset: ClusterReset) -> Finding:
     keys = format_count(snapshot.summary.live_keys, "key")
     earlier_keys = format_count(reset.last.summary.live_keys, "key")
-    return Caution(
+    return Finding(
         CautionKind.EMPTIED_CLUSTER,
+        Severity.WARNING,
         f"snapshot {snapshot.id} was taken after the cluster had lost its data, and contains only {keys}. "
         f"The last snapshot from before the loss is {reset.last.id}, with {earlier_keys}",
     )
 
 
-def _before_recovery(snapshot: Snapshot) -> Caution:
-    return Caution(
+def _before_recovery(snapshot: Snapshot) -> Finding:
+    return Finding(
         CautionKind.BEFORE_RECOVERY,
+        Severity.WARNING,
         f"snapshot {snapshot.id} is a safety snapshot: it contains the state of the cluster just before a recovery",
     )

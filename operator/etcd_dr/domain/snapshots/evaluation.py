@@ -1,4 +1,4 @@
-"""Evaluates the age and status of a cluster's snapshots and drills.
+"""Evaluates the age and status of a cluster's snapshots and drills, and reports hidden snapshots.
 
 All commands and notifications use these results, so each threshold is applied in only one place.
 
@@ -10,9 +10,8 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Self
 
 from etcd_dr.domain.clock_skew import (
     CHECK_CLOCKS_HINT,
@@ -21,7 +20,7 @@ from etcd_dr.domain.clock_skew import (
     is_in_future,
     time_since,
 )
-from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.findings import EvidenceValue, Finding, Severity
 from etcd_dr.domain.snapshots.archived import ARCHIVED
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot, first_deletion_time
@@ -39,6 +38,7 @@ It matches the alert delay in charts/etcd-dr/files/alerts.yaml.
 _AGE_WITHOUT_SCHEDULE = timedelta(days=1)
 _ASSUMED_EXTERNAL_INTERVAL = timedelta(days=1)
 _DEFAULT_MAX_DRILL_AGE = timedelta(days=90)
+_MAX_LISTED_IDS = 5
 _SAVE = ShellCommand("etcd-dr snapshot save")
 _SAVE_HINT = hint("Check the existing snapshots, then take a new one:", ShellCommand("etcd-dr snapshot list"), _SAVE)
 _DRILL_HINT = hint("Run a drill on a machine that has the private key:", ShellCommand("etcd-dr drill run"))
@@ -52,34 +52,20 @@ EXTERNAL_TOOL_HINT = hint(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class BackupEvaluation:
-    """The result of a single backup check.
-
-    `limit` is the threshold for `age`. `code` is the finding code, or empty if the caller chooses it. `snapshot_ids`
-    lists the affected snapshots, newest first.
-    """
-
-    severity: Severity
-    summary: str
-    next_step: str = ""
-    code: str = ""
-    snapshot_ids: tuple[str, ...] = ()
-    age: timedelta | None = None
-    limit: timedelta | None = None
-
-    @property
-    def is_ok(self) -> bool:
-        return self.severity is Severity.OK
-
-    def with_external_hint(self, *, is_external: bool) -> Self:
-        suggests_save = _SAVE.text in hint_commands(self.next_step)
-        return replace(self, next_step=EXTERNAL_TOOL_HINT) if is_external and suggests_save else self
+def with_external_hint(finding: Finding, *, is_external: bool) -> Finding:
+    """Replace the advice to save a snapshot if another tool takes the snapshots."""
+    suggests_save = _SAVE.text in hint_commands(finding.next_step)
+    return replace(finding, next_step=EXTERNAL_TOOL_HINT) if is_external and suggests_save else finding
 
 
-def evaluate_newest(newest: Snapshot, verified: Snapshot) -> BackupEvaluation:
+def snapshot_evidence(ids: Sequence[str]) -> dict[str, EvidenceValue]:
+    """Return the evidence of a finding that affects several snapshots. `ids` must be ordered newest first."""
+    return {"snapshots": len(ids), "snapshot_ids": ", ".join(ids[:_MAX_LISTED_IDS])}
+
+
+def evaluate_newest(newest: Snapshot, verified: Snapshot) -> Finding:
     if newest.is_verified:
-        return BackupEvaluation(Severity.OK, f"the newest snapshot ({newest.id}) is verified")
+        return Finding("snapshot.newest_verified", Severity.OK, f"the newest snapshot ({newest.id}) is verified")
     fallback = (
         f"A recovery would fall back to a snapshot taken {format_duration(newest.taken_at - verified.taken_at)} earlier"
     )
@@ -90,30 +76,31 @@ def evaluate_newest(newest: Snapshot, verified: Snapshot) -> BackupEvaluation:
             _SAVE,
             ShellCommand(f"etcd-dr snapshot show {newest.id}"),
         )
-        return BackupEvaluation(Severity.CRITICAL, summary, next_step=next_step)
-    return BackupEvaluation(
+        return Finding("snapshot.newest_damaged", Severity.CRITICAL, summary, next_step)
+    return Finding(
+        "snapshot.newest_unproven",
         Severity.INFO,
         f"the newest snapshot is not verified. {fallback}",
-        next_step=hint(
+        hint(
             f"Verify the snapshot{' on a machine that has the private key' if newest.is_encrypted else ''}:",
             ShellCommand(f"etcd-dr snapshot verify {newest.id}"),
         ),
     )
 
 
-def evaluate_access(snapshot: Snapshot | None) -> BackupEvaluation | None:
+def evaluate_access(snapshot: Snapshot | None) -> Finding | None:
     """Return a finding if the snapshot is known to be unreadable in every store that holds it."""
     if snapshot is None or (failure := snapshot.read_failure) is None:
         return None
-    return BackupEvaluation(
+    return Finding(
+        ARCHIVED if snapshot.is_archived else "snapshot.inaccessible",
         Severity.CRITICAL,
         f"cannot read snapshot {snapshot.id}: {failure.message}",
-        next_step=failure.next_step or hint("Take a new snapshot:", _SAVE),
-        code=ARCHIVED if snapshot.is_archived else "snapshot.inaccessible",
+        failure.next_step or hint("Take a new snapshot:", _SAVE),
     )
 
 
-def evaluate_clock(catalog: Catalog, *, now: datetime) -> BackupEvaluation | None:
+def evaluate_clock(catalog: Catalog, *, now: datetime) -> Finding | None:
     """Return a finding if the newest verified snapshot has a future timestamp."""
     newest = catalog.newest_verified
     if newest is None or not is_in_future(newest.summary.taken_at, now=now):
@@ -123,22 +110,22 @@ def evaluate_clock(catalog: Catalog, *, now: datetime) -> BackupEvaluation | Non
     description = f"snapshot {newest.id} is dated {describe_future_time(recorded_at, now=now)}"
     if is_in_future(taken_at, now=now):
         likely_cause = diagnose_clock_skew(recorded_at, oldest_other=catalog.snapshots[0].taken_at, now=now)
-        return BackupEvaluation(
+        return Finding(
+            "snapshot.clock",
             Severity.WARNING,
             f"{description}, so the potential data loss cannot be determined ({likely_cause})",
-            next_step=hint(CHECK_CLOCKS_HINT, "Then take a new snapshot:", _SAVE),
-            code="snapshot.clock",
+            hint(CHECK_CLOCKS_HINT, "Then take a new snapshot:", _SAVE),
         )
-    return BackupEvaluation(
+    return Finding(
+        "snapshot.clock",
         Severity.INFO,
         f"{description}, but the store received it at {format_timestamp(taken_at)}. The clock of the machine that took "
         "the snapshot was wrong",
-        next_step=hint(
+        hint(
             "etcd-dr uses the store's timestamp instead. Check the clock on that machine, then take a new snapshot:",
             ShellCommand("timedatectl"),
             _SAVE,
         ),
-        code="snapshot.clock",
     )
 
 
@@ -162,17 +149,18 @@ def evaluate_age(
     thresholds: Thresholds,
     is_external: bool = False,
     noun: str = "verified snapshot",
-) -> BackupEvaluation:
+) -> Finding:
     """Evaluate the age of the newest verified snapshot.
 
-    `interval` is the longest gap between scheduled snapshots, or None if unknown.
+    `interval` is the longest gap between scheduled snapshots, or None if unknown. If the age cannot be determined, the
+    code is `snapshot.clock`.
     """
     age = time_since(taken_at, now=now)
     if age is None:
         summary = (
             f"cannot determine the age of the newest {noun}: it is dated {describe_future_time(taken_at, now=now)}"
         )
-        return BackupEvaluation(Severity.WARNING, summary, next_step=CHECK_CLOCKS_HINT)
+        return Finding("snapshot.clock", Severity.WARNING, summary, CHECK_CLOCKS_HINT)
     limit = _AGE_WITHOUT_SCHEDULE
     severity = Severity.INFO
     expectation = "no schedule is configured"
@@ -187,8 +175,8 @@ def evaluate_age(
         expectation = f"the default limit of {format_duration(limit)} applies because the backup schedule is unknown"
     summary = f"the newest {noun} is {format_duration(age)} old"
     if age < limit:
-        return BackupEvaluation(Severity.OK, summary, age=age, limit=limit)
-    return BackupEvaluation(severity, f"{summary} ({expectation})", next_step=_SAVE_HINT, age=age, limit=limit)
+        return Finding("snapshot.stale", Severity.OK, summary)
+    return Finding("snapshot.stale", severity, f"{summary} ({expectation})", _SAVE_HINT)
 
 
 def evaluate_nothing_verified(
@@ -199,13 +187,11 @@ def evaluate_nothing_verified(
     thresholds: Thresholds,
     watching_since: datetime | None = None,
     is_external: bool = False,
-) -> BackupEvaluation:
+) -> Finding:
     snapshots = catalog.snapshots
     unsigned = len(catalog.unsigned)
     damaged = sum(snapshot.is_damaged for snapshot in snapshots)
     severity = Severity.INFO
-    age = None
-    limit = None
     summary = "the store contains no snapshot yet"
     next_step = _SAVE_HINT
     if catalog.hidden:
@@ -238,11 +224,12 @@ def evaluate_nothing_verified(
             severity = Severity.CRITICAL
     elif is_external and watching_since is not None and now - watching_since >= _external_age_limit(thresholds):
         severity = Severity.WARNING
-    return BackupEvaluation(severity, summary, next_step=next_step, age=age, limit=limit)
+    return Finding("snapshot.never", severity, summary, next_step)
 
 
-def evaluate_failed_drill(snapshot: Snapshot, verification: Verification) -> BackupEvaluation:
-    return BackupEvaluation(
+def evaluate_failed_drill(snapshot: Snapshot, verification: Verification) -> Finding:
+    return Finding(
+        "drill.failed",
         Severity.CRITICAL,
         f"the last drill failed to restore snapshot {snapshot.id}: {verification.detail}",
         hint(
@@ -251,13 +238,12 @@ def evaluate_failed_drill(snapshot: Snapshot, verification: Verification) -> Bac
             _SAVE,
             ShellCommand("etcd-dr drill run"),
         ),
-        code="drill.failed",
     )
 
 
 def evaluate_drills(
     catalog: Catalog, *, now: datetime, max_age: timedelta | None, watching_since: datetime | None = None
-) -> BackupEvaluation:
+) -> Finding:
     if catalog.failed_drill is not None:
         return evaluate_failed_drill(*catalog.failed_drill)
     succeeded_at = catalog.last_good_drill_at
@@ -271,19 +257,19 @@ def evaluate_drills(
         monitored_for = time_since(watching_since, now=now) if watching_since is not None else None
         severity = Severity.INFO if monitored_for is not None and monitored_for <= limit else Severity.WARNING
         summary = "restores are untested: no drill has passed yet"
-        return BackupEvaluation(severity, summary, _DRILL_HINT, code="drill.never", limit=limit)
+        return Finding("drill.never", severity, summary, _DRILL_HINT)
     age = time_since(succeeded_at, now=now)
     if age is not None and age <= limit:
-        return BackupEvaluation(Severity.OK, f"{last} {format_duration(age)} ago", age=age, limit=limit)
+        return Finding("drill.stale", Severity.OK, f"{last} {format_duration(age)} ago")
     summary = (
         f"cannot determine when a drill last passed: the result is dated {describe_future_time(succeeded_at, now=now)}"
     )
     if age is not None:
         summary = f"{last} {format_duration(age)} ago (a drill is expected every {format_duration(limit)})"
-    return BackupEvaluation(Severity.WARNING, summary, _DRILL_HINT, code="drill.stale", age=age, limit=limit)
+    return Finding("drill.stale", Severity.WARNING, summary, _DRILL_HINT)
 
 
-def evaluate_hidden(catalog: Catalog) -> BackupEvaluation | None:
+def evaluate_hidden(catalog: Catalog) -> Finding | None:
     """Return a finding if snapshots are hidden, or if that check failed."""
     if catalog.hidden_check_failure is not None and not (catalog.stores and catalog.hidden):
         return evaluate_check_failure(catalog.hidden_check_failure)
@@ -296,7 +282,8 @@ def evaluate_hidden(catalog: Catalog) -> BackupEvaluation | None:
     if usable is not None and is_newest_hidden and usable.summary.id != newest.snapshot_id:
         summary += f". A recovery would use the older snapshot {usable.id}"
     noun = singular_or_plural(len(catalog.hidden), "the snapshot", "the snapshots")
-    return BackupEvaluation(
+    return Finding(
+        "snapshot.hidden",
         Severity.CRITICAL if is_newest_hidden else Severity.WARNING,
         summary,
         hint(
@@ -304,8 +291,7 @@ def evaluate_hidden(catalog: Catalog) -> BackupEvaluation | None:
             f"{noun}, run:",
             *_undelete_commands(catalog),
         ),
-        code="snapshot.hidden",
-        snapshot_ids=tuple(snapshot.snapshot_id for snapshot in reversed(catalog.hidden)),
+        evidence=snapshot_evidence(tuple(snapshot.snapshot_id for snapshot in reversed(catalog.hidden))),
     )
 
 
@@ -331,10 +317,10 @@ def _summarize_hidden(hidden: Sequence[HiddenSnapshot]) -> str:
     return f"{format_count(len(hidden), 'snapshot')} are hidden (first deleted at {when}, newest: {newest_id})"
 
 
-def evaluate_check_failure(failure: HiddenCheckFailure) -> BackupEvaluation:
-    return BackupEvaluation(
+def evaluate_check_failure(failure: HiddenCheckFailure) -> Finding:
+    return Finding(
+        "store.versions_unknown",
         Severity.WARNING if failure.is_versioned else Severity.INFO,
         f"cannot check for hidden snapshots: {failure.reason}",
         failure.next_step,
-        code="store.versions_unknown",
     )

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, companion_name, parse_name
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
@@ -46,21 +46,10 @@ def key_files_in_use(files: Iterable[CompanionFile]) -> frozenset[str]:
     return frozenset(names)
 
 
-@dataclass(frozen=True, slots=True)
-class KeyFileProblem:
-    """Describes key files that fail to decrypt some of a snapshot's encrypted objects.
-
-    `is_everywhere` is true if none of the tested key files can decrypt all of the objects.
-    """
-
-    files: tuple[str, ...]
-    is_everywhere: bool
-    summary: str
-    next_step: str
-
-
-def find_key_file_problem(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest] = ()) -> KeyFileProblem | None:
+def find_key_file_problem(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest] = ()) -> Finding | None:
     """Describe why a snapshot's key files failed the decryption tests, or return None if they passed.
+
+    The finding is `about` the first file that failed. It is critical if no tested file can decrypt all objects.
 
     The manifests in `others` (newest first) are searched for a working key file. The hint must never lead the user to
     restart an API server, which may hold the only copy of the key in memory.
@@ -76,9 +65,9 @@ def find_key_file_problem(trials: Sequence[KeyFileTrial], *, others: Iterable[Ma
         if failing[1:]
         else ""
     )
-    return KeyFileProblem(
-        files=tuple(trial.name for trial in failing),
-        is_everywhere=working_file is None,
+    return Finding(
+        code="secrets.closed",
+        severity=Severity.CRITICAL if working_file is None else Severity.WARNING,
         summary=f"{_display_name(first.name)} can decrypt {first.opened} of {first.tried} sampled encrypted objects, "
         "such as "
         f"Secrets ({first.problem}). An API server started with this file cannot read {unreadable}{more}",
@@ -89,6 +78,8 @@ def find_key_file_problem(trials: Sequence[KeyFileTrial], *, others: Iterable[Ma
             "After you have fixed the file, take a snapshot to test it:",
             ShellCommand("etcd-dr snapshot save"),
         ),
+        evidence={"files": ", ".join(trial.name for trial in failing)},
+        about=first.name,
     )
 
 
@@ -98,7 +89,7 @@ def _display_name(name: str) -> str:
     return f"/{path}" if origin == LOCAL else f"/{path} on {origin}"
 
 
-def newest_key_file_problem(catalog: Catalog) -> KeyFileProblem | None:
+def newest_key_file_problem(catalog: Catalog) -> Finding | None:
     newest = catalog.newest_verified
     if newest is None:
         return None

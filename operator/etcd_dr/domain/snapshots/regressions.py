@@ -6,9 +6,8 @@ import re
 from collections.abc import Iterator, Sequence
 from datetime import UTC, timedelta
 
-from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.snapshots.cluster_reset import find_unresolved_reset
-from etcd_dr.domain.snapshots.evaluation import BackupEvaluation
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, singular_or_plural
@@ -21,7 +20,7 @@ _MAX_NAMES = 3
 _DIGITS = re.compile(r"\d+")  # The names of kubelet certificates contain a date.
 
 
-def find_regressions(snapshots: Sequence[Snapshot]) -> Iterator[BackupEvaluation]:
+def find_regressions(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
     """Report regressions in the newest snapshot, so that they are noticed before a recovery is needed.
 
     To keep the check fast, the newest snapshot is compared only with the oldest verified snapshot of the last 30 days.
@@ -47,10 +46,11 @@ def _is_comparable(snapshot: Snapshot) -> bool:
     return snapshot.is_verified and snapshot.summary.source_kind != "import"
 
 
-def _check_alarms(newest: Manifest) -> Iterator[BackupEvaluation]:
+def _check_alarms(newest: Manifest) -> Iterator[Finding]:
     kinds = sorted({alarm.partition(":")[0] for alarm in newest.database.alarms})
     if kinds:
-        yield BackupEvaluation(
+        yield Finding(
+            "snapshot.alarm",
             Severity.WARNING if "CORRUPT" in kinds else Severity.INFO,
             f"the newest snapshot contains the {' and '.join(kinds)} "
             f"{singular_or_plural(len(kinds), 'alarm', 'alarms')}. If "
@@ -62,14 +62,14 @@ def _check_alarms(newest: Manifest) -> Iterator[BackupEvaluation]:
                 "After the running cluster's alarms are cleared, take a new snapshot:",
                 ShellCommand("etcd-dr snapshot save"),
             ),
-            code="snapshot.alarm",
         )
 
 
-def _check_reset(snapshots: Sequence[Snapshot]) -> Iterator[BackupEvaluation]:
+def _check_reset(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
     reset = find_unresolved_reset(snapshots)
     if reset is not None:
-        yield BackupEvaluation(
+        yield Finding(
+            "cluster.began_anew",
             Severity.WARNING,
             f"{reset.description}. A recovery would use that snapshot",
             hint(
@@ -78,11 +78,10 @@ def _check_reset(snapshots: Sequence[Snapshot]) -> Iterator[BackupEvaluation]:
                 "If the data was deleted intentionally, pin the first snapshot of the new cluster to confirm:",
                 ShellCommand(f"etcd-dr snapshot pin {reset.first.id}"),
             ),
-            code="cluster.began_anew",
         )
 
 
-def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[BackupEvaluation]:
+def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[Finding]:
     """Report control-plane files that were backed up earlier but are missing from the newest snapshot.
 
     The comparison ignores node names, because nodes can be replaced.
@@ -105,7 +104,8 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
     # If the remaining files are sufficient for a rebuild, the other keys are those that kubeadm issues for each node.
     is_sufficient = newest.expects is not None and newest.expects.rebuild == ()
     has_lost_keys = any(name.endswith(".key") for name in names) and not is_sufficient
-    yield BackupEvaluation(
+    yield Finding(
+        "companions.fewer",
         Severity.WARNING if has_lost_keys and not last.is_pinned else Severity.INFO,
         f"some companion files are no longer backed up: {', '.join(names[:_MAX_NAMES])}{more}. The last snapshot "
         f"that contains them is {last.id}",
@@ -114,7 +114,6 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
             "the meantime, pin that snapshot:",
             ShellCommand(f"etcd-dr snapshot pin {last.id}"),
         ),
-        code="companions.fewer",
     )
 
 
@@ -130,7 +129,7 @@ def _normalize_path(name: str) -> str:
     return _DIGITS.sub("0", name.partition("/")[2])
 
 
-def _check_fault_tolerance(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[BackupEvaluation]:
+def _check_fault_tolerance(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[Finding]:
     until = newest.taken_at - _REPLACEMENT_GRACE_PERIOD
     settled = next(
         (snapshot for snapshot in reversed(recent) if snapshot.taken_at <= until and _is_comparable(snapshot)), newest
@@ -139,7 +138,8 @@ def _check_fault_tolerance(recent: Sequence[Snapshot], newest: Snapshot) -> Iter
     settled_voters = _count_voters(settled.manifest)
     voters = _count_voters(newest.manifest)
     if baseline_voters >= 3 and settled_voters < 3 and 0 < voters < 3:
-        yield BackupEvaluation(
+        yield Finding(
+            "members.fewer",
             Severity.INFO,
             f"the cluster has only {format_count(voters, 'voting member')} (it had {baseline_voters} on "
             f"{recent[0].taken_at.astimezone(UTC):%Y-%m-%d}). It will lose quorum if one member fails",
@@ -148,7 +148,6 @@ def _check_fault_tolerance(recent: Sequence[Snapshot], newest: Snapshot) -> Iter
                 ShellCommand("etcd-dr members"),
                 ShellCommand("etcd-dr recover assess"),
             ),
-            code="members.fewer",
         )
 
 
@@ -156,9 +155,10 @@ def _count_voters(manifest: Manifest) -> int:
     return sum(not member.is_learner for member in manifest.topology)
 
 
-def _check_authentication(before: Manifest, newest: Manifest) -> Iterator[BackupEvaluation]:
+def _check_authentication(before: Manifest, newest: Manifest) -> Iterator[Finding]:
     if before.database.auth_enabled and not newest.database.auth_enabled:
-        yield BackupEvaluation(
+        yield Finding(
+            "auth.switched_off",
             Severity.INFO,
             f"etcd authentication is disabled, but it was enabled when snapshot {before.id} was taken",
             hint(
@@ -166,11 +166,10 @@ def _check_authentication(before: Manifest, newest: Manifest) -> Iterator[Backup
                 ShellCommand("etcdctl user list"),
                 ShellCommand("etcdctl auth enable"),
             ),
-            code="auth.switched_off",
         )
 
 
-def _check_encryption(recent: Sequence[Snapshot]) -> Iterator[BackupEvaluation]:
+def _check_encryption(recent: Sequence[Snapshot]) -> Iterator[Finding]:
     encrypted_indexes = [index for index, snapshot in enumerate(recent) if snapshot.is_encrypted]
     unencrypted = (
         [snapshot for snapshot in recent[encrypted_indexes[0] :] if not snapshot.is_encrypted]
@@ -178,7 +177,8 @@ def _check_encryption(recent: Sequence[Snapshot]) -> Iterator[BackupEvaluation]:
         else []
     )
     if unencrypted:
-        yield BackupEvaluation(
+        yield Finding(
+            "encryption.off",
             Severity.INFO,
             f"found {format_count(len(unencrypted), 'unencrypted snapshot')} "
             f"({singular_or_plural(len(unencrypted), '', 'newest: ')}{unencrypted[-1].id}), "
@@ -190,5 +190,4 @@ def _check_encryption(recent: Sequence[Snapshot]) -> Iterator[BackupEvaluation]:
                 "After you have taken an encrypted snapshot, delete the unencrypted snapshot:",
                 ShellCommand(f"etcd-dr snapshot delete {unencrypted[-1].id}"),
             ),
-            code="encryption.off",
         )

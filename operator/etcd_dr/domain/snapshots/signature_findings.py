@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 
-from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.findings import Finding, Severity, worst_first
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.evaluation import BackupEvaluation
+from etcd_dr.domain.snapshots.evaluation import snapshot_evidence
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_timestamp, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 
-def evaluate_signatures(catalog: Catalog) -> tuple[BackupEvaluation, ...]:
+def evaluate_signatures(catalog: Catalog) -> tuple[Finding, ...]:
     """Return snapshot signature problems, most severe first.
 
     Signatures are evaluated only if trusted signers are configured. Unsigned snapshots from before signing was enabled
@@ -24,8 +24,7 @@ def evaluate_signatures(catalog: Catalog) -> tuple[BackupEvaluation, ...]:
     Bulk signing is suggested only for snapshots from before signing was enabled. Deleting a snapshot is suggested only
     if its data no longer exists.
     """
-    evaluations = [*_check_vanished(catalog), *_check_rejected_signatures(catalog), *_check_unsigned(catalog)]
-    return tuple(sorted(evaluations, key=lambda evaluation: -evaluation.severity.rank))
+    return worst_first([*_check_vanished(catalog), *_check_rejected_signatures(catalog), *_check_unsigned(catalog)])
 
 
 def _signing_enabled_at(catalog: Catalog) -> datetime | None:
@@ -38,15 +37,12 @@ def _signing_enabled_at(catalog: Catalog) -> datetime | None:
 
 
 def count_unsigned(catalog: Catalog) -> dict[str, int]:
-    counts = {
-        evaluation.code.removeprefix("signature."): len(evaluation.snapshot_ids)
-        for evaluation in evaluate_signatures(catalog)
-    }
-    counted = {reason: counts.get(reason, 0) for reason in ("missing", "untrusted", "broken")}
+    counts = {finding.code: finding.evidence["snapshots"] for finding in evaluate_signatures(catalog)}
+    counted = {reason: int(counts.get(f"signature.{reason}") or 0) for reason in ("missing", "untrusted", "broken")}
     return {**counted, "older": len(catalog.unsigned) - sum(counted.values())}
 
 
-def _check_unsigned(catalog: Catalog) -> Iterator[BackupEvaluation]:
+def _check_unsigned(catalog: Catalog) -> Iterator[Finding]:
     unsigned = [
         snapshot for snapshot in reversed(catalog.unsigned) if snapshot.signature.status is SignatureStatus.UNSIGNED
     ]
@@ -62,7 +58,8 @@ def _check_unsigned(catalog: Catalog) -> Iterator[BackupEvaluation]:
     new = [snapshot for snapshot in unsigned if snapshot.taken_at >= cutoff]
     old = [snapshot for snapshot in unsigned if snapshot.taken_at < cutoff]
     if new:
-        yield BackupEvaluation(
+        yield Finding(
+            "signature.missing",
             Severity.WARNING,
             f"{format_count(len(new), 'unsigned snapshot')} {singular_or_plural(len(new), 'was', 'were')} stored "
             f"{when}. Either one "
@@ -74,11 +71,11 @@ def _check_unsigned(catalog: Catalog) -> Iterator[BackupEvaluation]:
                 "of those snapshots by ID:",
                 ShellCommand(f"etcd-dr snapshot sign {new[0].id}"),
             ),
-            code="signature.missing",
-            snapshot_ids=_ids(new),
+            evidence=snapshot_evidence(_ids(new)),
         )
     if old:
-        yield BackupEvaluation(
+        yield Finding(
+            "signature.older",
             Severity.INFO,
             f"{format_count(len(old), 'snapshot')} {singular_or_plural(len(old), 'was', 'were')} taken before signing "
             "was enabled "
@@ -87,12 +84,11 @@ def _check_unsigned(catalog: Catalog) -> Iterator[BackupEvaluation]:
                 "If the snapshots are yours, sign them on a machine that has the signing key:",
                 ShellCommand("etcd-dr snapshot sign --all"),
             ),
-            code="signature.older",
-            snapshot_ids=_ids(old),
+            evidence=snapshot_evidence(_ids(old)),
         )
 
 
-def _check_rejected_signatures(catalog: Catalog) -> Iterator[BackupEvaluation]:
+def _check_rejected_signatures(catalog: Catalog) -> Iterator[Finding]:
     broken = [
         snapshot for snapshot in reversed(catalog.unsigned) if snapshot.signature.status is SignatureStatus.BROKEN
     ]
@@ -100,7 +96,8 @@ def _check_rejected_signatures(catalog: Catalog) -> Iterator[BackupEvaluation]:
         snapshot for snapshot in reversed(catalog.unsigned) if snapshot.signature.status is SignatureStatus.UNTRUSTED
     ]
     if broken:
-        yield BackupEvaluation(
+        yield Finding(
+            "signature.broken",
             Severity.CRITICAL,
             singular_or_plural(
                 len(broken),
@@ -114,12 +111,12 @@ def _check_rejected_signatures(catalog: Catalog) -> Iterator[BackupEvaluation]:
                 ShellCommand(f"etcd-dr snapshot show {broken[0].id}"),
                 "To resolve the problem, see `etcd-dr docs runbooks/signatures`.",
             ),
-            code="signature.broken",
-            snapshot_ids=_ids(broken),
+            evidence=snapshot_evidence(_ids(broken)),
         )
     if untrusted:
         signers = ", ".join(dict.fromkeys(snapshot.signature.signer for snapshot in untrusted))
-        yield BackupEvaluation(
+        yield Finding(
+            "signature.untrusted",
             Severity.WARNING,
             f"{_describe_snapshots(untrusted)} {singular_or_plural(len(untrusted), 'is', 'are')} signed by an "
             f"untrusted signer: {signers}",
@@ -129,12 +126,11 @@ def _check_rejected_signatures(catalog: Catalog) -> Iterator[BackupEvaluation]:
                 "Otherwise, find out who has write access to the store. List the snapshots and their signers:",
                 ShellCommand("etcd-dr snapshot list"),
             ),
-            code="signature.untrusted",
-            snapshot_ids=_ids(untrusted),
+            evidence=snapshot_evidence(_ids(untrusted)),
         )
 
 
-def _check_vanished(catalog: Catalog) -> Iterator[BackupEvaluation]:
+def _check_vanished(catalog: Catalog) -> Iterator[Finding]:
     """Report snapshots that were deleted or whose manifest was replaced.
 
     Invalid signatures are reported separately. If only the manifest was replaced, the data may be intact, so never
@@ -164,12 +160,12 @@ def _check_vanished(catalog: Catalog) -> Iterator[BackupEvaluation]:
             f"referenced by {last.named_by}"
         )
         next_step = "The snapshot data may be intact. Restore the original version of manifest.json."
-    yield BackupEvaluation(
+    yield Finding(
+        "snapshot.vanished",
         Severity.CRITICAL,
         summary,
         hint("Check the older object versions in the bucket. See `etcd-dr docs runbooks/signatures`.", next_step),
-        code="snapshot.vanished",
-        snapshot_ids=tuple(entry.snapshot_id for entry in reversed(vanished)),
+        evidence=snapshot_evidence(tuple(entry.snapshot_id for entry in reversed(vanished))),
     )
 
 

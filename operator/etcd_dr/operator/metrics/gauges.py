@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any, Generic, TypeVar
 
+from etcd_dr.documents.readiness import ReasonWeight
 from etcd_dr.domain.changes.recording import ChangeLogStatus
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.copies.lag import StoreCondition
@@ -506,7 +507,9 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "recoverable_reason",
-            lambda readiness: {(reason.code, reason.severity.value): 1 for reason in readiness.reasons},
+            lambda readiness: {
+                (reason.code, ReasonWeight.of(reason.severity).value): 1 for reason in readiness.reasons
+            },
             "Reasons for the readiness result, by code and weight. The weight is `obstacle`, `doubt`, `reservation` "
             "or `note`. The value is always 1.",
             "code weight",

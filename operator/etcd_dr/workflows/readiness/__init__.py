@@ -1,1 +1,1 @@
-"""Workflows that collect the data for readiness checks, monthly reports and break-glass kits."""
+"""Workflows that collect the data for readiness checks and break-glass kits."""

@@ -20,6 +20,7 @@ from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import change_log_status
 from etcd_dr.domain.changes.retention import RetainedLog
 from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.readiness.kit import (
@@ -31,13 +32,11 @@ from etcd_dr.domain.readiness.kit import (
     SCRIPT_NAME,
     SUMS_NAME,
     KitArchive,
-    KitCheck,
     KitFacts,
-    KitResult,
     allowed_signers,
     check_change_log,
     check_encryption_config,
-    check_from_evaluation,
+    check_from_finding,
     check_other_keys,
     check_signers,
     check_topology,
@@ -172,7 +171,7 @@ def _decode_first_bytes(snapshot: Snapshot, decoder: Callable[[], Decoder], arch
     )
 
 
-def check_files(directory: Path, needed: Sequence[tuple[str, Path]]) -> Iterator[KitCheck]:
+def check_files(directory: Path, needed: Sequence[tuple[str, Path]]) -> Iterator[Finding]:
     yield _check_checksums(directory)
     missing = [f"{path} ({key})" for key, path in needed if not _can_read(path)]
     if missing:
@@ -184,7 +183,7 @@ def check_files(directory: Path, needed: Sequence[tuple[str, Path]]) -> Iterator
         )
 
 
-def _check_checksums(directory: Path) -> KitCheck:
+def _check_checksums(directory: Path) -> Finding:
     try:
         lines = (directory / SUMS_NAME).read_text(encoding="ascii").splitlines()
         expected = {name: digest for digest, _, name in (line.partition("  ") for line in lines)}
@@ -250,7 +249,7 @@ class KitPorts:
         return self.archive.context
 
 
-def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
+def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[Finding]:
     newest = None
     try:
         catalog = read_catalog(ports.archive, with_recoveries=True, checks_access=True)
@@ -265,7 +264,7 @@ def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
     ports.context.raise_if_cancelled()
     archive_check = _check_archive(directory, newest, ports)
     yield archive_check
-    yield from _check_binaries(newest, ports, is_in_kit=newest is not None and archive_check.result is KitResult.PASSED)
+    yield from _check_binaries(newest, ports, is_in_kit=newest is not None and archive_check.severity is Severity.OK)
     ports.context.raise_if_cancelled()
     yield from _check_nodes(ports)
     if newest is not None:
@@ -281,7 +280,7 @@ def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
 
 def _check_snapshots(
     directory: Path, catalog: Catalog, newest: Snapshot | None, *, ports: KitPorts
-) -> Iterator[KitCheck]:
+) -> Iterator[Finding]:
     now = ports.context.clock.now()
     verified_count = sum(snapshot.is_verified for snapshot in catalog.all_snapshots)
     snapshot_count = format_count(len(catalog.all_snapshots), "snapshot")
@@ -301,9 +300,9 @@ def _check_snapshots(
         yield skipped_check("key", "cannot test the key without a verified snapshot")
         return
     yield passed_check("store", store_summary)
-    yield check_from_evaluation("newest snapshot", evaluate_newest(catalog.snapshots[-1], newest))
+    yield check_from_finding("newest snapshot", evaluate_newest(catalog.snapshots[-1], newest))
     age = evaluate_age(newest.taken_at, now=now, interval=ports.interval, thresholds=ports.settings.thresholds)
-    yield check_from_evaluation("snapshot age", age)
+    yield check_from_finding("snapshot age", age)
     problem = try_key(newest, ports.archive, decoder=ports.decoder)
     if problem:
         yield _check_from_error("key", problem)
@@ -323,7 +322,7 @@ def _check_snapshots(
         check_other_keys(
             catalog.snapshots, ports.available_keys, tested_id=newest.summary.id, retention_of=retention_of
         ),
-        check_from_evaluation("drill", evaluate_drills(catalog, now=now, max_age=ports.settings.drill_max_age)),
+        check_from_finding("drill", evaluate_drills(catalog, now=now, max_age=ports.settings.drill_max_age)),
         check_encryption_config(newest, newest_key_file_problem(catalog)),
     )
     yield from filter(None, checks)
@@ -353,7 +352,7 @@ def _check_log(
     newest: Snapshot,
     *,
     ports: KitPorts,
-) -> Iterator[KitCheck]:
+) -> Iterator[Finding]:
     if isinstance(log, EtcdDrError):
         detail = f"cannot list the change log, so a recovery would restore only the newest snapshot: {log}"
         yield warning_check("log of changes", detail, log.next_step)
@@ -373,7 +372,7 @@ def _check_log(
     yield check_change_log(status, problem, verified_at=newest.taken_at)
 
 
-def _check_recovery_lock(archive: Archive) -> Iterator[KitCheck]:
+def _check_recovery_lock(archive: Archive) -> Iterator[Finding]:
     """Check that no unfinished recovery holds the recovery lock and that the store is writable.
 
     A held lock or a read-only store would block a recovery. Without this check, the problem could go unnoticed until an
@@ -417,7 +416,7 @@ def _read_metadata(directory: Path, key: str) -> Any:
         return None
 
 
-def _check_binaries(newest: Snapshot | None, ports: KitPorts, *, is_in_kit: bool) -> Iterator[KitCheck]:
+def _check_binaries(newest: Snapshot | None, ports: KitPorts, *, is_in_kit: bool) -> Iterator[Finding]:
     server = EtcdVersion.parse(newest.summary.etcd_version or "") if newest else None
     version_note = f"for etcd {server}" if server else "(the cluster's etcd version is unknown)"
     unpack_hint = (
@@ -437,7 +436,7 @@ _ADD_ARCHIVE_HINT = hint(
 )
 
 
-def _check_archive(directory: Path, newest: Snapshot | None, ports: KitPorts) -> KitCheck:
+def _check_archive(directory: Path, newest: Snapshot | None, ports: KitPorts) -> Finding:
     try:
         metadata = _read_metadata(directory, "archive")
         archive = KitArchive(Path(metadata["name"]).name, (), int(metadata["unpacked_bytes"]))
@@ -469,7 +468,7 @@ def _verify_checksum(file: Path) -> None:
         )
 
 
-def _check_compatibility(program: StartedProgram, newest: Snapshot | None) -> KitCheck:
+def _check_compatibility(program: StartedProgram, newest: Snapshot | None) -> Finding:
     summary = f"etcd-dr {program.version} runs on this machine"
     if newest is None:
         return passed_check("archive", summary)
@@ -491,7 +490,7 @@ def _check_compatibility(program: StartedProgram, newest: Snapshot | None) -> Ki
     )
 
 
-def _check_nodes(ports: KitPorts) -> Iterator[KitCheck]:
+def _check_nodes(ports: KitPorts) -> Iterator[Finding]:
     server = ports.settings.server
     if server is not None and server.token_file:
         name = server.distribution.name
@@ -511,5 +510,5 @@ def _check_nodes(ports: KitPorts) -> Iterator[KitCheck]:
             yield passed_check(f"node {node.name}", f"reachable ({node.location})")
 
 
-def _check_from_error(name: str, error: EtcdDrError) -> KitCheck:
+def _check_from_error(name: str, error: EtcdDrError) -> Finding:
     return failed_check(name, str(error), error.next_step)

@@ -14,12 +14,14 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import ChangeLogStatus, RecordingSettings, change_log_status
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger, estimate_backup_interval
+from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.urls import is_loopback
 from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, ScheduleForecast, evaluate_objectives
 from etcd_dr.domain.readiness.verdict import ReadinessSettings
-from etcd_dr.domain.retention.lifecycle import LifecycleProblem
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog, ClusterMarker
+from etcd_dr.domain.snapshots.mass_deletion import find_unacknowledged_deletion
 from etcd_dr.domain.snapshots.schedule import CronSchedule, next_run
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Failure, StoreError
@@ -60,6 +62,7 @@ class ClusterStoreState:
     marker: ClusterMarker | None = None
     marker_failure: Failure | None = None
     changes: ChangeLogStatus | None = None
+    store_url: str = ""
 
     @property
     def interval(self) -> timedelta | None:
@@ -105,6 +108,25 @@ class ClusterStoreState:
             changes=self.changes,
         )
 
+    def snapshot_facts(self) -> SnapshotFacts:
+        """Return the input of the store rules, which `health`, `doctor` and `readiness` share."""
+        settings = readiness_settings(self.target, now=self.now)
+        return SnapshotFacts(
+            store=self.store_url,
+            catalog=self.catalog,
+            marker=self.marker,
+            marker_failure=self.marker_failure,
+            interval=self.interval,
+            thresholds=settings.thresholds,
+            drill_max_age=settings.drill_max_age,
+            objectives=self.objectives(),
+            mass_deletion=find_unacknowledged_deletion(self.catalog, hold=settings.mass_deletion_hold, now=self.now),
+            uses_external_backups=settings.is_external,
+            external_backups=self.ledger,
+            changes=self.changes,
+            can_enable_change_log=can_enable_recording(self.target),
+        )
+
 
 def is_main_store_readable(catalog: Catalog) -> bool:
     return not catalog.stores or catalog.stores[0].failure is None
@@ -118,10 +140,10 @@ def read_store(target: Target, archive: Archive, *, with_recoveries: bool = Fals
     ledger = read_ledger(archive) if target.watch is not None else None
     now = archive.context.clock.now()
     changes = read_change_log_status(target, catalog, archive, now=now)
-    return ClusterStoreState(target, now, catalog, ledger, marker, failure, changes)
+    return ClusterStoreState(target, now, catalog, ledger, marker, failure, changes, archive.store.url())
 
 
-def lifecycle_problems(target: Target, archive: Archive, catalog: Catalog) -> tuple[LifecycleProblem, ...]:
+def lifecycle_problems(target: Target, archive: Archive, catalog: Catalog) -> tuple[Finding, ...]:
     """Return the conflicts between the bucket's lifecycle rules and the cluster's retention policy.
 
     Without a schedule or retention policy (for example, if only `--store` is specified), the retention period is
@@ -156,8 +178,6 @@ def readiness_settings(
         platform=target.control_plane.platform if target.control_plane is not None else target.platform,
         drill_max_age=drill_max_age(target, now=now),
         thresholds=Thresholds().with_overrides(target.health.thresholds),
-        rto_objective=target.objectives.rto,
-        rpo_objective=target.objectives.rpo,
         keeps_companions=target.companions.is_enabled,
         trusts_signers=target.trust is not None and target.trust.has_signers,
         mass_deletion_hold=target.tripwire.hold,

@@ -7,7 +7,8 @@ from contextlib import suppress
 from functools import partial
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment
-from etcd_dr.domain.readiness.kit import KitCheck, passed_check, warning_check
+from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.readiness.kit import passed_check, warning_check
 from etcd_dr.domain.readiness.redundancy import SnapshotPresence, evaluate_redundancy
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -18,7 +19,7 @@ from etcd_dr.workflows.clusters import read_extended_marker
 from etcd_dr.workflows.fallback import call_store, try_each_store
 
 
-def check_each_store(archive: Archive, catalog: Catalog, snapshot: Snapshot | None) -> Iterator[KitCheck]:
+def check_each_store(archive: Archive, catalog: Catalog, snapshot: Snapshot | None) -> Iterator[Finding]:
     """Yield one check per store, or none if there are no copies. Problems are warnings, because one store suffices."""
     redundancy = evaluate_redundancy(catalog, snapshot)
     if redundancy is None:
@@ -37,7 +38,7 @@ def check_each_store(archive: Archive, catalog: Catalog, snapshot: Snapshot | No
             yield _check_access(store, snapshot, name=name, url=listing.url)
 
 
-def _check_access(store: Archive, snapshot: Snapshot, *, name: str, url: str) -> KitCheck:
+def _check_access(store: Archive, snapshot: Snapshot, *, name: str, url: str) -> Finding:
     try:
         raise_if_unreadable(store, snapshot)
     except StoreError as error:
@@ -47,7 +48,7 @@ def _check_access(store: Archive, snapshot: Snapshot, *, name: str, url: str) ->
     return passed_check(name, f"{url} has snapshot {snapshot.id} and is writable")
 
 
-def check_markers(archive: Archive, catalog: Catalog) -> Iterator[KitCheck]:
+def check_markers(archive: Archive, catalog: Catalog) -> Iterator[Finding]:
     """Warn about each unusable `cluster.json`. A restore needs it to save snapshots and register the new cluster ID."""
     unreadable_stores = {store.name for store in catalog.stores if store.failure is not None}
     for store in archive.per_store:

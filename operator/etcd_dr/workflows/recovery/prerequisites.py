@@ -11,8 +11,9 @@ from pathlib import Path, PurePosixPath
 
 from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
-from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed_check, passed_check, skipped_check, warning_check
+from etcd_dr.domain.readiness.kit import failed_check, passed_check, skipped_check, warning_check
 from etcd_dr.domain.readiness.ownership import MISMATCH_HINT, RunningCluster, describe_mismatch
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
@@ -24,7 +25,7 @@ from etcd_dr.domain.recovery.source_choice import is_foreign
 from etcd_dr.domain.recovery.steps import CheckMachines, Preflight, TalosPreflight
 from etcd_dr.domain.recovery.talos import choose_bootstrap_member, local_bytes_needed
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
+from etcd_dr.domain.snapshots.evaluation import evaluate_hidden
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import PassedDryRun, VerificationLevel
 from etcd_dr.domain.text import format_count, format_size
@@ -69,7 +70,7 @@ def check_prerequisites(
     node_error: EtcdDrError | None,
     must_bump: bool,
     is_locked: bool = False,
-) -> Iterator[KitCheck]:
+) -> Iterator[Finding]:
     store_check = _check_snapshot(result, snapshot, candidates, ports.archive)
     yield store_check
     if result.catalog.value is not None:
@@ -79,7 +80,7 @@ def check_prerequisites(
             yield warning_check("hidden snapshots", hidden.summary, hidden.next_step)
         yield from _check_newer_data(result.catalog.value, ports.archive)
         yield _check_write_access(ports.archive, is_locked=is_locked or bool(result.gathered.in_progress))
-    if snapshot is not None and store_check.result is KitResult.PASSED:
+    if snapshot is not None and store_check.severity is Severity.OK:
         yield from _check_key(snapshot, ports)
     if node_error is not None:
         yield failed_check("nodes", str(node_error), node_error.next_step)
@@ -92,7 +93,7 @@ def check_prerequisites(
 
 def check_ownership(
     assessment: Assessment, snapshot: Snapshot, ports: RestoreCheckPorts, *, allows_foreign: bool
-) -> KitCheck | None:
+) -> Finding | None:
     """Return a check if the snapshot may be from another cluster. The check fails if a restore would reject it."""
     known_ids = assessment.known_cluster_ids
     is_rejected = is_foreign(snapshot, known_ids)
@@ -107,7 +108,7 @@ def check_ownership(
 
 def check_snapshot_data(
     snapshot: Snapshot, dry_run: PassedDryRun | None, ports: RestoreCheckPorts
-) -> tuple[KitCheck, Snapshot | None]:
+) -> tuple[Finding, Snapshot | None]:
     """Download and verify the snapshot, and record the result together with `dry_run` for `etcd-dr readiness`.
 
     The returned snapshot includes the new results, such as the check of its companion files against its data. It is
@@ -115,7 +116,7 @@ def check_snapshot_data(
 
     Like a restore, this check continues with the next store if the data in one store is unusable.
     """
-    failed: list[KitCheck] = []
+    failed: list[Finding] = []
     for store in _stores_with_data(snapshot, ports.archive):
         dependencies = ports.dependencies_for(store)
         try:
@@ -125,8 +126,8 @@ def check_snapshot_data(
         except LocalStorageFull as error:  # A restore uses the state directory, not the scratch directory.
             return warning_check("snapshot", f"the snapshot was not verified: {error}", error.next_step), None
         check = _check_from_verification(outcome)
-        if check.result is not KitResult.FAILED:
-            return replace(failed[0], result=KitResult.WARNING) if failed else check, outcome.snapshot
+        if check.severity is not Severity.CRITICAL:
+            return replace(failed[0], severity=Severity.WARNING) if failed else check, outcome.snapshot
         failed.append(_with_store_name(check, store, ports.archive))
     return failed[0], None
 
@@ -136,11 +137,11 @@ def _stores_with_data(snapshot: Snapshot, archive: Archive) -> Sequence[Archive]
     return [store for store in archive.per_store if store.name in holders] or archive.per_store
 
 
-def _with_store_name(check: KitCheck, store: Archive, archive: Archive) -> KitCheck:
-    return replace(check, detail=f"store {store.name}: {check.detail}") if archive.copies else check
+def _with_store_name(check: Finding, store: Archive, archive: Archive) -> Finding:
+    return replace(check, summary=f"store {store.name}: {check.summary}") if archive.copies else check
 
 
-def _check_from_verification(outcome: VerifyOutcome) -> KitCheck:
+def _check_from_verification(outcome: VerifyOutcome) -> Finding:
     details = hint("Show the details:", ShellCommand(f"etcd-dr snapshot verify {outcome.snapshot.id}"))
     if outcome.is_damaged:
         return failed_check("snapshot", f"the snapshot is damaged: {outcome.snapshot.damage}", details)
@@ -157,7 +158,7 @@ def _check_from_verification(outcome: VerifyOutcome) -> KitCheck:
 
 def check_plan(
     candidates: Sequence[Candidate], make_plan: Callable[[Candidate], Plan], ports: RestoreCheckPorts
-) -> Iterator[KitCheck]:
+) -> Iterator[Finding]:
     candidate = _restore_candidate(candidates)
     if not candidate.is_possible:
         yield failed_check(
@@ -189,7 +190,7 @@ def check_plan(
             yield warning_check(difference.code, difference.summary, difference.before or difference.after)
 
 
-def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
+def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[Finding]:
     """Check the restore prerequisites of a healthy Talos cluster: local disk space and a bootstrap node.
 
     `check_plan` cannot be used, because the planner refuses to wipe a Talos cluster that has quorum.
@@ -204,7 +205,7 @@ def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: Resto
     yield skipped_check("plan", "not applicable on Talos while etcd has quorum")
 
 
-def _check_local_disk(data_bytes: int, ports: RestoreCheckPorts) -> KitCheck:
+def _check_local_disk(data_bytes: int, ports: RestoreCheckPorts) -> Finding:
     free_bytes = ports.local_free_bytes()
     needed_bytes = data_bytes + MARGIN_BYTES
     detail = f"{ports.state_dir} has {format_size(free_bytes)} free, and the restore needs {format_size(needed_bytes)}"
@@ -221,7 +222,7 @@ def _restore_candidate(candidates: Sequence[Candidate]) -> Candidate:
 
 def _check_snapshot(
     result: AssessmentResult, snapshot: Snapshot | None, candidates: Sequence[Candidate], archive: Archive
-) -> KitCheck:
+) -> Finding:
     location = f"cluster {archive.cluster}" if archive.copies else archive.store.url(archive.layout.root)
     catalog = result.catalog
     if catalog.failure is not None:
@@ -238,7 +239,7 @@ def _check_snapshot(
     return passed_check("store", f"{location} has snapshot {snapshot.id}, taken {age}")
 
 
-def _check_newer_data(catalog: Catalog, archive: Archive) -> Iterator[KitCheck]:
+def _check_newer_data(catalog: Catalog, archive: Archive) -> Iterator[Finding]:
     """Warn about backups that a restore would skip because it cannot read them."""
     if (source := catalog.newest_verified) is None:
         return
@@ -251,7 +252,7 @@ def _check_newer_data(catalog: Catalog, archive: Archive) -> Iterator[KitCheck]:
         yield warning_check("change log", f"a restore would use only the snapshot: {error}", error.next_step)
 
 
-def _check_write_access(archive: Archive, *, is_locked: bool) -> KitCheck:
+def _check_write_access(archive: Archive, *, is_locked: bool) -> Finding:
     if is_locked:
         return failed_check(
             "journal",
@@ -264,7 +265,7 @@ def _check_write_access(archive: Archive, *, is_locked: bool) -> KitCheck:
     return passed_check("journal", "the recovery lock and journal can be written to the store")
 
 
-def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
+def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[Finding]:
     error = try_key(snapshot, ports.archive, decoder=ports.decoder)
     if error is None:
         is_encrypted = snapshot.summary.is_encrypted
@@ -275,7 +276,7 @@ def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitChec
         yield from _check_for_damage(snapshot, ports)
 
 
-def _check_for_damage(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
+def _check_for_damage(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[Finding]:
     """Compare the stored data with its checksum, which distinguishes a damaged header from a wrong key.
 
     The result is recorded, so that `etcd-dr readiness` and the next restore do not rely on a damaged snapshot.
@@ -286,7 +287,7 @@ def _check_for_damage(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[
             yield _with_store_name(_check_from_verification(outcome), store, ports.archive)
 
 
-def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[KitCheck]:
+def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[Finding]:
     needed_bytes = restored_size_bytes(snapshot.summary.database_bytes) if snapshot is not None else 0
     failures: dict[str, list[tuple[str, str]]] = {}
     replaced = set(pair_machines(assessment).values())
@@ -334,7 +335,7 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
         yield failed_check(f"node {', '.join(name for name, _ in nodes)}", problem, nodes[0][1])
 
 
-def _check_etcd_api(assessment: Assessment) -> KitCheck:
+def _check_etcd_api(assessment: Assessment) -> Finding:
     """Check access to the etcd API, which is needed to verify the members after the restore."""
     if assessment.access_problem:
         return failed_check("etcd API", assessment.access_problem)
@@ -347,7 +348,7 @@ def _check_etcd_api(assessment: Assessment) -> KitCheck:
     return passed_check("etcd API", "every member responds")
 
 
-def _check_tools(assessment: Assessment, restorer: Restorer, *, must_bump: bool) -> KitCheck:
+def _check_tools(assessment: Assessment, restorer: Restorer, *, must_bump: bool) -> Finding:
     server = EtcdVersion.parse(assessment.etcd_version or "")
     try:
         version = restorer.version_for(server, must_bump=must_bump)

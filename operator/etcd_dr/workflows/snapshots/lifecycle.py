@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 
 from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.retention.lifecycle import (
     UNKNOWN,
     LifecycleAction,
-    LifecycleProblem,
     RetainedObjects,
     conflicting_actions,
     describe_conflict,
@@ -29,7 +29,7 @@ def check_lifecycle(
     *,
     interval: timedelta | None,
     has_pins: bool = False,
-) -> tuple[LifecycleProblem, ...]:
+) -> tuple[Finding, ...]:
     """Return the conflicts between the bucket's lifecycle rules and a cluster's retention settings.
 
     If the rules cannot be checked, the result contains an entry that explains why. `interval` is the longest time
@@ -46,13 +46,13 @@ def check_lifecycle(
         conflicts = [problem for objects in retained for problem in _find_conflicts(archive, actions, objects)]
     except StoreError as error:
         return (_describe_failure(error),)
-    first_per_rule: dict[tuple[str, str | None], LifecycleProblem] = {}
+    first_per_rule: dict[tuple[str, str], Finding] = {}
     for problem in conflicts:
-        first_per_rule.setdefault((problem.code, problem.rule_id), problem)
+        first_per_rule.setdefault((problem.code, problem.about), problem)
     return tuple(first_per_rule.values())
 
 
-def check_lifecycle_access(store: ObjectStore) -> LifecycleProblem | None:
+def check_lifecycle_access(store: ObjectStore) -> Finding | None:
     """Return the reason why the store's lifecycle rules cannot be read, if any."""
     try:
         if isinstance(store, BucketStore):
@@ -64,7 +64,7 @@ def check_lifecycle_access(store: ObjectStore) -> LifecycleProblem | None:
 
 def _find_conflicts(
     archive: Archive, actions: Sequence[LifecycleAction], retained: RetainedObjects
-) -> Iterator[LifecycleProblem]:
+) -> Iterator[Finding]:
     conflicts = conflicting_actions(actions, retained)
     needs_listing = any(action.has_object_filter for action in conflicts)
     entries = list(archive.store.list(retained.folder)) if needs_listing else []
@@ -77,6 +77,8 @@ def _find_conflicts(
             yield describe_conflict(action, retained)
 
 
-def _describe_failure(error: StoreError) -> LifecycleProblem:
+def _describe_failure(error: StoreError) -> Finding:
     summary = f"cannot check whether a lifecycle rule of the bucket deletes snapshots: {error.message}"
-    return LifecycleProblem(UNKNOWN, summary, error.next_step, is_fixable=not error.context.get("is_unsupported"))
+    # If the provider does not let etcd-dr read the rules, no permission can fix the problem.
+    severity = Severity.INFO if error.context.get("is_unsupported") else Severity.WARNING
+    return Finding(UNKNOWN, severity, summary, error.next_step, evidence={"rule_id": None})

@@ -442,7 +442,7 @@ class _SnapshotRun:
         if (key_problem := find_key_file_problem(self.key_files)) is not None:
             self.warnings.append(hint(f"{key_problem.summary}.", key_problem.next_step))
             self.dependencies.archive.emit(
-                "key_files.do_not_open", level="warning", file=key_problem.files[0], reason=key_problem.summary
+                "key_files.do_not_open", level="warning", file=key_problem.about, reason=key_problem.summary
             )
         self._warn_of_rebuild_problems(snapshot)
         manifest = snapshot.manifest

@@ -7,13 +7,16 @@ from dataclasses import replace
 import pytest
 import yaml
 
+from builders.readiness import readiness_facts
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
+from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
+from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.readiness.rebuild import RebuildAnswer, evaluate_rebuild
-from etcd_dr.domain.readiness.verdict import ReadinessFacts, ReadinessSettings, evaluate_readiness
+from etcd_dr.domain.readiness.verdict import ReadinessSettings
 from etcd_dr.domain.snapshots.manifest import MissingCompanion, SourceFacts
 from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotLocation
 from etcd_dr.errors import Failure
@@ -130,7 +133,7 @@ def test_a_missing_file_is_reported_with_the_helm_values_that_mount_it(
 
 def facts_of(*snapshots: Snapshot) -> ReadinessFacts:
     settings = ReadinessSettings(remote_stores=REMOTE)
-    return ReadinessFacts(cluster="prod", now=NOW, catalog=catalog_of(*snapshots), read_at=NOW, settings=settings)
+    return readiness_facts(catalog_of(*snapshots), now=NOW, settings=settings)
 
 
 @pytest.mark.parametrize(

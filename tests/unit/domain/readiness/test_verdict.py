@@ -10,23 +10,21 @@ from datetime import timedelta
 
 import pytest
 
+from builders.readiness import readiness_facts
 from etcd_dr.config.layers import resolve_all
 from etcd_dr.config.load import parse_config
 from etcd_dr.documents.readiness import ReadinessDocument
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
+from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.report import NodeAccess
-from etcd_dr.domain.readiness.objectives import RtoBasis
+from etcd_dr.domain.readiness.objectives import Objectives, RtoBasis
 from etcd_dr.domain.readiness.ownership import RunningCluster
-from etcd_dr.domain.readiness.verdict import (
-    ReadinessFacts,
-    ReadinessSettings,
-    ReadinessSeverity,
-    ReadinessVerdict,
-    evaluate_readiness,
-)
+from etcd_dr.domain.readiness.verdict import ReadinessSettings, ReadinessVerdict
 from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.manifest import (
     CompanionEntry,
@@ -40,7 +38,7 @@ from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.verification import DrillRecord, VerificationLevel, VerificationOrigin, VerificationResult
 from etcd_dr.errors import Failure
-from etcd_dr.workflows.readiness.settings import drill_max_age, readiness_settings
+from etcd_dr.workflows.readiness.settings import drill_max_age, objectives_of, readiness_settings
 from fakes.catalog import catalog_of, snapshot, utc_time, with_verification
 
 NOW = utc_time("2026-08-20 03:30")
@@ -102,24 +100,22 @@ def snapshot_with_keys(at: str, *, count: int, reason: str = "on-demand") -> Sna
 
 def make_facts(*snapshots: Snapshot, **overrides: object) -> ReadinessFacts:
     """Describe a cluster with an hourly schedule and a store that was just read. The default is two good snapshots."""
-    defaults = ReadinessFacts(
-        cluster="prod",
-        now=NOW,
-        catalog=catalog_of(*snapshots or (good_snapshot("02:00"), good_snapshot())),
-        read_at=NOW - timedelta(seconds=30),
-        schedule_gap=HOUR,
-        next_start_at=NOW + 30 * MINUTE,
-        node_access=(ACCESSIBLE,),
-        running=RunningCluster(1, (), is_registered=True),
-    )
-    return replace(defaults, **overrides)
+    defaults = {
+        "catalog": catalog_of(*snapshots or (good_snapshot("02:00"), good_snapshot())),
+        "read_at": NOW - timedelta(seconds=30),
+        "schedule_gap": HOUR,
+        "next_start_at": NOW + 30 * MINUTE,
+        "node_access": (ACCESSIBLE,),
+        "running": RunningCluster(1, (), is_registered=True),
+    }
+    return readiness_facts(now=NOW, **defaults | overrides)
 
 
 def assert_verdict(facts: ReadinessFacts, verdict: ReadinessVerdict, *, reasons: list[str]) -> None:
     """Check the verdict and the codes of its reasons, in order. Notes are ignored."""
     readiness = evaluate_readiness(facts)
     assert readiness.verdict is verdict
-    assert [reason.code for reason in readiness.reasons if reason.severity is not ReadinessSeverity.NOTE] == reasons
+    assert [reason.code for reason in readiness.reasons if reason.severity is not Severity.INFO] == reasons
 
 
 OLDER = good_snapshot("02:10")
@@ -221,13 +217,11 @@ def test_most_severe_reason_comes_first() -> None:
         pytest.param(make_facts(node_access=()), "nodes.not_checked", id="unknown nodes"),
         pytest.param(make_facts(node_access=(ACCESSIBLE, INACCESSIBLE)), "nodes.no_access", id="one inaccessible node"),
         pytest.param(
-            make_facts(settings=ReadinessSettings(rto_objective=timedelta(seconds=29))),
+            make_facts(objectives=Objectives(rto=timedelta(seconds=29))),
             "objective.rto",
             id="RTO broken",
         ),
-        pytest.param(
-            make_facts(settings=ReadinessSettings(rpo_objective=15 * MINUTE)), "objective.rpo", id="RPO broken"
-        ),
+        pytest.param(make_facts(objectives=Objectives(rpo=15 * MINUTE)), "objective.rpo", id="RPO broken"),
     ],
 )
 def test_cluster_is_recoverable_with_a_warning(facts: ReadinessFacts, reason: str) -> None:
@@ -353,18 +347,14 @@ KEY_ROTATION = (good_snapshot("02:00", recipients=ALICE | BOB), good_snapshot(re
     ("facts", "notes"),
     [
         pytest.param(make_facts(), [], id="ready cluster"),
-        pytest.param(
-            make_facts(settings=ReadinessSettings(rto_objective=HOUR, rpo_objective=2 * HOUR)), [], id="objectives met"
-        ),
+        pytest.param(make_facts(objectives=Objectives(rto=HOUR, rpo=2 * HOUR)), [], id="objectives met"),
         pytest.param(make_facts(node_access=None), ["nodes.not_checked"], id="the operator does not check node access"),
         pytest.param(
-            make_facts(settings=ReadinessSettings(rto_objective=timedelta(seconds=31))),
+            make_facts(objectives=Objectives(rto=timedelta(seconds=31))),
             ["objective.rto"],
             id="RTO at risk",
         ),
-        pytest.param(
-            make_facts(settings=ReadinessSettings(rpo_objective=45 * MINUTE)), ["objective.rpo"], id="RPO at risk"
-        ),
+        pytest.param(make_facts(objectives=Objectives(rpo=45 * MINUTE)), ["objective.rpo"], id="RPO at risk"),
         pytest.param(make_facts(*KEY_ROTATION), ["key.of_older"], id="older snapshots need another key"),
         pytest.param(
             make_facts(*KEY_ROTATION, available_keys=AvailableKeys(CAROL)),
@@ -390,7 +380,7 @@ def test_notes_do_not_affect_the_verdict(facts: ReadinessFacts, notes: list[str]
 
     assert readiness.verdict is ReadinessVerdict.YES
     assert [reason.code for reason in readiness.reasons] == notes
-    assert all(reason.severity is ReadinessSeverity.NOTE for reason in readiness.reasons)
+    assert all(reason.severity is Severity.INFO for reason in readiness.reasons)
 
 
 @pytest.mark.parametrize(
@@ -511,8 +501,8 @@ def test_settings_come_from_the_configuration() -> None:
 
     assert settings.platform == "static-pod"
     assert settings.keeps_companions
-    assert settings.rto_objective == 15 * MINUTE
-    assert settings.rpo_objective == 2 * HOUR
+    assert objectives_of(target).rto == 15 * MINUTE
+    assert objectives_of(target).rpo == 2 * HOUR
     assert settings.reading_max_age == 40 * MINUTE
 
 

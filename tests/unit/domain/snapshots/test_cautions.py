@@ -20,7 +20,7 @@ RESTORED = snapshot("2026-08-20 04:00", revision=2_000_000, entries=40, keys=100
 
 
 def kinds(catalog):
-    return {snapshot_id: caution.kind for snapshot_id, caution in catalog.cautions.items()}
+    return {snapshot_id: CautionKind(caution.code) for snapshot_id, caution in catalog.cautions.items()}
 
 
 def test_snapshots_of_an_emptied_cluster_stay_marked_after_the_recovery() -> None:

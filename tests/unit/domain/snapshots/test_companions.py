@@ -9,7 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.readiness.verdict import ReadinessFacts, ReadinessVerdict, evaluate_readiness
+from builders.readiness import readiness_facts
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
+from etcd_dr.domain.readiness.verdict import ReadinessVerdict
 from etcd_dr.domain.snapshots.companions import (
     CompanionFile,
     CompanionLimits,
@@ -153,22 +156,22 @@ def trial(name: str, opened: int, *, is_in_use: bool = False) -> KeyFileTrial:
     [
         pytest.param([], None, id="none"),
         pytest.param([trial(CP1, 5), trial(CP2, 5)], None, id="right"),
-        pytest.param([trial(CP1, 0), trial(CP2, 0)], ((CP1, CP2), True), id="wrong"),
-        pytest.param([trial(CP1, 5), trial(CP2, 4)], ((CP2,), False), id="one node"),
+        pytest.param([trial(CP1, 0), trial(CP2, 0)], (f"{CP1}, {CP2}", Severity.CRITICAL), id="wrong"),
+        pytest.param([trial(CP1, 5), trial(CP2, 4)], (CP2, Severity.WARNING), id="one node"),
         pytest.param([trial(CP1, 5), trial(f"{CP1}.old", 0)], None, id="old copy"),
         pytest.param(
             [trial(CP1, 0, is_in_use=True), trial(f"{CP1}.old", 5)],
-            ((CP1,), False),
+            (CP1, Severity.WARNING),
             id="active file is wrong, backup copy is correct",
         ),
-        pytest.param([trial("../\n", 0)], (("../\n",), True), id="forged"),
+        pytest.param([trial("../\n", 0)], ("../\n", Severity.CRITICAL), id="forged"),
     ],
 )
 def test_evaluates_the_key_file_of_every_node(trials: list[KeyFileTrial], expected: object) -> None:
     """If the API server's key file is known, it must decrypt everything. Otherwise, any file on the node may do so."""
     problem = find_key_file_problem(trials)
 
-    assert (problem and (problem.files, problem.is_everywhere)) == expected
+    assert (problem and (problem.evidence["files"], problem.severity)) == expected
 
 
 def with_key_file(original: Snapshot, *, opened: int) -> Snapshot:
@@ -192,7 +195,7 @@ def test_wrong_key_file_lowers_the_readiness_verdict() -> None:
     now = utc_time("2026-08-20 03:30")
     catalog = catalog_of(with_key_file(snapshot("2026-08-20 03:00"), opened=0))
 
-    readiness = evaluate_readiness(ReadinessFacts(cluster="prod", now=now, catalog=catalog, read_at=now))
+    readiness = evaluate_readiness(readiness_facts(catalog, now=now))
 
     assert readiness.verdict is ReadinessVerdict.YES_BUT
     assert "secrets.closed" in [reason.code for reason in readiness.reasons]
@@ -227,5 +230,5 @@ def test_key_file_result_in_the_wording_of_an_earlier_release_is_still_reported(
     problem = find_key_file_problem([stored])
 
     assert problem is not None
-    assert problem.files == (CP1,)
+    assert problem.evidence == {"files": CP1}
     assert "(has no key aescbc key1)" in problem.summary

@@ -6,12 +6,14 @@ from dataclasses import replace
 
 import pytest
 
+from builders.readiness import readiness_facts
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.readiness.kit import KitResult, check_signers
-from etcd_dr.domain.readiness.verdict import ReadinessFacts, ReadinessSettings, ReadinessSeverity, evaluate_readiness
+from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
+from etcd_dr.domain.readiness.kit import check_signers
+from etcd_dr.domain.readiness.verdict import ReadinessSettings
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog, VanishedSnapshot
-from etcd_dr.domain.snapshots.evaluation import evaluate_newest
+from etcd_dr.domain.snapshots.evaluation import evaluate_newest, with_external_hint
 from etcd_dr.domain.snapshots.signature_findings import count_unsigned, evaluate_signatures
 from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.hints import hint_commands
@@ -79,11 +81,9 @@ def test_does_not_suggest_deleting_a_snapshot_whose_manifest_was_replaced() -> N
     }
 
 
-def readiness_reasons(catalog: Catalog, **settings: bool) -> dict[str, ReadinessSeverity]:
+def readiness_reasons(catalog: Catalog, **settings: bool) -> dict[str, Severity]:
     now = utc_time("2026-08-20 03:30")
-    facts = ReadinessFacts(
-        cluster="prod", now=now, catalog=catalog, read_at=now, settings=ReadinessSettings(**settings)
-    )
+    facts = readiness_facts(catalog, now=now, settings=ReadinessSettings(**settings))
     return {
         finding.code: finding.severity
         for finding in evaluate_readiness(facts).reasons
@@ -92,17 +92,17 @@ def readiness_reasons(catalog: Catalog, **settings: bool) -> dict[str, Readiness
 
 
 def test_missing_signatures_block_readiness_only_if_signers_are_configured() -> None:
-    assert readiness_reasons(catalog_of(FIRST), trusts_signers=False) == {"signature.not_asked": ReadinessSeverity.NOTE}
-    assert readiness_reasons(signature_checked_catalog(FIRST)) == {"signature.none": ReadinessSeverity.BLOCKER}
+    assert readiness_reasons(catalog_of(FIRST), trusts_signers=False) == {"signature.not_asked": Severity.INFO}
+    assert readiness_reasons(signature_checked_catalog(FIRST)) == {"signature.none": Severity.CRITICAL}
     assert readiness_reasons(signature_checked_catalog(signed(FIRST))) == {}
 
 
 def test_warns_if_a_kit_has_no_trusted_signers_for_a_signed_store() -> None:
     """A kit that predates signing may stay unused until a disaster."""
-    assert check_signers(catalog_of(FIRST, with_predecessor(SECOND, FIRST))).result is KitResult.WARNING
+    assert check_signers(catalog_of(FIRST, with_predecessor(SECOND, FIRST))).severity is Severity.WARNING
     assert (
-        check_signers(signature_checked_catalog(signed(FIRST), signed(with_predecessor(SECOND, FIRST)))).result
-        is KitResult.PASSED
+        check_signers(signature_checked_catalog(signed(FIRST), signed(with_predecessor(SECOND, FIRST)))).severity
+        is Severity.OK
     )
 
 
@@ -110,6 +110,6 @@ def test_does_not_suggest_taking_a_snapshot_if_backups_are_external() -> None:
     damaged = evaluate_newest(replace(SECOND, data=DataPresence.MISSING), FIRST)
     unverified = evaluate_newest(SECOND.with_records(verifications=()), FIRST)
 
-    assert "etcd-dr snapshot save" in hint_commands(damaged.with_external_hint(is_external=False).next_step)
-    assert hint_commands(damaged.with_external_hint(is_external=True).next_step) == ["etcd-dr watch"]
-    assert unverified.with_external_hint(is_external=True) == unverified
+    assert "etcd-dr snapshot save" in hint_commands(with_external_hint(damaged, is_external=False).next_step)
+    assert hint_commands(with_external_hint(damaged, is_external=True).next_step) == ["etcd-dr watch"]
+    assert with_external_hint(unverified, is_external=True) == unverified

@@ -1,4 +1,4 @@
-"""Run the health rules, and merge the findings of health checks and node inspections.
+"""Run the rules, and merge the findings of health checks and node inspections.
 
 Findings are sorted by severity, worst first. Findings of equal severity stay in rule order, which puts causes before
 their effects. That order is set by `_RULE_MODULES` and by the order of definition within each module.
@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from types import ModuleType
 
-from etcd_dr.domain.findings import Finding, FindingCode, Severity
+from etcd_dr.domain.findings import Finding, FindingCode, Severity, worst_first
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.doctor import LEGACY_CODES
@@ -26,6 +26,7 @@ from etcd_dr.domain.health.findings import (
     membership,
     pods,
     reachability,
+    readiness,
     services,
     store,
     upgrades,
@@ -33,12 +34,15 @@ from etcd_dr.domain.health.findings import (
 from etcd_dr.domain.health.findings.pod_hints import adapt_to_pods
 from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.log_causes import CAUSES
+from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.report import HealthReport, member_rows
 from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.talos import TalosReport
+from etcd_dr.domain.readiness.redundancy import evaluate_redundancy
+from etcd_dr.domain.readiness.verdict import Readiness, estimate_recovery_time, rebuild_status, select_reasons
 from etcd_dr.errors import AccessDenied
 
 _RULE_MODULES: Mapping[type, Sequence[ModuleType]] = {
@@ -95,6 +99,7 @@ def _find_rules(subject: type, modules: Sequence[ModuleType]) -> list[Rule]:
 RULES: Mapping[type, Sequence[Rule]] = {
     **{subject: _find_rules(subject, modules) for subject, modules in _RULE_MODULES.items()},
     UpgradeFacts: upgrades.ORDERED_RULES,
+    ReadinessFacts: readiness.ORDERED_RULES,
 }
 _STORE_RULES = _find_rules(ClusterCheck, (store, copies))
 
@@ -102,10 +107,10 @@ _STORE_RULES = _find_rules(ClusterCheck, (store, copies))
 def finding_codes(*subjects: type) -> dict[str, FindingCode]:
     """Return the possible finding codes for the given rule input types.
 
-    If no types are given, all codes are returned, including legacy codes.
+    If no types are given, the codes of `health`, `doctor` and `upgrade check` are returned, including legacy codes.
     """
     codes: dict[str, FindingCode] = {}
-    for subject in subjects or RULES:
+    for subject in subjects or (*_RULE_MODULES, UpgradeFacts):
         for rule in RULES[subject]:
             codes |= {code.name: code for code in rule.codes}
     if not subjects:
@@ -113,18 +118,20 @@ def finding_codes(*subjects: type) -> dict[str, FindingCode]:
     return codes
 
 
-def evaluate(subject: ClusterCheck | HostsObservation | TalosObservation | UpgradeFacts) -> tuple[Finding, ...]:
+def evaluate(
+    subject: ClusterCheck | HostsObservation | TalosObservation | UpgradeFacts | ReadinessFacts,
+) -> tuple[Finding, ...]:
     """Run the rules that apply to `subject` and return their findings, most severe first.
 
-    Among findings of equal severity, those from the node inspection come before those from the health check. Upgrade
-    findings are not sorted by severity, but in the order in which they must be fixed.
+    Among findings of equal severity, those from the node inspection come before those from the health check. Upgrade and
+    readiness findings are not sorted by severity, but stay in rule order.
 
     If no etcd members are configured, only the rules for the snapshot store run.
     """
     has_no_members = isinstance(subject, ClusterCheck) and subject.quorum.verdict is QuorumVerdict.NOT_ASKED
     rules = _STORE_RULES if has_no_members else RULES[type(subject)]
     findings = [finding for rule in rules for finding in rule.evaluate(subject)]
-    if isinstance(subject, UpgradeFacts):
+    if isinstance(subject, UpgradeFacts | ReadinessFacts):
         return tuple(findings)
     if isinstance(subject, ClusterCheck) and subject.pods.value is not None:
         findings = list(adapt_to_pods(findings, subject.pods.value))
@@ -134,7 +141,7 @@ def evaluate(subject: ClusterCheck | HostsObservation | TalosObservation | Upgra
         findings += (reachability.with_metrics_urls(subject, finding) for finding in subject.health)
     elif isinstance(subject, TalosObservation):
         findings += drop_superseded(subject, findings)
-    return tuple(sorted(findings, key=lambda finding: -finding.severity.rank))
+    return worst_first(findings)
 
 
 def should_recheck(findings: Iterable[Finding]) -> bool:
@@ -156,6 +163,30 @@ def build_health_report(check: ClusterCheck, *, cluster: str) -> HealthReport:
         findings=evaluate(check),
         certificates=certificates.all_certificates(observation, check.view),
         defragmented=check.snapshots.defragmentations if check.snapshots is not None else (),
+    )
+
+
+def evaluate_readiness(facts: ReadinessFacts) -> Readiness:
+    reasons = select_reasons(evaluate(facts), facts.catalog)
+    source = facts.source
+    settings = facts.settings
+    objectives = facts.snapshots.objectives if facts.snapshots is not None else None
+    rpo = rto = estimate = None
+    if objectives is not None and source is not None and not facts.cluster_mismatch:
+        rpo = objectives.rpo
+        rto = objectives.rto
+        estimate = estimate_recovery_time(source, rto, platform=settings.platform) if settings.server is None else None
+    return Readiness(
+        cluster=facts.cluster,
+        evaluated_at=facts.now,
+        as_of=facts.read_at,
+        source=source,
+        rpo=rpo,
+        rto=rto,
+        estimate=estimate,
+        reasons=reasons,
+        rebuild=rebuild_status(source, reasons, remote_stores=settings.remote_stores),
+        redundancy=evaluate_redundancy(facts.catalog, source),
     )
 
 

@@ -19,12 +19,14 @@ from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.findings import EvidenceValue, Finding, FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation, TalosObservation
+from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSet, StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +34,8 @@ class RuleMatch:
     """A problem reported by a rule function. `Rule` converts it to a `Finding`.
 
     Set `code` if the rule declares several codes, and `severity` to override the code's default severity. Rules that
-    run once per member or node do not need to set `member`.
+    run once per member or node do not need to set `member`. A rule that delegates to another package can yield the
+    resulting `Finding` instead.
     """
 
     summary: str
@@ -55,11 +58,14 @@ class Rule:
     subject: type | tuple[type, ...]
     codes: tuple[FindingCode, ...]
     calls: Callable[[Any], Iterable[tuple[Any, ...]]]
-    function: Callable[..., Iterable[RuleMatch]]
+    function: Callable[..., Iterable[RuleMatch | Finding]]
 
     def evaluate(self, subject: object) -> Iterator[Finding]:
         for label, *arguments in self.calls(subject):
             for match in self.function(*arguments):
+                if isinstance(match, Finding):
+                    yield match
+                    continue
                 code = next(code for code in self.codes if match.code in ("", code.name))
                 severity = match.severity or code.severities[0]
                 member = match.member if label is None else label
@@ -92,13 +98,13 @@ def _single_call(subject: object) -> Iterator[tuple[None, object]]:
 
 def rule_decorator(
     subject: type | tuple[type, ...], calls: Callable[[Any], Iterable[tuple[Any, ...]]] = _single_call
-) -> Callable[..., Callable[[Callable[..., Iterable[RuleMatch]]], Rule]]:
+) -> Callable[..., Callable[[Callable[..., Iterable[RuleMatch | Finding]]], Rule]]:
     """Create a decorator for rules that check objects of type `subject`.
 
     The decorator takes the rule's finding codes. By default, a rule is called once with the object to check.
     """
 
-    def with_codes(*codes: FindingCode) -> Callable[[Callable[..., Iterable[RuleMatch]]], Rule]:
+    def with_codes(*codes: FindingCode) -> Callable[[Callable[..., Iterable[RuleMatch | Finding]]], Rule]:
         return partial(Rule, subject, codes, calls)
 
     return with_codes
@@ -124,9 +130,16 @@ def _talos_machine_calls(observation: TalosObservation) -> Iterator[tuple[str, T
         yield node.address, observation, node
 
 
-def _store_calls(subject: ClusterCheck | ControlPlaneObservation) -> Iterator[tuple[None, SnapshotFacts, datetime]]:
+def _store_calls(
+    subject: ClusterCheck | ControlPlaneObservation | ReadinessFacts,
+) -> Iterator[tuple[None, SnapshotFacts, datetime]]:
     if subject.snapshots is not None:
-        yield None, subject.snapshots, subject.now if isinstance(subject, ClusterCheck) else subject.taken_at
+        yield None, subject.snapshots, subject.taken_at if isinstance(subject, ControlPlaneObservation) else subject.now
+
+
+def _restore_source_calls(facts: ReadinessFacts) -> Iterator[tuple[None, ReadinessFacts, Snapshot]]:
+    if facts.source is not None:
+        yield None, facts, facts.source
 
 
 def _statefulset_result(subject: ClusterCheck | HostsObservation) -> ProbeResult[StatefulSetReport]:
@@ -161,8 +174,14 @@ cluster = rule_decorator(ClusterCheck)
 """Calls the rule with `(check)` once per health check."""
 member = rule_decorator(ClusterCheck, _member_calls)
 """Calls the rule with `(check, endpoint, status)` for each responding member."""
-store = rule_decorator((ClusterCheck, ControlPlaneObservation), _store_calls)
-"""Calls the rule with `(facts, now)` in both `health` and `doctor`."""
+store = rule_decorator((ClusterCheck, ControlPlaneObservation, ReadinessFacts), _store_calls)
+"""Calls the rule with `(facts, now)` in both `health` and `doctor`. `readiness` can select the rule as well."""
+health_store = rule_decorator((ClusterCheck, ReadinessFacts), _store_calls)
+"""Like `store`, but for problems that `doctor` reports under its own codes if it runs no health check."""
+readiness = rule_decorator(ReadinessFacts)
+"""Calls a `readiness` rule with `(facts)`."""
+restore_source = rule_decorator(ReadinessFacts, _restore_source_calls)
+"""Calls a `readiness` rule with `(facts, source)` if there is a snapshot to restore."""
 pods_api = rule_decorator((ClusterCheck, HostsObservation), _pods_api_calls)
 """Calls the rule with `(report, failure)`, even if the StatefulSet query failed."""
 statefulset = rule_decorator((ClusterCheck, HostsObservation), _statefulset_calls)

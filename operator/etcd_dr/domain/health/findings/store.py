@@ -1,4 +1,4 @@
-"""Health rules for the snapshot store.
+"""Rules for the snapshot store. `health` and `doctor` run all of them, and readiness.py selects some.
 
 Most rules delegate to other domain packages, so that all commands report the same result. Only verified snapshots count
 as backups.
@@ -9,7 +9,7 @@ If `doctor` runs no health check, it reports `backup.store`, `backup.none` and `
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime, timedelta
 
@@ -30,14 +30,14 @@ from etcd_dr.domain.retention import lifecycle
 from etcd_dr.domain.snapshots.cluster_reset import is_from_reset_cluster
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.evaluation import (
-    BackupEvaluation,
     evaluate_access,
     evaluate_age,
     evaluate_clock,
     evaluate_drills,
+    evaluate_hidden,
     evaluate_nothing_verified,
+    with_external_hint,
 )
-from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 from etcd_dr.domain.snapshots.key_files import newest_key_file_problem
 from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
 from etcd_dr.domain.text import format_duration
@@ -48,7 +48,6 @@ _MAX_FOLLOWER_LAG = timedelta(minutes=1)
 """The time after which every healthy follower is assumed to have applied all revisions in a snapshot."""
 _CHANGE_LOG_CHECK = "The change log in the store and the operator's recording status."
 _CHANGE_LOG_REMEDY = "Find out why changes are not being recorded. See `etcd-dr docs runbooks/changes`."
-_MAX_LISTED_IDS = 5
 _RTO_CODES = {
     ObjectiveStatus.BROKEN: "objective.rto_broken",
     ObjectiveStatus.AT_RISK: "objective.rto_at_risk",
@@ -56,23 +55,8 @@ _RTO_CODES = {
 }
 
 
-def _match_from_evaluation(
-    evaluation: BackupEvaluation, evidence: Mapping[str, EvidenceValue], *, about: str = "", code: str = ""
-) -> RuleMatch:
-    return RuleMatch(
-        evaluation.summary,
-        evaluation.next_step,
-        evidence=evidence,
-        about=about,
-        code=code or evaluation.code,
-        severity=evaluation.severity,
-    )
-
-
-def _match_from_finding(finding: Finding) -> RuleMatch:
-    return RuleMatch(
-        finding.summary, finding.next_step, evidence=finding.evidence, code=finding.code, severity=finding.severity
-    )
+def _with_store(finding: Finding, facts: SnapshotFacts, **evidence: EvidenceValue) -> Finding:
+    return replace(finding, evidence={"store": facts.store, **evidence, **finding.evidence})
 
 
 def _rounded_seconds(duration: timedelta | None) -> float | None:
@@ -86,6 +70,10 @@ def _format_timestamp(timestamp: datetime | None) -> str | None:
 def _newest_verified_id(facts: SnapshotFacts) -> str | None:
     snapshot = facts.catalog.newest_verified
     return str(snapshot.id) if snapshot is not None else None
+
+
+def _newest_verified_age(facts: SnapshotFacts, now: datetime) -> timedelta:
+    return now - (facts.newest_verified_taken_at or now)
 
 
 @rule.store(
@@ -104,14 +92,9 @@ def _newest_verified_id(facts: SnapshotFacts) -> str | None:
         "Grant the permissions that the message names. See `etcd-dr docs permissions`.",
     ),
 )
-def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
-    evaluation = evaluate_hidden(facts.catalog)
-    if evaluation is None:
-        return
-    evidence: dict[str, str | int] = {"store": facts.store}
-    if ids := evaluation.snapshot_ids:
-        evidence |= {"snapshots": len(ids), "snapshot_ids": comma_separated(ids[:_MAX_LISTED_IDS])}
-    yield _match_from_evaluation(evaluation, evidence)
+def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
+    if (finding := evaluate_hidden(facts.catalog)) is not None:
+        yield _with_store(finding, facts)
 
 
 @rule.store(
@@ -136,15 +119,11 @@ def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch
         "the command in the message.",
     ),
 )
-def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
-    for problem in facts.lifecycle_problems:
-        yield RuleMatch(
-            problem.summary,
-            problem.next_step,
-            evidence={"store": facts.store, "rule_id": problem.rule_id},
-            about=problem.rule_id or "",
-            code=problem.code,
-        )
+def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
+    for finding in facts.lifecycle_problems:
+        # `config check` warns about a missing permission, but it must not make the cluster appear unhealthy.
+        severity = Severity.INFO if finding.code == lifecycle.UNKNOWN else finding.severity
+        yield replace(_with_store(finding, facts), severity=severity)
 
 
 @rule.store(
@@ -159,7 +138,8 @@ def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]
 def marker_damaged(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     if facts.marker_failure is not None:
         yield RuleMatch(
-            f"cannot save snapshots because cluster.json is unusable: {facts.marker_failure.message}",
+            "cannot save snapshots or finish a restore because cluster.json is unusable: "
+            f"{facts.marker_failure.message}",
             facts.marker_failure.next_step
             or hint("Take a snapshot to see the full error:", ShellCommand("etcd-dr snapshot save")),
             evidence={"store": facts.store, "error_code": facts.marker_failure.code},
@@ -203,12 +183,12 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
         "Check that the credentials can read the object and use its server-side encryption key.",
     ),
 )
-def unreadable_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
-    if (evaluation := evaluate_access(facts.catalog.newest_verified)) is not None:
-        yield _match_from_evaluation(evaluation, {"store": facts.store, "snapshot_id": _newest_verified_id(facts)})
+def unreadable_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
+    if (finding := evaluate_access(facts.catalog.newest_verified)) is not None:
+        yield _with_store(finding, facts, snapshot_id=_newest_verified_id(facts))
 
 
-@rule.cluster(
+@rule.health_store(
     FindingCode(
         "snapshot.never",
         "critical, warning, info",
@@ -218,21 +198,19 @@ def unreadable_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatc
         "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot.",
     )
 )
-def no_verified_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
-    facts = check.snapshots
-    evaluation = _evaluate_missing_snapshot(check.snapshots, check.now)
-    if facts is not None and evaluation is not None:
-        evidence: dict[str, EvidenceValue] = {
-            "store": facts.store,
-            "snapshots": len(facts.catalog.all_snapshots),
-            "interval_seconds": _rounded_seconds(facts.interval),
-            "since": _format_timestamp(facts.expected_since),
-        }
-        yield _match_from_evaluation(evaluation.with_external_hint(is_external=facts.uses_external_backups), evidence)
+def no_verified_snapshot(facts: SnapshotFacts, now: datetime) -> Iterator[Finding]:
+    if (finding := _evaluate_missing_snapshot(facts, now)) is not None:
+        yield _with_store(
+            with_external_hint(finding, is_external=facts.uses_external_backups),
+            facts,
+            snapshots=len(facts.catalog.all_snapshots),
+            interval_seconds=_rounded_seconds(facts.interval),
+            since=_format_timestamp(facts.expected_since),
+        )
 
 
-def _evaluate_missing_snapshot(facts: SnapshotFacts | None, now: datetime) -> BackupEvaluation | None:
-    if facts is None or facts.failure is not None or facts.catalog.newest_verified is not None:
+def _evaluate_missing_snapshot(facts: SnapshotFacts, now: datetime) -> Finding | None:
+    if facts.failure is not None or facts.catalog.newest_verified is not None:
         return None
     return evaluate_nothing_verified(
         facts.catalog,
@@ -254,20 +232,19 @@ def _evaluate_missing_snapshot(facts: SnapshotFacts | None, now: datetime) -> Ba
         "Compare the clocks of both machines with `timedatectl`. The next snapshot clears the finding.",
     )
 )
-def future_timestamp(facts: SnapshotFacts, now: datetime) -> Iterator[RuleMatch]:
-    evaluation = evaluate_clock(facts.catalog, now=now)
-    if evaluation is not None:
+def future_timestamp(facts: SnapshotFacts, now: datetime) -> Iterator[Finding]:
+    if (finding := evaluate_clock(facts.catalog, now=now)) is not None:
         newest = facts.catalog.newest_verified
-        evidence = {
-            "store": facts.store,
-            "snapshot_id": _newest_verified_id(facts),
-            "said_at": format_rfc3339_exact(newest.summary.taken_at) if newest is not None else None,
-            "now": format_rfc3339_exact(now),
-        }
-        yield _match_from_evaluation(evaluation, evidence)
+        yield _with_store(
+            finding,
+            facts,
+            snapshot_id=_newest_verified_id(facts),
+            said_at=format_rfc3339_exact(newest.summary.taken_at) if newest is not None else None,
+            now=format_rfc3339_exact(now),
+        )
 
 
-@rule.cluster(
+@rule.health_store(
     FindingCode(
         "snapshot.stale",
         "warning, critical, info",
@@ -277,26 +254,24 @@ def future_timestamp(facts: SnapshotFacts, now: datetime) -> Iterator[RuleMatch]
         "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot.",
     )
 )
-def stale_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
-    facts = check.snapshots
-    evaluation = _evaluate_stale_snapshot(check.snapshots, check.now)
-    if facts is not None and evaluation is not None and evaluation.age is not None:
-        evidence: dict[str, EvidenceValue] = {
-            "store": facts.store,
-            "snapshot_id": _newest_verified_id(facts),
-            "age_seconds": round(evaluation.age.total_seconds()),
-            "interval_seconds": _rounded_seconds(facts.interval),
-        }
-        yield _match_from_evaluation(evaluation.with_external_hint(is_external=facts.uses_external_backups), evidence)
+def stale_snapshot(facts: SnapshotFacts, now: datetime) -> Iterator[Finding]:
+    if (finding := evaluate_stale_snapshot(facts, now)) is not None:
+        yield _with_store(
+            with_external_hint(finding, is_external=facts.uses_external_backups),
+            facts,
+            snapshot_id=_newest_verified_id(facts),
+            age_seconds=round(_newest_verified_age(facts, now).total_seconds()),
+            interval_seconds=_rounded_seconds(facts.interval),
+        )
 
 
-def _evaluate_stale_snapshot(facts: SnapshotFacts | None, now: datetime) -> BackupEvaluation | None:
+def evaluate_stale_snapshot(facts: SnapshotFacts | None, now: datetime) -> Finding | None:
     if facts is None or facts.failure is not None or facts.newest_verified_taken_at is None:
         return None
     if facts.catalog.unresolved_reset is not None:
         # The cluster was bootstrapped again with empty data, so a newer snapshot would not help.
         return None
-    evaluation = evaluate_age(
+    finding = evaluate_age(
         facts.newest_verified_taken_at,
         now=now,
         interval=facts.interval,
@@ -304,7 +279,7 @@ def _evaluate_stale_snapshot(facts: SnapshotFacts | None, now: datetime) -> Back
         is_external=facts.uses_external_backups,
     )
     # If the age is unknown, the `snapshot.clock` finding explains why.
-    return None if evaluation.is_ok or evaluation.age is None else evaluation
+    return None if finding.is_ok or finding.code == "snapshot.clock" else finding
 
 
 @rule.store(
@@ -339,12 +314,9 @@ def unreadable_records(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMat
         "the same name. Do not remove any key until every Secret has been rewritten.",
     )
 )
-def undecryptable_secrets(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
-    undecryptable = newest_key_file_problem(facts.catalog)
-    if undecryptable is not None:
-        severity = Severity.CRITICAL if undecryptable.is_everywhere else Severity.WARNING
-        evidence = {"files": comma_separated(undecryptable.files)}
-        yield RuleMatch(undecryptable.summary, undecryptable.next_step, evidence=evidence, severity=severity)
+def undecryptable_secrets(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
+    if (finding := newest_key_file_problem(facts.catalog)) is not None:
+        yield replace(finding, about="")  # Another failing file must not cause a new notification.
 
 
 @rule.store(
@@ -363,22 +335,22 @@ def undecryptable_secrets(facts: SnapshotFacts, _now: datetime) -> Iterator[Rule
         "Run `etcd-dr drill list` to see earlier results, and `etcd-dr drill run` to run a drill.",
     ),
 )
-def drills(facts: SnapshotFacts, now: datetime) -> Iterator[RuleMatch]:
+def drills(facts: SnapshotFacts, now: datetime) -> Iterator[Finding]:
     if facts.failure is not None:
         return
     catalog = facts.catalog
     max_age = facts.drill_max_age
-    evaluation = evaluate_drills(catalog, now=now, max_age=max_age, watching_since=facts.expected_since)
+    finding = evaluate_drills(catalog, now=now, max_age=max_age, watching_since=facts.expected_since)
     if catalog.failed_drill is not None:
         snapshot_id = str(catalog.failed_drill[0].id)
-        yield _match_from_evaluation(evaluation, {"store": facts.store, "snapshot_id": snapshot_id}, about=snapshot_id)
-    elif max_age is not None and not evaluation.is_ok and catalog.newest_verified is not None:
-        evidence: dict[str, EvidenceValue] = {
-            "store": facts.store,
-            "drilled_at": _format_timestamp(catalog.last_good_drill_at),
-            "max_age_seconds": _rounded_seconds(evaluation.limit),
-        }
-        yield _match_from_evaluation(evaluation, evidence, code="drill.stale")
+        yield _with_store(replace(finding, about=snapshot_id), facts, snapshot_id=snapshot_id)
+    elif max_age is not None and not finding.is_ok and catalog.newest_verified is not None:
+        yield _with_store(
+            replace(finding, code="drill.stale"),
+            facts,
+            drilled_at=_format_timestamp(catalog.last_good_drill_at),
+            max_age_seconds=_rounded_seconds(max_age),
+        )
 
 
 @rule.cluster(
@@ -570,7 +542,7 @@ def keys_uncounted(check: ClusterCheck) -> Iterator[RuleMatch]:
         "The list of snapshots in the store.",
     ),
 )
-def backup(observation: ControlPlaneObservation) -> Iterator[RuleMatch]:
+def backup(observation: ControlPlaneObservation) -> Iterator[RuleMatch | Finding]:
     facts = observation.snapshots
     now = observation.taken_at
     if facts is None:
@@ -582,21 +554,21 @@ def backup(observation: ControlPlaneObservation) -> Iterator[RuleMatch]:
             evidence={"error_code": facts.failure.code},
             code="backup.store",
         )
-    elif (evaluation := _evaluate_missing_snapshot(facts, now)) is not None:
+    elif (finding := _evaluate_missing_snapshot(facts, now)) is not None:
         next_step = hint(
-            evaluation.next_step,
+            finding.next_step,
             "If etcd is not responding, copy its database file instead:",
             ShellCommand("etcd-dr snapshot save --disaster-copy"),
         )
-        yield _match_from_evaluation(
-            replace(evaluation, next_step=next_step), {"count": len(facts.catalog.snapshots)}, code="backup.none"
+        yield replace(
+            finding, code="backup.none", next_step=next_step, evidence={"count": len(facts.catalog.snapshots)}
         )
-    elif (evaluation := _evaluate_stale_snapshot(facts, now)) is not None and evaluation.age is not None:
+    elif (finding := evaluate_stale_snapshot(facts, now)) is not None:
         evidence: dict[str, EvidenceValue] = {
             "snapshot": _newest_verified_id(facts),
-            "age_hours": round(evaluation.age / timedelta(hours=1), 1),
+            "age_hours": round(_newest_verified_age(facts, now) / timedelta(hours=1), 1),
         }
-        yield _match_from_evaluation(evaluation, evidence, code="backup.old")
+        yield replace(finding, code="backup.old", evidence=evidence)
 
 
 @rule.store(
@@ -765,11 +737,11 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
         _CHANGE_LOG_CHECK,
     ),
 )
-def change_log(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
+def change_log(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
     if facts.changes is None:
         return
     verified_at = facts.newest_verified_taken_at or (facts.changes.windows[-1].since if facts.changes.windows else None)
-    yield from map(_match_from_finding, evaluate_change_log(facts.changes, newest_verified_at=verified_at))
+    yield from evaluate_change_log(facts.changes, newest_verified_at=verified_at)
 
 
 @rule.member(
@@ -829,15 +801,9 @@ def lossy_member(check: ClusterCheck, _endpoint: EndpointObservation, status: Me
         "Review the snapshots, then sign them with `etcd-dr snapshot sign --all`.",
     ),
 )
-def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
-    for evaluation in evaluate_signatures(facts.catalog):
-        ids = evaluation.snapshot_ids
-        evidence: dict[str, EvidenceValue] = {
-            "store": facts.store,
-            "snapshots": len(ids),
-            "snapshot_ids": comma_separated(ids[:_MAX_LISTED_IDS]),
-        }
-        yield _match_from_evaluation(evaluation, evidence)
+def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
+    for finding in evaluate_signatures(facts.catalog):
+        yield _with_store(finding, facts)
 
 
 @rule.store(
@@ -847,13 +813,6 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
         "The newest external backups are unusable: they are empty, truncated, or encrypted for a key that is not "
         "available. The severity is `warning` for a single file, and `info` if a newer file is valid.",
         "Run `etcd-dr watch` to see the problem with each file.",
-    ),
-    FindingCode(
-        "watch.padded",
-        "warning, info",
-        "An external backup is intact, but `etcdutl snapshot restore` rejects it because of extra bytes before or "
-        "after the snapshot. The severity is `info` if the newest valid backup is not affected.",
-        "Run the suggested command to create a clean copy, and fix the backup job that adds the extra bytes.",
     ),
     FindingCode(
         "watch.several_clusters",
@@ -870,11 +829,20 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
         "Keep a copy of the token outside the cluster, and check it with `etcd-dr watch --token-file FILE`.",
     ),
 )
-def external_backups(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
-    if facts.external_backups is None or facts.failure is not None:
-        return
-    yield from map(
-        _match_from_finding,
-        evaluate_external_files(facts.external_backups, last_good_at=facts.newest_verified_taken_at),
+def external_backups(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
+    if facts.external_backups is not None and facts.failure is None:
+        yield from evaluate_external_files(facts.external_backups, last_good_at=facts.newest_verified_taken_at)
+
+
+@rule.store(
+    FindingCode(
+        "watch.padded",
+        "warning, info",
+        "An external backup is intact, but `etcdutl snapshot restore` rejects it because of extra bytes before or "
+        "after the snapshot. The severity is `info` if the newest valid backup is not affected.",
+        "Run the suggested command to create a clean copy, and fix the backup job that adds the extra bytes.",
     )
-    yield from map(_match_from_finding, evaluate_padding(facts.catalog))
+)
+def padded_backups(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
+    if facts.external_backups is not None and facts.failure is None:
+        yield from evaluate_padding(facts.catalog)

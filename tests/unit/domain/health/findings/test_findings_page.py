@@ -11,8 +11,16 @@ from etcd_dr.domain.health import findings
 from etcd_dr.domain.health.doctor import LEGACY_CODES
 from etcd_dr.domain.health.findings.evaluation import RULES, finding_codes
 from etcd_dr.domain.health.findings.rule import Rule
+from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.thresholds import Thresholds
-from tools.findings_page import PAGE, RELEASES_PAGE, render_page, render_releases_page
+from tools.findings_page import (
+    PAGE,
+    READINESS_PAGE,
+    RELEASES_PAGE,
+    render_page,
+    render_readiness_page,
+    render_releases_page,
+)
 
 TEXT = PAGE.read_text(encoding="utf-8")
 DOCS = PAGE.parents[1]
@@ -22,6 +30,7 @@ ROW = re.compile(r"^\| `([a-z]+\.[a-z0-9_]+)` \| ([a-z, ]+) \| (.+) \| (.+) \|$"
 def test_generated_pages_are_up_to_date() -> None:
     """If this test fails, run `make pages`."""
     assert render_page() == TEXT
+    assert render_readiness_page() == READINESS_PAGE.read_text(encoding="utf-8")
     assert render_releases_page() == RELEASES_PAGE.read_text(encoding="utf-8")
 
 
@@ -35,7 +44,8 @@ def test_every_code_is_listed_once_and_every_linked_runbook_exists() -> None:
 
 def test_each_code_has_one_definition() -> None:
     """`--explain` takes no platform, so rules that share a code must share its description."""
-    codes = [*{code for rules in RULES.values() for rule in rules for code in rule.codes}, *LEGACY_CODES]
+    explained = [rule for subject, rules in RULES.items() if subject is not ReadinessFacts for rule in rules]
+    codes = [*{code for rule in explained for code in rule.codes}, *LEGACY_CODES]
 
     assert len(codes) == len(finding_codes())
 

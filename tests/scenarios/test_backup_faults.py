@@ -1,4 +1,4 @@
-"""`health`, `doctor`, `readiness`, `kit check` and the operator report the same problems for the same cluster."""
+"""How `health`, `readiness`, `kit check` and the operator report each fault of the backups."""
 
 from __future__ import annotations
 
@@ -19,8 +19,6 @@ from fakes.catalog import with_verification
 from scenarios.status_commands import StatusCommands
 
 HOUR = 3600
-DOCTOR_CODES = {"snapshot.stale": "backup.old", "snapshot.never": "backup.none", "store.unreachable": "backup.store"}
-"""The codes that `doctor` uses for the same findings if it runs no health check."""
 
 
 @pytest.fixture
@@ -48,42 +46,46 @@ def delete_drill_results(operator: OperatorHarness) -> None:
             operator.store.lose(key)
 
 
-def assert_all_commands_report(
+def assert_reported(
     operator: OperatorHarness, *, findings: set[str], readiness: set[str], kit_checks: set[str]
 ) -> None:
-    """Check every command, `doctor` on every platform, the status page, and the metric of the drill alert."""
+    """Check the commands that read the store, the operator that caches it, and the metric of the drill alert."""
     commands = StatusCommands(operator)
     health = commands.health()
     assert set(health) == findings
+    assert commands.readiness() == readiness
+    assert commands.kit_check() == kit_checks
     assert commands.status_page() == (health, readiness)
     last_drill_result = operator.metric("etcd_dr_drill_last_result", cluster="prod", store="main")
     assert (last_drill_result == 0) is ("drill.failed" in findings)
-    assert commands.readiness() == readiness
-    assert commands.kit_check() == kit_checks
-    assert commands.doctor_with_endpoints(platform="systemd") == health
-    assert commands.doctor_with_endpoints(platform="static-pod") == health
-    doctor_findings = {DOCTOR_CODES.get(code, code): severity for code, severity in health.items()}
-    assert commands.doctor_without_endpoints() == doctor_findings
-    assert commands.doctor_on_talos() == doctor_findings
 
 
 def test_healthy_cluster_has_no_problems(operator: OperatorHarness) -> None:
-    assert_all_commands_report(operator, findings=set(), readiness=set(), kit_checks=set())
+    assert_reported(operator, findings=set(), readiness=set(), kit_checks=set())
 
 
 def test_reports_a_stale_snapshot(operator: OperatorHarness) -> None:
     operator.clock.advance(1.5 * HOUR)
 
-    assert_all_commands_report(
-        operator, findings={"snapshot.stale"}, readiness={"snapshot.stale"}, kit_checks={"snapshot age"}
-    )
+    assert_reported(operator, findings={"snapshot.stale"}, readiness={"snapshot.stale"}, kit_checks={"snapshot age"})
+
+
+def test_doctor_runs_the_store_rules_on_every_platform(operator: OperatorHarness) -> None:
+    """Without a health check, `doctor` has its own code for a stale snapshot."""
+    commands = StatusCommands(operator)
+    delete_drill_results(operator)
+    operator.clock.advance(1.5 * HOUR)
+
+    assert set(commands.doctor_with_endpoints()) == {"snapshot.stale", "drill.stale"}
+    assert set(commands.doctor_without_endpoints()) == {"backup.old", "drill.stale"}
+    assert set(commands.doctor_on_talos()) == {"backup.old", "drill.stale"}
 
 
 def test_reports_that_the_newest_snapshot_is_damaged(operator: OperatorHarness) -> None:
     newest = operator.take_snapshot().snapshot
     operator.store.lose(operator.layout.data(newest.id))
 
-    assert_all_commands_report(
+    assert_reported(
         operator,
         findings={"snapshot.damaged_newest"},
         readiness={"snapshot.newest_damaged"},
@@ -94,15 +96,13 @@ def test_reports_that_the_newest_snapshot_is_damaged(operator: OperatorHarness) 
 def test_reports_that_the_newest_snapshot_is_archived(operator: OperatorHarness) -> None:
     operator.store.archive(operator.layout.data(operator.catalog.newest.id))
 
-    assert_all_commands_report(
-        operator, findings={"snapshot.archived"}, readiness={"snapshot.archived"}, kit_checks={"key"}
-    )
+    assert_reported(operator, findings={"snapshot.archived"}, readiness={"snapshot.archived"}, kit_checks={"key"})
 
 
 def test_reports_that_access_to_the_newest_snapshot_is_denied(operator: OperatorHarness) -> None:
     operator.store.fail_prefix(operator.layout.data(operator.catalog.newest.id), StoreDenied("access denied"))
 
-    assert_all_commands_report(
+    assert_reported(
         operator, findings={"snapshot.inaccessible"}, readiness={"snapshot.inaccessible"}, kit_checks={"key"}
     )
 
@@ -112,27 +112,27 @@ def test_reports_a_store_without_snapshots(operator: OperatorHarness) -> None:
         if key.startswith(operator.layout.snapshots):
             operator.store.lose(key)
 
-    assert_all_commands_report(operator, findings={"snapshot.never"}, readiness={"snapshot.none"}, kit_checks={"store"})
+    assert_reported(operator, findings={"snapshot.never"}, readiness={"snapshot.none"}, kit_checks={"store"})
 
 
 def test_reports_that_no_drill_has_run(operator: OperatorHarness) -> None:
     delete_drill_results(operator)
 
-    assert_all_commands_report(operator, findings={"drill.stale"}, readiness={"drill.never"}, kit_checks={"drill"})
+    assert_reported(operator, findings={"drill.stale"}, readiness={"drill.never"}, kit_checks={"drill"})
 
 
 def test_reports_an_overdue_drill(operator: OperatorHarness) -> None:
     delete_drill_results(operator)
     record_drill(operator, VerificationResult.PASSED, days_ago=8.1)
 
-    assert_all_commands_report(operator, findings={"drill.stale"}, readiness={"drill.stale"}, kit_checks={"drill"})
+    assert_reported(operator, findings={"drill.stale"}, readiness={"drill.stale"}, kit_checks={"drill"})
 
 
 def test_inconclusive_drill_is_not_a_problem(operator: OperatorHarness) -> None:
     operator.take_snapshot()
     record_drill(operator, VerificationResult.INCONCLUSIVE)
 
-    assert_all_commands_report(operator, findings=set(), readiness=set(), kit_checks=set())
+    assert_reported(operator, findings=set(), readiness=set(), kit_checks=set())
 
 
 def test_reports_a_failed_drill(operator: OperatorHarness) -> None:
@@ -140,15 +140,13 @@ def test_reports_a_failed_drill(operator: OperatorHarness) -> None:
     record_drill(operator, VerificationResult.FAILED)
     operator.take_snapshot()
 
-    assert_all_commands_report(operator, findings={"drill.failed"}, readiness={"drill.failed"}, kit_checks={"drill"})
+    assert_reported(operator, findings={"drill.failed"}, readiness={"drill.failed"}, kit_checks={"drill"})
 
 
 def test_reports_an_unreachable_store(operator: OperatorHarness) -> None:
     operator.store.fail("list", StoreUnreachable("no route to host"), times=999)
 
-    assert_all_commands_report(
-        operator, findings={"store.unreachable"}, readiness={"store.unreachable"}, kit_checks={"store"}
-    )
+    assert_reported(operator, findings={"store.unreachable"}, readiness={"store.unreachable"}, kit_checks={"store"})
 
 
 def test_unreadable_change_log_does_not_affect_the_snapshots(operator: OperatorHarness) -> None:
@@ -156,9 +154,7 @@ def test_unreadable_change_log_does_not_affect_the_snapshots(operator: OperatorH
     operator.controller.refresh()
     operator.store.fail_prefix(operator.layout.changes, StoreDenied("access denied"))
 
-    assert_all_commands_report(
-        operator, findings={"changes.behind"}, readiness={"changes.behind"}, kit_checks={"log of changes"}
-    )
+    assert_reported(operator, findings={"changes.behind"}, readiness={"changes.behind"}, kit_checks={"log of changes"})
 
 
 def test_reports_a_key_file_that_cannot_decrypt_secrets(operator: OperatorHarness) -> None:
@@ -166,7 +162,7 @@ def test_reports_a_key_file_that_cannot_decrypt_secrets(operator: OperatorHarnes
     manifest = snapshot.manifest.replace(key_files=(KeyFileTrial(name="m1/enc.yaml", tried=5, opened=0),))
     operator.store.add_object(operator.layout.manifest(snapshot.id), canonical_json(manifest))
 
-    assert_all_commands_report(
+    assert_reported(
         operator, findings={"secrets.closed"}, readiness={"secrets.closed"}, kit_checks={"encrypted Secrets"}
     )
 
@@ -177,9 +173,7 @@ def test_reports_a_mass_deletion(operator: OperatorHarness) -> None:
     pin = Pin(at=now, by=PINNED_BY, reason="mass deletion", fall=drop)
     operator.store.add_object(operator.layout.pin(operator.catalog.newest.id), canonical_json(pin))
 
-    assert_all_commands_report(
-        operator, findings={"data.mass_deletion"}, readiness={"data.mass_deletion"}, kit_checks=set()
-    )
+    assert_reported(operator, findings={"data.mass_deletion"}, readiness={"data.mass_deletion"}, kit_checks=set())
 
 
 def test_reports_an_rpo_violation(operator: OperatorHarness) -> None:
@@ -187,9 +181,7 @@ def test_reports_an_rpo_violation(operator: OperatorHarness) -> None:
     operator.controller.refresh()
     operator.clock.advance(1.2 * HOUR)
 
-    assert_all_commands_report(
-        operator, findings={"objective.rpo_broken"}, readiness={"objective.rpo"}, kit_checks=set()
-    )
+    assert_reported(operator, findings={"objective.rpo_broken"}, readiness={"objective.rpo"}, kit_checks=set())
 
 
 @pytest.mark.parametrize(
@@ -201,7 +193,7 @@ def test_reports_an_rpo_violation(operator: OperatorHarness) -> None:
         ),
     ],
 )
-def test_commands_that_query_the_members_agree(
+def test_only_commands_that_query_the_members_report_stopped_members(
     operator: OperatorHarness, stopped_members: list[str], findings: set[str], readiness: set[str]
 ) -> None:
     """`readiness` and `kit check` do not evaluate the members' health. `doctor` adds findings from the nodes."""
@@ -215,8 +207,7 @@ def test_commands_that_query_the_members_agree(
     assert commands.status_page() == (health, readiness)
     assert commands.readiness() == set()
     assert commands.kit_check() == set()
-    assert commands.doctor_with_endpoints(platform="systemd").items() >= health.items()
-    assert commands.doctor_with_endpoints(platform="static-pod").items() >= health.items()
+    assert commands.doctor_with_endpoints().items() >= health.items()
 
 
 def test_health_thresholds_apply_to_every_command(operator: OperatorHarness) -> None:
@@ -249,6 +240,5 @@ def test_old_snapshot_is_only_informational_without_a_schedule(operator: Operato
     health = commands.health()
 
     assert {code: severity.exit_status for code, severity in health.items()} == {"snapshot.stale": 0}
-    assert commands.doctor_with_endpoints(platform="systemd") == health
     assert commands.readiness() == {"schedule.none"}
     assert commands.kit_check() == {"snapshot age"}
