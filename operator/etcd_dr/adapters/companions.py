@@ -10,13 +10,13 @@ import posixpath
 import re
 import stat
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, CompanionLimits, companion_name, permission_bits
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
 from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_MANIFESTS, MANIFESTS_DIRECTORY, find_needed_paths
@@ -242,8 +242,9 @@ class NodeCompanionSource:
         with closing(self._open_plane()) as plane:
             nodes = list(plane.nodes)
             node_limits = CompanionLimits(limits.total_bytes // max(1, len(nodes)), limits.files // max(1, len(nodes)))
-            with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="companions") as pool:
-                gathered = list(pool.map(lambda node: self._gather_from_node(node, node_limits, cancellation), nodes))
+            gathered = run_all(
+                lambda node: self._gather_from_node(node, node_limits, cancellation), nodes, limit=_PARALLEL_NODES
+            )
         return GatheredFiles(
             tuple(file for result in gathered for file in result.files),
             tuple(file for result in gathered for file in result.missing),

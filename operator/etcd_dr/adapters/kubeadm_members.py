@@ -15,13 +15,13 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from etcd_dr.concurrency import run_all, start_task
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.urls import is_loopback
@@ -105,7 +105,7 @@ class KubeadmMembers:
         if self._refreshed_at is None:
             self.refresh(list_members)
         elif self._is_due() and not self._refresh_lock.locked():
-            threading.Thread(target=self.refresh, args=(list_members,), name="find-members", daemon=True).start()
+            start_task(self.refresh, list_members)
         return self._endpoints or (_NO_ENDPOINT,)
 
     def _is_due(self) -> bool:
@@ -139,8 +139,7 @@ class KubeadmMembers:
 
 
 def _query(urls: Sequence[str], list_members: ListMembers) -> list[Sequence[Member]]:
-    with ThreadPoolExecutor(_MAX_ADDRESSES, thread_name_prefix="find-members") as pool:
-        return [members for members in pool.map(list_members, urls) if members]
+    return [members for members in run_all(list_members, urls, limit=_MAX_ADDRESSES) if members]
 
 
 def _client_urls(members: Sequence[Member]) -> list[str]:

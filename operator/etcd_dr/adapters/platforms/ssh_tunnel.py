@@ -5,12 +5,12 @@ from __future__ import annotations
 import socket
 import subprocess
 import tempfile
-import threading
 from contextlib import suppress
 
 from etcd_dr.adapters.connections import Endpoint
 from etcd_dr.adapters.platforms.shell import SshShell
 from etcd_dr.adapters.programs import ProgramTimeout, run_program
+from etcd_dr.concurrency import start_task
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import EtcdError, MemberUnreachable
 from etcd_dr.hints import ShellCommand, hint
@@ -58,7 +58,7 @@ class SshTunnel:
         ssh_end, client_end = socket.socketpair()
         client_end.settimeout(seconds)
         self.failure = None
-        threading.Thread(target=self._forward, args=(ssh_end,), name="ssh-forward", daemon=True).start()
+        start_task(self._forward, ssh_end)
         return client_end
 
     def _forward(self, connection: socket.socket) -> None:

@@ -14,7 +14,6 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -36,6 +35,7 @@ from etcd_dr.adapters.talos.talosconfig import (
     parse_client_identity,
     read_talosconfig,
 )
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.config.connections import TalosSection
 from etcd_dr.domain.cluster import Alarm, KeyCount, MemberList, MemberStatus
 from etcd_dr.domain.database import HashKv
@@ -183,9 +183,7 @@ class TalosNodes:
             hosts = (urlsplit(url).hostname for member in members for url in member.client_urls[:1])
             return tuple(host for host in hosts if host)
 
-        if not context.endpoints:
-            return ()
-        with ThreadPoolExecutor(len(context.endpoints), thread_name_prefix="discover") as pool:
+        with DaemonThreadPool() as pool:
             return next((hosts for hosts in pool.map(query_hosts, context.endpoints) if hosts), ())
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.errors import EtcdError, Failure, NodeError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
@@ -15,8 +15,7 @@ _PARALLEL_NODES = 8
 
 
 def check_node_access(control_plane: ControlPlane) -> tuple[NodeAccess, ...]:
-    with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="access") as pool:
-        return tuple(pool.map(_check_node, control_plane.nodes))
+    return tuple(run_all(_check_node, control_plane.nodes, limit=_PARALLEL_NODES))
 
 
 def _check_node(node: Node) -> NodeAccess:
@@ -42,5 +41,4 @@ def check_talos_access(fleet: TalosFleet) -> tuple[NodeAccess, ...]:
             return NodeAccess(address, location, Failure.of(error))
         return NodeAccess(address, location)
 
-    with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="access") as pool:
-        return tuple(pool.map(check, fleet.nodes()))
+    return tuple(run_all(check, fleet.nodes(), limit=_PARALLEL_NODES))

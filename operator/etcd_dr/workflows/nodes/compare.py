@@ -13,11 +13,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import (
     EnvironmentDifference,
@@ -69,8 +69,7 @@ def find_machines(
     all_known = all(any(machine.matches(node) for machine in machines) for node in kubernetes_state.nodes)
     if all_known or not machines:
         return machines
-    with ThreadPoolExecutor(len(machines), thread_name_prefix="machines") as pool:
-        return tuple(pool.map(_identify_machine, control_plane.nodes))
+    return tuple(run_all(_identify_machine, control_plane.nodes))
 
 
 def _identify_machine(node: InspectableNode) -> MachineIdentity:
@@ -130,8 +129,8 @@ def compare_nodes(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterat
             node, snapshot_nodes=snapshot_nodes, manifests=manifests, key_files=key_files, environment=environment
         )
 
-    with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="compare") as pool:
-        node_contents = [contents for contents in pool.map(read, control_plane.nodes) if contents is not None]
+    results = run_all(read, control_plane.nodes, limit=_PARALLEL_NODES)
+    node_contents = [contents for contents in results if contents is not None]
     environment.archive.context.raise_if_cancelled()
     yield from compare_node_files(
         snapshot_nodes, [contents.summary for contents in node_contents], snapshot_id=str(snapshot.id)

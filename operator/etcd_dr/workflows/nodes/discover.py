@@ -11,9 +11,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.urls import is_loopback, url_host_port
 from etcd_dr.domain.nodes.discovery import (
@@ -150,8 +150,7 @@ def _as_local(node: DiscoveredNode, local: DiscoveredNode | None) -> DiscoveredN
 
 
 def _inspect_all(nodes: Sequence[DiscoveredNode], inspector: NodeInspector) -> list[DiscoveredNode]:
-    with ThreadPoolExecutor(_PARALLEL_LOGINS, thread_name_prefix="inspect") as pool:
-        return list(pool.map(lambda node: node if node.is_inspected else inspector.inspect(node), nodes))
+    return run_all(lambda node: node if node.is_inspected else inspector.inspect(node), nodes, limit=_PARALLEL_LOGINS)
 
 
 def _raise_if_other_cluster(nodes: Sequence[DiscoveredNode], stored: Sequence[MemberListEntry]) -> None:

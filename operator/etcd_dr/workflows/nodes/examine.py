@@ -10,12 +10,14 @@ from __future__ import annotations
 import re
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from concurrent import futures
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, fields, replace
 from functools import partial
 from threading import Event
 from typing import Any
 
+from etcd_dr.concurrency import start_task
 from etcd_dr.config.connections import NodeSection
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
@@ -45,7 +47,6 @@ from etcd_dr.ports.context import Clock, Pause
 from etcd_dr.ports.control_plane import DiagnosableNode, PortProbe, TalosFleet, TalosNode
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
 from etcd_dr.workflows.health.check_health import seconds_until_recheck
-from etcd_dr.workflows.lanes import Lane, Lanes
 
 TalosQuery = Callable[[TalosNode, float], Any]
 """A function that queries a Talos node, given a timeout in seconds. It raises the same errors as `TalosNode`."""
@@ -67,7 +68,6 @@ _NODE_QUERY_FIELDS = tuple(
     for report_field in fields(TalosReport)
     if report_field.name not in ("address", *_HEALTH_CHECK_FIELDS)
 )
-_MAX_TASKS_PER_NODE = 64
 
 
 def select_nodes(nodes: Sequence[NodeSection], selectors: Collection[str]) -> list[str]:
@@ -173,17 +173,15 @@ def examine_hosts(
         except EtcdDrError as error:
             reports_by_name[node.name] = NodeReport(node.name, failure=Failure.of(error))
 
-    tasks = Lanes(clock)
-    pending = [tasks.start(f"node {node.name}", partial(examine, node)) for node in nodes]
+    pending = [start_task(examine, node) for node in nodes]
     if health_checks is not None:
-        pending.append(tasks.start("etcd", partial(health_checks.run, until=until)))
+        pending.append(start_task(health_checks.run, until=until))
     try:
-        tasks.wait(pending, until=until)
+        futures.wait(pending, timeout=until - clock.monotonic())
         reports = tuple(reports_by_name.get(node.name) or _timed_out_report(node, deadline) for node in nodes)
         cluster = health_checks.latest() if health_checks is not None else None
     finally:  # Close the connections concurrently, with a timeout in case any of them hangs.
-        close_tasks = [tasks.start(f"close {node.name}", node.close) for node in nodes]
-        tasks.wait(close_tasks, until=clock.monotonic() + _CLOSE_SECONDS)
+        futures.wait([start_task(node.close) for node in nodes], timeout=_CLOSE_SECONDS)
     if cluster is None:
         return HostsObservation(taken_at, platform, reports, snapshots=snapshots)
     cluster = replace(cluster, pods=ProbeResult(HostsObservation(taken_at, platform, reports).pods))
@@ -295,31 +293,29 @@ def examine_talos(
 
     `roles` lists the client's roles in the talosconfig. `is_complete` is True if `addresses` includes all known nodes.
     """
-    tasks = Lanes(clock, limit=_MAX_TASKS_PER_NODE * (len(addresses) + 1))
     until = clock.monotonic() + deadline + _GRACE_SECONDS
     health_checks = EtcdCheckRunner(etcd, clock, "talos", snapshots) if etcd is not None else None
     health_check_done = health_checks.first_check_done if health_checks is not None else None
     inspections = [
-        _TalosNodeInspection(fleet.open(address), probe, clock, deadline, tasks, health_check_done)
-        for address in addresses
+        _TalosNodeInspection(fleet.open(address), probe, clock, deadline, health_check_done) for address in addresses
     ]
     cluster = _TalosClusterInspection(inspections, probe, open_api)
 
     def check_members(health_checks: EtcdCheckRunner) -> None:
-        tasks.wait(
-            (inspection.tasks[0][1] for inspection in inspections),
-            until=until - (1 - _CONNECT_WAIT_FRACTION) * deadline,
-        )
+        connect_until = until - (1 - _CONNECT_WAIT_FRACTION) * deadline
+        connections = [inspection.version_task for inspection in inspections]
+        futures.wait(connections, timeout=connect_until - clock.monotonic())
         health_checks.run(until=until)
 
     try:
         for inspection in inspections:
             inspection.start()
-        pending = [tasks.start("kubernetes", cluster.query_kubernetes), tasks.start("workers", cluster.probe_workers)]
+        pending = [start_task(cluster.query_kubernetes), start_task(cluster.probe_workers)]
         if health_checks is not None:
-            pending.append(tasks.start("etcd", partial(check_members, health_checks)))
-        tasks.wait((task for inspection in inspections for _, task in inspection.tasks), until=until)
-        tasks.wait(pending, until=until)
+            pending.append(start_task(check_members, health_checks))
+        for inspection in inspections:
+            inspection.wait_for_tasks(until=until)
+        futures.wait(pending, timeout=until - clock.monotonic())
         if health_checks is not None:  # The health check is essential, so allow it extra time on a busy machine.
             health_checks.first_check_done.wait(_HEALTH_GRACE_FRACTION * deadline)
         nodes = tuple(inspection.report() for inspection in inspections)
@@ -348,9 +344,8 @@ class _TalosNodeInspection:
     probe: PortProbe
     clock: Clock
     deadline: float
-    runner: Lanes
     health_check_done: threading.Event | None = None  # Set after the first etcd health check.
-    tasks: list[tuple[str, Lane]] = field(default_factory=list)
+    tasks: list[tuple[str, futures.Future[object]]] = field(default_factory=list)
     expires_at: float = 0.0
     _results: dict[str, ProbeResult[Any]] = field(default_factory=dict)
 
@@ -358,17 +353,26 @@ class _TalosNodeInspection:
     def host(self) -> str:
         return TalosReport(self.node.address).host
 
+    @property
+    def version_task(self) -> futures.Future[object]:
+        """The first query, which establishes the connection."""
+        return self.tasks[0][1]
+
     def start(self) -> None:
         self.expires_at = self.clock.monotonic() + self.deadline
         self._start_query("version", partial(TALOS_QUERIES["version"], self.node))
-        self.tasks.append(("", self.runner.start(f"questions {self.node.address}", self._start_remaining_queries)))
+        self.tasks.append(("", start_task(self._start_remaining_queries)))
 
     def wait_for_connection(self) -> bool:
         until = self.expires_at - (1 - _INITIAL_WAIT_FRACTION) * self.deadline
-        for event in (self.tasks[0][1].done, self.health_check_done):
-            if event is not None:
-                event.wait(max(0.0, until - self.clock.monotonic()))
+        futures.wait([self.version_task], timeout=until - self.clock.monotonic())
+        if self.health_check_done is not None:
+            self.health_check_done.wait(max(0.0, until - self.clock.monotonic()))
         return self._results.get("version", NOT_PROBED).failure_code not in _CONNECTION_ERROR_CODES
+
+    def wait_for_tasks(self, *, until: float) -> None:
+        for _, task in self.tasks:  # Running tasks append more tasks, which this loop also waits for.
+            futures.wait([task], timeout=until - self.clock.monotonic())
 
     def remaining_seconds(self) -> float:
         return max(0.1, self.expires_at - self.clock.monotonic())
@@ -385,7 +389,7 @@ class _TalosNodeInspection:
         return TalosReport(self.node.address, **results)
 
     def close_in_background(self) -> None:
-        threading.Thread(target=self.node.close, name=f"close {self.node.address}", daemon=True).start()
+        start_task(self.node.close)
 
     def _start_remaining_queries(self) -> None:
         if not self.wait_for_connection():
@@ -405,8 +409,7 @@ class _TalosNodeInspection:
         )
 
     def _start_query(self, name: str, query: Callable[[float], Any]) -> None:
-        task = self.runner.start(f"{name} {self.node.address}", partial(self._run_query, name, query))
-        self.tasks.append((name, task))
+        self.tasks.append((name, start_task(self._run_query, name, query)))
 
     def _run_query(self, name: str, query: Callable[[float], Any]) -> None:
         started_at = self.clock.monotonic()
@@ -490,8 +493,8 @@ class _TalosClusterInspection:
                 if addresses and not inspected_hosts & set(addresses):
                     name = str(worker.get("hostname") or addresses[0])
                     probe = partial(self._probe_worker, inspection, name, addresses[0])
-                    probes.append(inspection.runner.start(f"worker {name}", probe))
-            inspection.runner.wait(probes, until=inspection.expires_at)
+                    probes.append(start_task(probe))
+            futures.wait(probes, timeout=inspection.expires_at - inspection.clock.monotonic())
             return
 
     def _probe_worker(self, inspection: _TalosNodeInspection, name: str, address: str) -> None:

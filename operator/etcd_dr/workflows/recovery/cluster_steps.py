@@ -9,13 +9,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from etcd_dr import boltdb
+from etcd_dr.concurrency import DaemonThreadPool, run_all
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.database import DatabaseStatus, HashKv
 from etcd_dr.domain.members.urls import url_host_port
@@ -183,7 +183,7 @@ def _query_members(
                 on_denied(address)
             return str(error)
 
-    with ThreadPoolExecutor(1 + len(step.contact_points), thread_name_prefix="await") as pool:
+    with DaemonThreadPool() as pool:
         members = pool.submit(list_members)
         statuses = dict(zip(step.contact_points, pool.map(read_status, step.contact_points), strict=True))
         return members.result(), statuses
@@ -521,8 +521,7 @@ def _read_hashes(
 
 
 def _query_concurrently(query: Callable[[str], ResultT], addresses: Sequence[str]) -> dict[str, ResultT]:
-    with ThreadPoolExecutor(max(1, len(addresses)), thread_name_prefix="verify") as pool:
-        return dict(zip(addresses, pool.map(query, addresses), strict=True))
+    return dict(zip(addresses, run_all(query, addresses), strict=True))
 
 
 def _read_hash(endpoint: str, member_id: int, execution: RecoveryExecution, *, revision: int | None) -> HashKv:

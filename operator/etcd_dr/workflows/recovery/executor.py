@@ -12,9 +12,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from itertools import groupby
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.recovery.journal import EntryKind, StepFacts
 from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.steps import (
@@ -105,9 +105,7 @@ def _run_phase(steps: Sequence[Step], execution: RecoveryExecution, *, undo: boo
     if all(isinstance(step, ManualStep) for step in steps):
         results = [run_unless_cancelled(step) for step in steps]
     else:
-        workers = min(len(steps), execution.limits.parallel_steps)
-        with ThreadPoolExecutor(workers, thread_name_prefix="step") as pool:
-            results = list(pool.map(run_unless_cancelled, steps))
+        results = run_all(run_unless_cancelled, steps, limit=execution.limits.parallel_steps)
     errors = [(step, error) for step, error in zip(steps, results, strict=True) if error is not None]
     failed = [(step, error) for step, error in errors if not isinstance(error, Cancelled | HandsNeeded)]
     if failed:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+from concurrent import futures
 from contextlib import suppress
-from functools import partial
 
+from etcd_dr.concurrency import start_task
 from etcd_dr.domain.copies.foreign import OwnerEvidence, is_foreign_store
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.fallback import read_all_stores
-from etcd_dr.workflows.lanes import Lanes
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.folders import parse_folder_name
 
@@ -34,10 +34,8 @@ def mark_foreign_copies(archive: Archive) -> None:
             if _is_foreign(copy, main.archive):
                 foreign.append(copy)
 
-    clock = archive.context.clock
-    lanes = Lanes(clock)
-    tasks = [lanes.start(copy.archive.name, partial(compare, copy.archive)) for copy in copies if copy.error is None]
-    lanes.wait(tasks, until=clock.monotonic() + _TIMEOUT_SECONDS)
+    tasks = [start_task(compare, copy.archive) for copy in copies if copy.error is None]
+    futures.wait(tasks, timeout=_TIMEOUT_SECONDS)
     for store in tuple(foreign):  # Late results are ignored, so that the lock and the journal use the same stores.
         store.availability.is_foreign = True
 

@@ -11,12 +11,12 @@ Nothing else on the machines changes, except that kubeadm pulls the images.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from etcd_dr import boltdb
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.kubeadm import PATCHES_DIRECTORY, SETTINGS_CONFIG_MAPS, KubeadmSettings, endpoint_host
 from etcd_dr.domain.nodes.manifest_edits import ManifestEdits, api_server_address, find_edits, with_encryption_config
@@ -83,20 +83,20 @@ def check_machines(step: CheckMachines, execution: RecoveryExecution) -> StepFac
         port,
     )
 
-    with ThreadPoolExecutor(execution.limits.parallel_steps, thread_name_prefix="machines") as pool:
-        generated = list(pool.map(lambda machine: _check_machine(step, machine, blueprint, execution), step.machines))
-        old_manifests = {path: files[path].body for path in KUBEADM_MANIFESTS if path in files}
-        if not step.donor:
-            files, old_manifests = _complete_stored_files(step, execution, files, generated[0])
-        selection, shared = shared_files(files)
-        _verify_files(step, execution, files, selection)
-        key_paths = [*selection.identity, *selection.missing_identity, *filter(None, [selection.encryption_config])]
+    limit = execution.limits.parallel_steps
+    generated = run_all(lambda machine: _check_machine(step, machine, blueprint, execution), step.machines, limit=limit)
+    old_manifests = {path: files[path].body for path in KUBEADM_MANIFESTS if path in files}
+    if not step.donor:
+        files, old_manifests = _complete_stored_files(step, execution, files, generated[0])
+    selection, shared = shared_files(files)
+    _verify_files(step, execution, files, selection)
+    key_paths = [*selection.identity, *selection.missing_identity, *filter(None, [selection.encryption_config])]
 
-        def finish(machine: KubeadmMachine, manifests: Mapping[str, bytes]) -> dict[str, ManifestEdits]:
-            _check_own_files(machine.node, key_paths, shared, execution)
-            return _save_patches(machine, old_manifests, manifests, blueprint, execution)
+    def finish(machine: KubeadmMachine, manifests: Mapping[str, bytes]) -> dict[str, ManifestEdits]:
+        _check_own_files(machine.node, key_paths, shared, execution)
+        return _save_patches(machine, old_manifests, manifests, blueprint, execution)
 
-        edits, *_ = pool.map(finish, step.machines, generated)
+    edits, *_ = run_all(lambda pair: finish(*pair), zip(step.machines, generated, strict=True), limit=limit)
 
     directory = f"{selection.certificates_directory}/"
     new_keys = [path for path in (*selection.identity, *selection.missing_identity) if path not in shared]

@@ -7,10 +7,10 @@ second assessment then reports the result of the comparison as unknown.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import TypeVar
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, NodeInspection, QuorumStatus
 from etcd_dr.domain.recovery.record_samples import RecordSample, missing_revisions
 from etcd_dr.domain.recovery.shared_history import plan_record_reads
@@ -81,6 +81,5 @@ def _read_concurrently(
             return None
 
     names = [name for name in arguments if name in nodes]
-    with ThreadPoolExecutor(max(1, len(names)), thread_name_prefix="compare") as pool:
-        results = dict(zip(names, pool.map(try_read, names), strict=True))
+    results = dict(zip(names, run_all(try_read, names), strict=True))
     return {name: result for name, result in results.items() if result is not None}

@@ -8,8 +8,7 @@
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
-
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.health.log_causes import format_log_excerpt
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.report import NodeReport
@@ -36,13 +35,11 @@ _MAX_COMPANION_SNAPSHOTS = 24
 
 def preflight(step: steps.Preflight, execution: RecoveryExecution) -> StepFacts:
     facts = check_local_machine(step, execution)
-    with ThreadPoolExecutor(execution.limits.parallel_steps, thread_name_prefix="preflight") as pool:
-        futures = [
-            pool.submit(_check_node, name, step.node_bytes_needed.get(name, 0), execution)
-            for name in execution.plan.required_nodes
-        ]
-    for future in futures:
-        future.result()
+    run_all(
+        lambda name: _check_node(name, step.node_bytes_needed.get(name, 0), execution),
+        execution.plan.required_nodes,
+        limit=execution.limits.parallel_steps,
+    )
     return facts
 
 

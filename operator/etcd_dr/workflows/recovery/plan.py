@@ -12,10 +12,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent import futures
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TypeVar
 
+from etcd_dr.concurrency import start_task
 from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.etcd_version import EtcdVersion
@@ -60,14 +62,13 @@ from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import EtcdDrError, Failure
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.context import Context, Pause
+from etcd_dr.ports.context import Clock, Context, Pause
 from etcd_dr.ports.control_plane import InspectableControlPlane
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.journal.lock import read_lock
-from etcd_dr.workflows.lanes import Lanes
 from etcd_dr.workflows.markers import read_combined_marker
 from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
@@ -139,20 +140,18 @@ def assess_cluster(
     clock = ports.context.clock
     control_plane = ports.control_plane
     archive = ports.archive
-    tasks = Lanes(clock)
     started_at = clock.monotonic()
 
-    def query_store(name: str, query: Callable[[Archive], ValueT]) -> Callable[[], ProbeResult[ValueT]]:
+    def query_store(query: Callable[[Archive], ValueT]) -> Callable[[], ProbeResult[ValueT]]:
         if archive is None:
             return lambda: NOT_PROBED
         bound_query = partial(query, archive)
         message = "timed out waiting for a response"
         return _start_query(
-            tasks,
-            name,
             bound_query,
             timeout_failure=Failure("store.unreachable", message),
             until=started_at + _STORE_TIMEOUT_SECONDS,
+            clock=clock,
         )
 
     node_timeout = get_platform(control_plane.platform if control_plane else "").inspection_timeout_seconds
@@ -163,26 +162,19 @@ def assess_cluster(
         node_queries.append(
             (
                 node,
-                _start_query(
-                    tasks,
-                    f"node {node.name}",
-                    inspect,
-                    timeout_failure=timeout_failure,
-                    until=started_at + node_timeout,
-                ),
+                _start_query(inspect, timeout_failure=timeout_failure, until=started_at + node_timeout, clock=clock),
             )
         )
-    wait_for_marker = query_store("marker", _read_registered_cluster_ids)
-    wait_for_lock = query_store("lock", _unfinished_recovery_hint)
-    wait_for_log = query_store("change log", read_change_log)
-    wait_for_catalog = query_store("catalogue", read_catalog)
+    wait_for_marker = query_store(_read_registered_cluster_ids)
+    wait_for_lock = query_store(_unfinished_recovery_hint)
+    wait_for_log = query_store(read_change_log)
+    wait_for_catalog = query_store(read_catalog)
 
     wait_for_recoveries = _start_query(
-        tasks,
-        "journals",
         partial(read_past_recoveries, ports.journals, now=clock.now()),
         timeout_failure=timeout_failure,
         until=started_at + _STORE_TIMEOUT_SECONDS,
+        clock=clock,
     )
     observation = _observe(ports)
     inspected_nodes = tuple(
@@ -195,7 +187,7 @@ def assess_cluster(
     log = wait_for_log()
     if archive is not None and any(store.availability.is_foreign for store in archive.copies):
         # Only the catalog reveals some stores of other clusters, so the first result may include their change logs.
-        log = query_store("own change log", read_change_log)()
+        log = query_store(read_change_log)()
     past_recoveries = wait_for_recoveries().value or ()
     if catalog.value is not None and archive is not None:
         trusted = apply_trust(catalog.value)
@@ -224,9 +216,7 @@ def assess_cluster(
         catalog=catalog,
         marker_cluster_ids=known_ids,
         marker_problem=str(marker.failure or ""),
-        hashes=_read_member_hashes(
-            ports, ClusterView.of(observation, expected_cluster_ids=known_ids), catalog.value, tasks
-        ),
+        hashes=_read_member_hashes(ports, ClusterView.of(observation, expected_cluster_ids=known_ids), catalog.value),
         declarations=dict(statements or {}),
         in_progress=in_progress.value or "",
         log=log,
@@ -243,7 +233,7 @@ def assess_cluster(
 
 
 def _start_query(
-    tasks: Lanes, name: str, query: Callable[[], ValueT], *, timeout_failure: Failure, until: float
+    query: Callable[[], ValueT], *, timeout_failure: Failure, until: float, clock: Clock
 ) -> Callable[[], ProbeResult[ValueT]]:
     """Start `query` in a thread, and return a function that waits for the result.
 
@@ -257,10 +247,10 @@ def _start_query(
         except EtcdDrError as error:
             results.append(ProbeResult.failed(Failure.of(error)))
 
-    task = tasks.start(name, run)
+    task = start_task(run)
 
     def wait() -> ProbeResult[ValueT]:
-        tasks.wait([task], until=until + _GRACE_SECONDS)
+        futures.wait([task], timeout=until + _GRACE_SECONDS - clock.monotonic())
         return results[-1]
 
     return wait
@@ -294,9 +284,7 @@ def _observe(ports: AssessPorts) -> Observation:
     return Observation(clock.now(), ())
 
 
-def _read_member_hashes(
-    ports: AssessPorts, view: ClusterView, catalog: Catalog | None, tasks: Lanes
-) -> tuple[MemberHash, ...]:
+def _read_member_hashes(ports: AssessPorts, view: ClusterView, catalog: Catalog | None) -> tuple[MemberHash, ...]:
     request = plan_hash_request(view, catalog.newest if catalog else None)
     connector = ports.connector
     if request is None or connector is None:
@@ -308,14 +296,11 @@ def _read_member_hashes(
             return member.hash_kv(revision=request.revision, deadline=deadline)
 
     timeout_failure = Failure("etcd.timeout", "timed out waiting for a response")
-    until = ports.context.clock.monotonic() + deadline
+    clock = ports.context.clock
+    until = clock.monotonic() + deadline
     pending = {
         member_id: _start_query(
-            tasks,
-            f"hash {member_id}",
-            partial(read_hash, endpoint, member_id),
-            timeout_failure=timeout_failure,
-            until=until,
+            partial(read_hash, endpoint, member_id), timeout_failure=timeout_failure, until=until, clock=clock
         )
         for member_id, endpoint in request.endpoints.items()
     }

@@ -7,10 +7,10 @@ If the data of an existing member is at fault, the error names the member, so th
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.recovery import steps
@@ -119,10 +119,7 @@ def check_no_second_cluster(verified_endpoints: Collection[str], execution: Reco
             return None
 
     endpoints = [endpoint for endpoint in execution.ports.connector.endpoints if endpoint not in verified_endpoints]
-    with ThreadPoolExecutor(max(1, len(endpoints)), thread_name_prefix="verify") as pool:
-        statuses: Mapping[str, MemberStatus | None] = dict(
-            zip(endpoints, pool.map(read_status, endpoints), strict=True)
-        )
+    statuses = dict(zip(endpoints, run_all(read_status, endpoints), strict=True))
     serving = [
         url for url, status in statuses.items() if status and status.leader_id and status.cluster_id != cluster_id
     ]

@@ -14,7 +14,6 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -23,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from etcd_dr import boltdb
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 from etcd_dr.domain.members.observation import ProbeResult
@@ -151,8 +151,7 @@ def read_talos_report(node: TalosNode, *, name: str, deadline: float, for_assess
         except EtcdError as error:
             return ProbeResult.failed(Failure.of(error))
 
-    with ThreadPoolExecutor(8, thread_name_prefix="look") as pool:
-        results = dict(zip(queries, pool.map(run_query, queries), strict=True))
+    results = dict(zip(queries, run_all(run_query, queries, limit=8), strict=True))
     if "clock" in results and not results["clock"].is_known:
         del results["clock"]  # The local clock is accurate enough to date the log lines.
     return TalosReport(name, services=ProbeResult(services), **results)
@@ -197,9 +196,10 @@ def has_failed(talos: TalosReport) -> bool:
 
 def preflight(step: steps.TalosPreflight, execution: RecoveryExecution) -> StepFacts:
     facts = check_local_machine(step, execution)
-    with ThreadPoolExecutor(execution.limits.parallel_steps, thread_name_prefix="preflight") as pool:
-        futures = {name: pool.submit(_check_node, name, step, execution) for name in step.nodes}
-    return facts | {f"boot_id of {name}": future.result() for name, future in futures.items()}
+    boot_ids = run_all(
+        lambda name: _check_node(name, step, execution), step.nodes, limit=execution.limits.parallel_steps
+    )
+    return facts | {f"boot_id of {name}": boot_id for name, boot_id in zip(step.nodes, boot_ids, strict=True)}
 
 
 def _check_node(name: str, step: steps.TalosPreflight, execution: RecoveryExecution) -> str:

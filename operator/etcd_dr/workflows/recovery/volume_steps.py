@@ -9,9 +9,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, suppress
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.recovery import steps
@@ -130,8 +130,8 @@ def check_volumes(step: steps.CheckVolumes, execution: RecoveryExecution) -> Ste
             raise NodeFault("cannot read the member's database", subject=name)
         return state.data
 
-    with ThreadPoolExecutor(execution.limits.parallel_steps, thread_name_prefix="volume") as pool:
-        data_by_node = dict(zip(step.volumes, pool.map(inspect, step.volumes), strict=True))
+    states = run_all(inspect, step.volumes, limit=execution.limits.parallel_steps)
+    data_by_node = dict(zip(step.volumes, states, strict=True))
     if problems := find_volume_problems(step, data_by_node):
         raise VerificationFailed(
             "; ".join(f"{_label(step, node)}: {problem}" for node, problem in problems.items()),
