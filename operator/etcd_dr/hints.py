@@ -6,12 +6,15 @@ Build a hint with `hint`, and split it into its parts with `hint_parts`:
 
 Hints are plain strings because they are stored in journals, custom resources and JSON output. Each part is on a
 separate line. A two-space indent marks a line as a command.
+
+A problem description, such as the reason why a recovery method is unavailable, has the same format. Its first line is
+a summary that is suitable for an error message. Any further lines give details or advice.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 _COMMAND_INDENT = "  "
 
@@ -88,3 +91,21 @@ def fill_hint(template: str, values: Mapping[str, object]) -> str:
         else:
             parts.append(part.format_map(values))
     return hint(*parts)
+
+
+def problem_summary(description: str) -> str:
+    return description.partition("\n")[0]
+
+
+def problem_advice(description: str) -> str:
+    return description.partition("\n")[2]
+
+
+def combine_problems(descriptions: Iterable[str]) -> str:
+    """Merge several problem descriptions into one, with all of their summaries on the first line.
+
+    Empty descriptions and duplicate text are omitted.
+    """
+    problems = [description for description in descriptions if description]
+    summaries = dict.fromkeys(map(problem_summary, problems))
+    return hint("; ".join(summaries), *dict.fromkeys(map(problem_advice, problems)))

@@ -29,7 +29,7 @@ from etcd_dr.domain.nodes.talos import (
     etcd_quota_bytes,
 )
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable
-from etcd_dr.ports.control_plane import TalosAdmin
+from etcd_dr.ports.talos import TalosAdmin
 from fakes.talos import FakeFleet
 from real.peers.talos import TalosSimulator
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, OPERATOR, READER

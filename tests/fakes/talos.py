@@ -100,7 +100,7 @@ class FakeStream:
 
 @dataclass
 class FakeTalosNode:
-    """Implements ports.control_plane.TalosAdmin.
+    """Implements ports.talos.TalosAdmin.
 
     `files` maps a path to the contents that successive reads return. The last content is repeated.
     """
@@ -319,7 +319,7 @@ class FakeTalosNode:
 
 
 class FakeFleet:
-    """Implements ports.control_plane.TalosFleet. `fleet[address]` returns a node, which outlives its connections."""
+    """Implements ports.talos.TalosFleet. `fleet[address]` returns a node, which outlives its connections."""
 
     def __init__(self, count: int) -> None:
         self._nodes = {f"10.0.0.{i}:50000": FakeTalosNode(f"10.0.0.{i}:50000") for i in range(1, count + 1)}
@@ -393,7 +393,7 @@ class FakeTalosConnector:
 
 @dataclass(frozen=True)
 class FakePorts:
-    """Implements ports.control_plane.PortProbe. Either all ports are open or all are closed."""
+    """Implements ports.talos.PortProbe. Either all ports are open or all are closed."""
 
     listen: bool
 

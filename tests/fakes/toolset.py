@@ -9,11 +9,11 @@ from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context, Pause
-from etcd_dr.ports.control_plane import TalosFleet
 from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin
 from etcd_dr.ports.files import FileSink, ScratchDirectories, ScratchSpace
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.programs import MemberHost, Restorer
+from etcd_dr.ports.talos import TalosFleet
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import CompanionRequest
 from etcd_dr.workflows.snapshots.attempt import MemberGuard

@@ -7,7 +7,16 @@ import io
 from etcd_dr.cli.error_reporting import ErrorReporter
 from etcd_dr.cli.output import Screen, hint_block, hint_cell, key_value_table, render_to_string
 from etcd_dr.errors import StoreDenied
-from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts, truncate_hint
+from etcd_dr.hints import (
+    ShellCommand,
+    combine_problems,
+    hint,
+    hint_commands,
+    hint_parts,
+    problem_advice,
+    problem_summary,
+    truncate_hint,
+)
 
 COMMAND = "etcd-dr config check --store s3://backups/a/prefix/that/is/wider/than/the/terminal"
 HINT = hint("Grant the permission on this prefix, then check the store:", ShellCommand(COMMAND), "Then retry.")
@@ -93,3 +102,25 @@ def test_error_in_a_pipe_has_one_line_per_part():
         f"          {COMMAND}",
         "        Then retry.",
     ]
+
+
+# Problem descriptions
+
+ADVICE = hint("Check the node:", ShellCommand("etcd-dr doctor"))
+
+
+def test_summary_contains_no_advice() -> None:
+    problem = hint("cp1 is unreachable", ADVICE)
+
+    assert problem_summary(problem) == "cp1 is unreachable"
+    assert problem_advice(problem) == ADVICE
+
+
+def test_combined_problems_keep_every_summary_and_give_shared_advice_once() -> None:
+    problems = [hint("cp1 is unreachable", ADVICE), "", hint("cp2 is unreachable", ADVICE), "cp3 is full"]
+
+    assert combine_problems(problems) == hint("cp1 is unreachable; cp2 is unreachable; cp3 is full", ADVICE)
+
+
+def test_no_problems_combine_to_an_empty_description() -> None:
+    assert combine_problems(["", ""]) == ""

@@ -13,8 +13,8 @@ from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits, 
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
 from etcd_dr.errors import ConfigError, EtcdError
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
-from etcd_dr.ports.control_plane import TalosFleet
 from etcd_dr.ports.files import GatheredFiles
+from etcd_dr.ports.talos import TalosFleet
 
 _CONFIG_CALL_SECONDS = 5.0
 _CONFIG_IDS = ("v1alpha1", "persistent")  # the active configuration, then the one stored on disk

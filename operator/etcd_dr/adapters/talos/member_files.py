@@ -13,7 +13,7 @@ from etcd_dr.domain.write_ahead_log import read_written_wal
 from etcd_dr.errors import EtcdError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
-from etcd_dr.ports.control_plane import TalosNode
+from etcd_dr.ports.talos import TalosNode
 
 _MEMBER_DIRECTORY = DATABASE_FILE.removesuffix("/snap/db")
 _STALL_SECONDS = 10.0

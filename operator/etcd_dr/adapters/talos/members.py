@@ -56,9 +56,9 @@ from etcd_dr.domain.nodes.talos import (
 from etcd_dr.domain.snapshots.stream import StreamCheck
 from etcd_dr.errors import AccessDenied, ConfigError, EtcdError, Failure
 from etcd_dr.ports.context import Clock
-from etcd_dr.ports.control_plane import TalosNode
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, SnapshotStream
 from etcd_dr.ports.files import ScratchSpace
+from etcd_dr.ports.talos import TalosNode
 
 _DISCOVERY_SECONDS = 2.0
 _COPY_STALL_SECONDS = 30.0

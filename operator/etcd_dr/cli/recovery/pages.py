@@ -41,7 +41,6 @@ from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.problems import problem_summary
 from etcd_dr.domain.recovery.steps import Step
 from etcd_dr.domain.text import (
     escape_unprintable,
@@ -52,7 +51,7 @@ from etcd_dr.domain.text import (
     mask_host,
     singular_or_plural,
 )
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, hint, problem_summary
 
 QUORUM_LABELS = {
     QuorumStatus.HELD: ("the cluster has quorum", "good"),

@@ -51,18 +51,17 @@ from etcd_dr.cli.recovery.wizard import (
     prompt_for_member_states,
     run_wizard,
 )
-from etcd_dr.domain.recovery.alternatives import (
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.method_order import (
     is_serving_without_data_loss,
     less_destructive_methods,
     method_for_new_machines,
 )
-from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import build_no_method_error
-from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.errors import NodeUnreachable, NothingPossible, RecoveryLocked, UsageError
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.workflows.readiness.store_checks import raise_if_unreadable
 from etcd_dr.workflows.recovery.choice import parse_plan_choice
 from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession

@@ -31,11 +31,10 @@ from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, User
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import build_no_method_error
-from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector
 from etcd_dr.domain.text import escape_unprintable, format_timestamp
 from etcd_dr.errors import Cancelled, NothingPossible, UsageError
-from etcd_dr.hints import hint
+from etcd_dr.hints import hint, problem_advice, problem_summary
 from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
 
 _DialogResult = TypeVar("_DialogResult", bound=tuple[RecoverySession, Plan] | None)

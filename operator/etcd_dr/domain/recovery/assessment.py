@@ -32,7 +32,6 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
-from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
 from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions, revisions_between
@@ -41,7 +40,7 @@ from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.domain.text import format_count
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import AccessDenied, TlsRefused
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, combine_problems, hint, problem_advice, problem_summary
 
 
 class UserDeclaration(StrEnum):

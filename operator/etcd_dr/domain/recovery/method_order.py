@@ -1,4 +1,7 @@
-"""Sort recovery candidates by how much data they preserve, with the recommended method first.
+"""Compare recovery candidates by how much data they preserve.
+
+`sort_candidates` orders the list of methods, with the recommended method first. The other functions select the safer
+methods that `etcd-dr restore` suggests before it restores a snapshot.
 
 If a cluster was bootstrapped again on empty disks, candidates that keep its data are ranked last regardless of their
 revision, because that data lacks all earlier writes. The same applies to data that does not match the newest snapshot
@@ -8,10 +11,11 @@ or may be damaged. Methods that have already failed come after all others.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
-from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.assessment import Assessment
+from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 
@@ -66,3 +70,40 @@ def _preserved_revision(candidate: Candidate, situation: RecoverySituation) -> f
     if candidate.way is RecoveryMethod.REBUILD:
         return situation.assessment.member(candidate.target).revision or math.inf
     return situation.assessment.min_expected_revision or math.inf
+
+
+def less_destructive_methods(
+    assessment: Assessment, candidates: Sequence[Candidate], *, restore_revision: int | None
+) -> list[Candidate]:
+    """Return the available recovery methods that may preserve more data than restoring `restore_revision`."""
+    if any(candidate.way is RecoveryMethod.RESTORE and candidate.is_recommended for candidate in candidates):
+        return []
+
+    def may_keep_more(candidate: Candidate) -> bool:
+        if candidate.is_recommended or candidate.way is RecoveryMethod.RESERVE:
+            return True
+        if candidate.way is RecoveryMethod.REBUILD:
+            revision = assessment.member(candidate.target).revision
+            return revision is None or restore_revision is None or revision >= restore_revision
+        # The other methods continue with the cluster's current data, which may be less than the store has.
+        return assessment.regression is None
+
+    methods = [
+        candidate
+        for candidate in candidates
+        if candidate.is_possible and candidate.way not in (RecoveryMethod.NOTHING, RecoveryMethod.RESTORE)
+    ]
+    return list(filter(may_keep_more, methods))
+
+
+def method_for_new_machines(
+    assessment: Assessment, candidates: Sequence[Candidate], options: PlanOptions
+) -> Candidate | None:
+    """Return the recommended method if the user asks to replace machines, and not for a particular restore point."""
+    if not assessment.new_machines or options.selector is not None or options.roll_back:
+        return None
+    return next((candidate for candidate in candidates if candidate.is_recommended), None)
+
+
+def is_serving_without_data_loss(assessment: Assessment) -> bool:
+    return assessment.has_quorum and assessment.regression is None

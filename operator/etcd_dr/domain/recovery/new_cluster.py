@@ -37,8 +37,8 @@ from etcd_dr.domain.recovery.candidate import (
     LogRestorePoint,
     MissingCompanions,
     Preconditions,
+    format_size_estimate,
 )
-from etcd_dr.domain.recovery.estimates import format_size_estimate
 from etcd_dr.domain.recovery.histories import diverged_members
 from etcd_dr.domain.recovery.new_machines import machine_name, pair_machines
 from etcd_dr.domain.recovery.plan import (
@@ -50,11 +50,10 @@ from etcd_dr.domain.recovery.plan import (
     SourceChoice,
     api_server_nodes,
 )
-from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.step_list import KUBELET_BACKOFF_REASON, StepList
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.text import format_timestamp
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, combine_problems, hint
 
 FIRST_SNAPSHOT_REASON = "this snapshot is the first restore point of the recovered cluster"
 _UPDATE_PASSWORD = ", then update the etcd user's password in the downloaded data"  # noqa: S105 - a step title

@@ -26,9 +26,9 @@ from etcd_dr.domain.recovery.candidate import (
     PlanOptions,
     Preconditions,
     RecoveryMethod,
+    find_disk_space_shortages,
 )
 from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
-from etcd_dr.domain.recovery.estimates import find_disk_space_shortages
 from etcd_dr.domain.recovery.histories import (
     describe_histories,
     diverged_members,

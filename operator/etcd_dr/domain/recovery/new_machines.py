@@ -10,10 +10,9 @@ from collections.abc import Sequence
 
 from etcd_dr.domain.recovery import talos_machines
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, DEFAULT_CERTIFICATES_DIRECTORY, IDENTITY_FILES
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.hints import hint
+from etcd_dr.hints import combine_problems, hint
 
 JOIN_EFFECT = "run kubeadm join, and replicate the data from the leader"
 

@@ -44,7 +44,6 @@ from etcd_dr.domain.recovery.new_cluster_candidates import (
 from etcd_dr.domain.recovery.new_machines import find_files_snapshot, new_machine_obstacle, pair_machines
 from etcd_dr.domain.recovery.past_failures import find_repeated_failure
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, extract_plan_facts
-from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
 from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
 from etcd_dr.domain.recovery.replacement import (
     is_stray_member,
@@ -75,7 +74,7 @@ from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.snapshots.revision_bump import bump_for
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import NothingPossible, UsageError
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, combine_problems, hint, problem_advice, problem_summary
 
 
 def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:

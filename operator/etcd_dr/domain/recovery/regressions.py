@@ -49,13 +49,12 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     RevisionRegression,
 )
-from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.shared_history import find_diverged_safety_snapshots
 from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION, is_from_reset_cluster
 from etcd_dr.domain.snapshots.revision_bump import highest_logged, revision_of, written_range
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.timestamps import format_rfc3339
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, combine_problems, hint
 
 # Does not match the suffix "-abandoned", which marks new data from an aborted recovery rather than old data.
 _ASIDE_SUFFIX_PATTERN = re.compile(r"\.etcd-dr-((\d{8}T\d{6}Z)-\w+)$")

@@ -34,8 +34,9 @@ from etcd_dr.domain.recovery.candidate import (
     PlanOptions,
     Preconditions,
     RecoveryMethod,
+    find_disk_space_shortages,
+    format_size_estimate,
 )
-from etcd_dr.domain.recovery.estimates import find_disk_space_shortages, format_size_estimate
 from etcd_dr.domain.recovery.histories import diverged_members, replacement_loss
 from etcd_dr.domain.recovery.losses import NO_LOSS
 from etcd_dr.domain.recovery.new_machines import JOIN_EFFECT, lost_members

@@ -38,7 +38,6 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, Mem
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, LogRestorePoint, PlanOptions, Preconditions
 from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.plan import SourceChoice
-from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.mass_deletion import is_after_drop
@@ -53,7 +52,7 @@ from etcd_dr.domain.snapshots.selection import (
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, combine_problems, hint
 
 _RECENT_SEGMENT_COUNT = 5
 _MAX_LISTED_SNAPSHOTS = 3

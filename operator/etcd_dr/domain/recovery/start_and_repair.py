@@ -31,11 +31,10 @@ from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.plan import api_server_nodes
-from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.step_list import KUBELET_BACKOFF_REASON, StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.text import format_count, singular_or_plural
-from etcd_dr.hints import ShellCommand, fill_hint, hint
+from etcd_dr.hints import ShellCommand, combine_problems, fill_hint, hint
 
 FALSE_ALARM_REASON = (
     "the alarm is a false positive, because the member has the same hash as the majority of the members "

@@ -32,8 +32,8 @@ from etcd_dr.domain.recovery.candidate import (
     PlanOptions,
     Preconditions,
     RecoveryMethod,
+    format_size_estimate,
 )
-from etcd_dr.domain.recovery.estimates import format_size_estimate
 from etcd_dr.domain.recovery.losses import NO_LOSS
 from etcd_dr.domain.recovery.new_cluster import (
     FIRST_SNAPSHOT_REASON,
@@ -44,7 +44,6 @@ from etcd_dr.domain.recovery.new_cluster import (
     add_fetch_step,
 )
 from etcd_dr.domain.recovery.plan import NewMember
-from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.replacement import (
     SNAPSHOT_AFTER_REPLACEMENT_REASON,
     lost_voters_to_remove,
@@ -64,7 +63,7 @@ from etcd_dr.domain.recovery.start_and_repair import (
 from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.errors import NothingPossible
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, combine_problems, hint
 
 _JOIN_TIMEOUT_SECONDS = (
     720.0  # Covers startup plus the 10 minutes that Talos allows for promotion. One join took 135 s.

@@ -22,10 +22,9 @@ from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine, find_misf
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, UserDeclaration
 from etcd_dr.domain.recovery.candidate import Candidate
-from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.errors import Failure, NodeFault, TlsRefused
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, combine_problems, hint
 
 NO_STORED_CONFIG_HINT = hint(
     "Snapshots include the machine configurations only if they were taken with the os:admin role. Apply your own copy "

@@ -8,7 +8,8 @@ from etcd_dr.concurrency import run_all
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.errors import EtcdError, Failure, NodeError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.control_plane import ControlPlane, Node, TalosFleet
+from etcd_dr.ports.control_plane import ControlPlane, Node
+from etcd_dr.ports.talos import TalosFleet
 
 _NODE_TIMEOUT_SECONDS = 20.0
 _PARALLEL_NODES = 8

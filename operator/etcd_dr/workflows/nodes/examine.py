@@ -44,8 +44,9 @@ from etcd_dr.errors import (
     UsageError,
 )
 from etcd_dr.ports.context import Clock, Pause
-from etcd_dr.ports.control_plane import DiagnosableNode, PortProbe, TalosFleet, TalosNode
+from etcd_dr.ports.control_plane import DiagnosableNode
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
+from etcd_dr.ports.talos import PortProbe, TalosFleet, TalosNode
 from etcd_dr.workflows.health.check_health import seconds_until_recheck
 
 TalosQuery = Callable[[TalosNode, float], Any]

@@ -37,12 +37,13 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
-from etcd_dr.ports.control_plane import ControlPlane, FencingNode, KubeletNode, Node, TalosAdmin, TalosFleet
+from etcd_dr.ports.control_plane import ControlPlane, FencingNode, KubeletNode, Node
 from etcd_dr.ports.etcd import AdminConnector, EtcdAdmin, EtcdConnector, EtcdMember
 from etcd_dr.ports.files import FileSink, JournalStore, PartialFile, Workspace, Workspaces, atomic_file
 from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
 from etcd_dr.ports.programs import Restorer
+from etcd_dr.ports.talos import TalosAdmin, TalosFleet
 from etcd_dr.ports.volumes import Volumes
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import JournalRecorder

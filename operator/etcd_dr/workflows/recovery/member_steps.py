@@ -33,8 +33,8 @@ from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, NodeFault, RecoveryError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause
-from etcd_dr.ports.control_plane import TalosAdmin
 from etcd_dr.ports.etcd import EtcdMember
+from etcd_dr.ports.talos import TalosAdmin
 from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, RecoveryLimits
 from etcd_dr.workflows.recovery.node_steps import etcd_exited_error, inspect_if_exited

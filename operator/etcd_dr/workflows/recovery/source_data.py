@@ -50,9 +50,9 @@ from etcd_dr.errors import (
     StoreError,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.control_plane import TalosAdmin, TalosNode
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.files import FileSink
+from etcd_dr.ports.talos import TalosAdmin, TalosNode
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.build import fetch_restore_point
 from etcd_dr.workflows.changes.read import read_change_log

@@ -61,7 +61,7 @@ from etcd_dr.errors import (
     VerificationFailed,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.control_plane import TalosAdmin, TalosFleet, TalosNode
+from etcd_dr.ports.talos import TalosAdmin, TalosFleet, TalosNode
 from etcd_dr.workflows.nodes.examine import TALOS_QUERIES
 from etcd_dr.workflows.recovery.data_directories import built_directory
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution

@@ -23,8 +23,8 @@ from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, EtcdError, LocalStorageFull, NoUsableMember
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.control_plane import TalosFleet, TalosNode
 from etcd_dr.ports.files import ScratchSpace
+from etcd_dr.ports.talos import TalosFleet, TalosNode
 
 _MAX_ATTEMPTS = 3
 
