@@ -42,8 +42,8 @@ from etcd_dr.workflows.dependencies import ensure_configured
 if TYPE_CHECKING:
     from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
     from etcd_dr.adapters.platforms.shell import Shell
-    from etcd_dr.ports.control_plane import TalosFleet
     from etcd_dr.ports.keys import KeyClient
+    from etcd_dr.ports.talos import TalosFleet
     from etcd_dr.workflows.companions import CompanionRequest
     from etcd_dr.workflows.external_backups.scan import BackupScanRequest
     from etcd_dr.workflows.snapshots.attempt import MemberGuard

@@ -18,8 +18,8 @@ from etcd_dr.domain.nodes.etcd import SettingsBySource
 from etcd_dr.domain.nodes.releases import UpgradeTarget
 from etcd_dr.domain.upgrades.rehearsal import UpgradeRehearsal
 from etcd_dr.errors import AccessDenied, Cancelled, SnapshotDamaged, ToolMissing
-from etcd_dr.ports.control_plane import TalosNode
 from etcd_dr.ports.rehearsal import StartProgress
+from etcd_dr.ports.talos import TalosNode
 from etcd_dr.workflows.upgrades.rehearsal import RehearsalPorts, rehearse_copy
 from etcd_dr.workflows.upgrades.survey import survey_members, survey_talos_nodes, with_uninspected_members
 from fakes.clock import FakeClock
