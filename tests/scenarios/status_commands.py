@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from builders.operator import OperatorHarness
-from etcd_dr.cli.health import SnapshotFactsReader
 from etcd_dr.cli.readiness import evaluate_store_readiness
+from etcd_dr.cli.snapshot_facts import SnapshotFactsReader
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts

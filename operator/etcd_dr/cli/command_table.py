@@ -86,7 +86,7 @@ COMMANDS = {
     "objectives": Entry("readiness:objectives", "Check whether the cluster meets its RPO and RTO."),
     "watch": Entry("external_backups:watch", "Verify backups created by other tools."),
     "report": Entry("report:report", "Write a signed monthly backup report for each cluster."),
-    "members": Entry("health:members", "List the etcd members, or defragment them."),
+    "members": Entry("members:members", "List the etcd members, or defragment them."),
     "members defragment": Entry("defragment:defragment", "Defragment the members to free disk space."),
     "doctor": Entry("doctor:doctor", "Diagnose problems on each control-plane node."),
     "operator": Entry("operator:operator", "Run scheduled snapshots and monitoring as a service."),

@@ -118,7 +118,7 @@ def create(invocation: Invocation, *, directory: Path, archive: Path | None) -> 
             )
         )
 
-    invocation.print_result(document, page)
+    invocation.print_result(document, page())
 
 
 def _collect_kit_facts(access: ClusterAccess) -> KitFacts:

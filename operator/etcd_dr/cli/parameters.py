@@ -5,10 +5,13 @@ from __future__ import annotations
 import dataclasses
 import functools
 from collections.abc import Callable, Sequence
+from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 import click
+
+from etcd_dr.errors import UsageError
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
@@ -87,6 +90,15 @@ POSITIVE = BoundedNumber(int, minimum=1)
 SECONDS = BoundedNumber(float, minimum=1)
 
 TIME_FORMATS = "such as 10:42, 10m (ago) or 2026-08-20T03:00:00Z"
+
+
+def parse_duration_option(text: str, option: str) -> timedelta:
+    from etcd_dr.config.durations import parse_duration  # This loads pydantic, which quick commands do not need.
+
+    try:
+        return parse_duration(text)
+    except ValueError as error:
+        raise UsageError(str(error), subject=option) from error
 
 
 def revision_option(help_text: str, number_type: BoundedNumber = NON_NEGATIVE) -> Decorator:

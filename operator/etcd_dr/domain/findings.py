@@ -82,10 +82,6 @@ class Finding:
         return f"{self.member}: {self.summary}" if self.member else self.summary
 
     @property
-    def message(self) -> str:
-        return self.summary
-
-    @property
     def is_ok(self) -> bool:
         return self.severity is Severity.OK
 

@@ -9,7 +9,8 @@ import pytest
 
 from builders.command_line import CommandLine, FakeStream
 from builders.health_check import HealthCheckBuilder
-from etcd_dr.cli.health import clip_to_screen, finding_block, format_status_line, report_page
+from etcd_dr.cli.health_output import finding_block, format_status_line, report_page
+from etcd_dr.cli.health_watch import clip_to_screen
 from etcd_dr.cli.output import Screen, render_to_string
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.findings.evaluation import finding_codes

@@ -99,7 +99,7 @@ def copy(invocation: Invocation, *, snapshots: tuple[str, ...], to: str, dry_run
         destination=copy_document(sync),
         duration_seconds=seconds,
     )
-    invocation.print_result(document, lambda: _result_page(sync, seconds, dry_run=dry_run))
+    invocation.print_result(document, _result_page(sync, seconds, dry_run=dry_run))
     if sync.first_error is None:
         return 0
     invocation.warn(invocation.hints.complete(hint(*describe_errors(sync))))

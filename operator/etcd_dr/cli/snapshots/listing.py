@@ -19,7 +19,7 @@ import click
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster_for_reading
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
-from etcd_dr.cli.output import STATUS_STYLES, Cell, OutputFormat, Page, Table, draw, hint_block, table
+from etcd_dr.cli.output import STATUS_STYLES, Cell, LongDocument, Page, Table, hint_block, table
 from etcd_dr.cli.parameters import POSITIVE
 from etcd_dr.cli.snapshots.formatting import signer_cell, verification_cell
 from etcd_dr.cli.snapshots.selection import find_change_log
@@ -157,32 +157,31 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
             yield from _signature_problems_page(invocation, catalog)
         yield from _incomplete_entries_page(catalog, now=now)
 
-    if invocation.output is OutputFormat.TABLE:
-        draw(invocation.screen, page())
-        return
+    def document() -> LongDocument:
+        failure = catalog.hidden_check_failure
+        listing = SnapshotListDocument(
+            cluster=catalog.cluster,
+            store=url,
+            stores=tuple(map(ListedStoreDocument.of, catalog.stores)),
+            snapshots=(),  # The snapshots are streamed below to limit memory use.
+            unsigned=tuple(map(SnapshotDocument.of, reversed(catalog.unsigned))),
+            vanished=tuple(map(VanishedSnapshotDocument.of, reversed(catalog.vanished))),
+            hidden=tuple(map(HiddenSnapshotDocument.of, reversed(catalog.hidden))),
+            hidden_check_failure=HiddenCheckFailureDocument.of(failure) if failure is not None else None,
+            unreadable=tuple(map(UnreadableEntryDocument.of, catalog.unreadable)),
+            uncommitted=tuple(map(UncommittedEntryDocument.of, catalog.uncommitted)),
+            hidden_warning=_hidden_document(invocation, catalog),
+            elsewhere=tuple(NearbyClusterDocument(cluster=cluster.name, store=cluster.url) for cluster in nearby),
+            needed_keys=tuple(map(NeededKeyDocument.of, keys)),
+            changes=_coverage_document(log, catalog, now=now),
+        )
+        snapshots = (
+            ListedSnapshotDocument.with_caution(snapshot, catalog.cautions.get(snapshot.summary.id))
+            for snapshot in reversed(catalog.snapshots)
+        )
+        return LongDocument(listing, "snapshots", snapshots)
 
-    failure = catalog.hidden_check_failure
-    document = SnapshotListDocument(
-        cluster=catalog.cluster,
-        store=url,
-        stores=tuple(map(ListedStoreDocument.of, catalog.stores)),
-        snapshots=(),  # The snapshots are streamed below to limit memory use.
-        unsigned=tuple(map(SnapshotDocument.of, reversed(catalog.unsigned))),
-        vanished=tuple(map(VanishedSnapshotDocument.of, reversed(catalog.vanished))),
-        hidden=tuple(map(HiddenSnapshotDocument.of, reversed(catalog.hidden))),
-        hidden_check_failure=HiddenCheckFailureDocument.of(failure) if failure is not None else None,
-        unreadable=tuple(map(UnreadableEntryDocument.of, catalog.unreadable)),
-        uncommitted=tuple(map(UncommittedEntryDocument.of, catalog.uncommitted)),
-        hidden_warning=_hidden_document(invocation, catalog),
-        elsewhere=tuple(NearbyClusterDocument(cluster=cluster.name, store=cluster.url) for cluster in nearby),
-        needed_keys=tuple(map(NeededKeyDocument.of, keys)),
-        changes=_coverage_document(log, catalog, now=now),
-    )
-    snapshots = (
-        ListedSnapshotDocument.with_caution(snapshot, catalog.cautions.get(snapshot.summary.id)).to_dict()
-        for snapshot in reversed(catalog.snapshots)
-    )
-    invocation.print_long_document(document, "snapshots", snapshots)
+    invocation.print_result(document, page())
 
 
 def _snapshot_table(snapshots: Sequence[Snapshot], catalog: Catalog, *, with_signers: bool, now: datetime) -> Table:

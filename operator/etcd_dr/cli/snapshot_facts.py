@@ -1,0 +1,123 @@
+"""Reads the facts about a cluster's backups for the commands that run a health check.
+
+A problem with the store becomes part of the facts, so that the members are still checked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from datetime import timedelta
+
+from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
+from etcd_dr.config.target import Target
+from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.manifest import recipients_of
+from etcd_dr.domain.snapshots.mass_deletion import MassDeletion
+from etcd_dr.errors import EtcdDrError, Failure, StoreError
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.wiring.copies import with_copies
+from etcd_dr.wiring.stores import layout_of, open_store
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.defragmentation_record import try_read_maintenance_record
+from etcd_dr.workflows.readiness.settings import is_main_store_readable, lifecycle_problems, read_store
+from etcd_dr.workflows.snapshots.lost_prefixes import decrypt_prefixes
+
+_STORE_TIMEOUT = timedelta(seconds=5)
+"""The timeout for requests to the store during a health check.
+
+Monitoring systems typically stop a check after about 10 seconds, so an unresponsive store must not use up all of that
+time.
+"""
+
+
+class SnapshotFactsReader:
+    def __init__(self, target: Target, archive: Archive) -> None:
+        self.layout = archive.layout
+        self._target = target
+        self._archive = archive
+        self.pending_error: StoreError | None = None
+
+    def read(self) -> SnapshotFacts:
+        """Read information about the cluster's snapshots from the store.
+
+        Errors are recorded in the result instead of being raised. If the store could not be opened, the first call
+        reports that error without contacting the store again.
+        """
+        pending_error = self.pending_error
+        self.pending_error = None
+        if pending_error is not None:
+            return self._facts_for_error(pending_error)
+        try:
+            reading = read_store(self._target, self._archive, with_recoveries=True)
+        except EtcdDrError as error:
+            return self._facts_for_error(error)
+        facts = reading.snapshot_facts()
+        is_readable = is_main_store_readable(reading.catalog)
+        defragmentations = try_read_maintenance_record(self._archive).defragmented if is_readable else ()
+        deletion = facts.mass_deletion
+        return replace(
+            facts,
+            mass_deletion=self._with_prefixes(deletion) if deletion is not None else None,
+            defragmentations=defragmentations,
+            lifecycle_problems=tuple(self._lifecycle_problems(reading.catalog)),
+        )
+
+    def _with_prefixes(self, deletion: MassDeletion) -> MassDeletion:
+        """Decrypt the affected prefixes if possible. A failure must not hide the deletion."""
+        loss = deletion.key_loss
+        if loss is None or loss.encrypted_names is None:
+            return deletion
+        from etcd_dr.adapters.identity_files import known_keys
+        from etcd_dr.wiring.toolset import make_decoder
+
+        encryption = self._target.encryption
+        # This excludes age plugins, which could block an unattended check by waiting for a PIN or a touch.
+        if known_keys(encryption).recipients.isdisjoint(recipients_of(loss.stages)):
+            return deletion
+        try:
+            decoder = make_decoder(encryption, tools=self._target.tools)
+            return replace(deletion, key_loss=decrypt_prefixes(loss, decoder))
+        except (EtcdDrError, ValueError):
+            return deletion
+
+    def _lifecycle_problems(self, catalog: Catalog) -> Iterator[Finding]:
+        unreadable = {store.name for store in catalog.stores if store.failure is not None}
+        for store, archive in zip(self._target.stores, self._archive.per_store, strict=False):
+            if store.name not in unreadable:
+                yield from lifecycle_problems(self._target.replace(retention=store.retention), archive, catalog)
+
+    def _facts_for_error(self, error: EtcdDrError) -> SnapshotFacts:
+        return SnapshotFacts(store=self._archive.store.url(), failure=Failure.of(error))
+
+
+def open_snapshot_facts_reader(
+    target: Target, context: Context, stack: ExitStack, *, by_members: bool = True
+) -> SnapshotFactsReader:
+    """Open the store with a short timeout, and return a reader for snapshot metadata.
+
+    The store stays open until `stack` is closed.
+    """
+    open_error: StoreError | None = None
+    cluster = target.effective_name
+    store: ObjectStore | None = None
+    external_store = target.watched_store
+    target = target.replace(
+        store=target.require_store().with_max_timeout(_STORE_TIMEOUT),
+        watched_store=external_store.with_max_timeout(_STORE_TIMEOUT) if external_store is not None else None,
+        copies=tuple(replace(copy, section=copy.section.with_max_timeout(_STORE_TIMEOUT)) for copy in target.copies),
+    )
+    try:
+        target, store = stack.enter_context(open_selected_store(target, context))
+        cluster = resolve_cluster_name(target, store, context, by_members=by_members)
+    except StoreError as error:  # This error becomes a finding, and the members are still checked.
+        open_error = error
+    store = store or stack.enter_context(closing(open_store(target.require_store(), context, target.trust)))
+    archive = Archive(store, layout_of(target.require_store(), cluster), context)
+    reader = SnapshotFactsReader(target, stack.enter_context(with_copies(archive, target)))
+    reader.pending_error = open_error
+    return reader
