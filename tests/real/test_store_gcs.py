@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.stores.gcs import GcsObjectStore, client
+from etcd_dr.adapters.stores.gcs.upload import GcsUploadPipe
 from etcd_dr.config.stores.gcs import GcsSection
 from etcd_dr.errors import Cancelled, ObjectExists, ObjectMissing, StoreError, StoreMisconfigured, StoreUnreachable
 from etcd_dr.ports.object_store import StoreEntry
@@ -213,11 +214,20 @@ def test_cancellation_interrupts_a_blocked_write(
 
 
 @pytest.mark.parametrize("is_aborted", [True, False])
-def test_abandoned_upload_stops_its_thread_and_stays_invisible(is_aborted: bool, store: GcsObjectStore) -> None:
-    earlier_threads = set(threading.enumerate())
+def test_abandoned_upload_stops_its_thread_and_stays_invisible(
+    is_aborted: bool, store: GcsObjectStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reading_threads: set[threading.Thread] = set()
+    read = GcsUploadPipe.read
+
+    def record_thread(pipe: GcsUploadPipe, size: int = -1) -> bytes:
+        reading_threads.add(threading.current_thread())
+        return read(pipe, size)
+
+    monkeypatch.setattr(GcsUploadPipe, "read", record_thread)
     upload = store.begin_upload("data")
     upload.write(BODY)
-    [thread] = [thread for thread in set(threading.enumerate()) - earlier_threads if thread.name == "gcs-upload"]
+    [thread] = reading_threads
 
     if is_aborted:
         upload.abort()

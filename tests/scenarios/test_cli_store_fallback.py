@@ -22,24 +22,40 @@ from scenarios.recorded_cluster import RecordedCluster
 
 RUN_COMMAND = "import runpy; runpy.run_module('etcd_dr.cli', run_name='__main__')"
 HANG_MAIN_STORE = """
-import sys, threading, types
+import sys, threading
+from concurrent import futures
 from etcd_dr.adapters.stores import directory, time_limited
+from etcd_dr.concurrency import start_call
 
 # The timeout expires as soon as a request hangs, and never for a request that is only slow.
-class RequestThread(threading.Thread):
-    is_hung = False
+# Requests to several stores run at the same time, so each request has its own event.
+current = threading.local()
+hang_events = {}
 
-    def join(self, timeout):
-        while self.is_alive() and not self.is_hung:
-            super().join(min(timeout, 0.01))
+def start_request(request):
+    is_hung = threading.Event()
 
-time_limited.threading = types.SimpleNamespace(Thread=RequestThread)
+    def run():
+        current.is_hung = is_hung
+        return request()
+
+    future = start_call(run)
+    hang_events[future] = is_hung
+    return future
+
+def wait_unless_hung(requests, timeout):
+    while (result := futures.wait(requests, 0.01)).not_done and not hang_events[requests[0]].is_set():
+        pass
+    return result
+
+time_limited.start_call = start_request
+time_limited.wait = wait_unless_hung
 open_directory = directory.FileTree.open_directory
 
 def open_or_hang(tree, *arguments, **options):
     if tree.root.name == "main":
         print("blocked request", file=sys.stderr)
-        threading.current_thread().is_hung = True
+        current.is_hung.set()
         threading.Event().wait()
     return open_directory(tree, *arguments, **options)
 

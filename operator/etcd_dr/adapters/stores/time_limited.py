@@ -7,13 +7,13 @@ still blocked, new requests fail immediately, so that neither waits nor threads 
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice
-from typing import TypeVar
+from typing import Any, TypeVar
 
+from etcd_dr.concurrency import start_call
 from etcd_dr.errors import StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import (
@@ -43,7 +43,7 @@ class TimeLimitedObjectStore:
     def __init__(self, store: ObjectStore) -> None:
         self.signatures = store.signatures
         self._store = store
-        self._abandoned: threading.Thread | None = None
+        self._abandoned: Future[Any] | None = None
 
     def url(self, key: str = "") -> str:
         return self._store.url(key)
@@ -111,21 +111,12 @@ class TimeLimitedObjectStore:
             yield from batch
 
     def _call(self, key: str, request: Callable[[], _ResultT]) -> _ResultT:
-        if self._abandoned is not None and self._abandoned.is_alive():
+        if self._abandoned is not None and not self._abandoned.done():
             raise self._timeout_error(key)
-        future: Future[_ResultT] = Future()
-
-        def run() -> None:
-            try:
-                future.set_result(request())
-            except BaseException as error:  # noqa: BLE001 - raised again by `Future.result`
-                future.set_exception(error)
-
-        thread = threading.Thread(target=run, name="store request", daemon=True)
-        thread.start()
-        thread.join(TIMEOUT_SECONDS)
-        if not future.done():
-            self._abandoned = thread
+        future = start_call(request)
+        # `future.result(timeout)` would be ambiguous, because the request can raise TimeoutError itself.
+        if wait([future], TIMEOUT_SECONDS).not_done:
+            self._abandoned = future
             raise self._timeout_error(key)
         return future.result()
 

@@ -9,12 +9,13 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import Any
 
 from azure.core import MatchConditions
 
 from etcd_dr.adapters.stores.azure.container import BlobContainer
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.errors import StoreUnreachable
 
 _CHUNK_BYTES = 1 << 20
@@ -36,7 +37,7 @@ class BlobDownload:
             self._etag = container.require_file(key, first.properties).etag
             self._first_range = first.read(self._section.block_size_bytes)
         self.size_bytes = first.size
-        self._threads = ThreadPoolExecutor(self._section.transfer_threads, thread_name_prefix="azure-download")
+        self._threads = DaemonThreadPool(self._section.transfer_threads)
 
     def chunks(self) -> Iterator[bytes]:
         for data in self._ranges():

@@ -6,7 +6,7 @@ import threading
 import uuid
 from collections import deque
 from collections.abc import Iterator, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from io import BytesIO
 from typing import Any
@@ -15,6 +15,7 @@ from azure.core import MatchConditions
 from azure.storage.blob import BlobBlock, BlobClient
 
 from etcd_dr.adapters.stores.azure.container import BlobContainer
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.errors import Cancelled, StoreError
 from etcd_dr.ports.object_store import StoreEntry
 
@@ -30,7 +31,7 @@ class BlockUpload:
         self._size_bytes = 0
         self._blocks: list[BlobBlock] = []
         self._pending: deque[Future[None]] = deque()
-        self._threads = ThreadPoolExecutor(self._section.transfer_threads, thread_name_prefix="azure-upload")
+        self._threads = DaemonThreadPool(self._section.transfer_threads)
         self._stopped = threading.Event()
 
     def write(self, data: bytes | bytearray | memoryview) -> None:

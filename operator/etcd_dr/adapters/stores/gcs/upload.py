@@ -13,6 +13,7 @@ import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
 
+from etcd_dr.concurrency import start_call
 from etcd_dr.errors import ObjectExists, StoreError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import StoreEntry
@@ -91,9 +92,9 @@ class GcsUpload:
         view = memoryview(data).cast("B")
         self._size_bytes += len(view)
         if self._result is None and self._size_bytes >= self._part_size_bytes:
-            self._result = Future()
-            arguments = (self._send, self._pipe, self._result)
-            threading.Thread(target=_send_parts, args=arguments, name="gcs-upload", daemon=True).start()
+            pipe = self._pipe  # A reference to `self` in the callback would prevent garbage collection.
+            self._result = start_call(self._send, pipe)
+            self._result.add_done_callback(lambda _: pipe.abort())
         if self._result is None:
             self._pipe.write(view)
             return
@@ -117,12 +118,3 @@ class GcsUpload:
     def _require_open(self) -> None:
         if not self._is_open:
             raise StoreError("the upload was already committed or aborted", subject=self._url)
-
-
-def _send_parts(send: _Send, pipe: GcsUploadPipe, result: Future[StoreEntry]) -> None:
-    try:
-        result.set_result(send(pipe))
-    except Exception as error:  # noqa: BLE001 - raised in the writer's thread
-        result.set_exception(error)
-    finally:
-        pipe.abort()

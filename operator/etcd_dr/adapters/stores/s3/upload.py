@@ -16,7 +16,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 from collections.abc import Callable, Sequence
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from dataclasses import replace
 from typing import Any
 
@@ -28,6 +28,7 @@ from etcd_dr.adapters.stores.s3.bucket import (
     entry_from_head,
 )
 from etcd_dr.adapters.stores.s3.writes import S3BucketWriter
+from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.errors import (
     ObjectExists,
     ObjectLocked,
@@ -73,7 +74,7 @@ class PartSender:
     def __init__(self, send: SendPart, *, threads: int, budget_bytes: int) -> None:
         self._send = send
         self._budget_bytes = budget_bytes
-        self._executor = ThreadPoolExecutor(max_workers=threads, thread_name_prefix="s3-part")
+        self._executor = DaemonThreadPool(threads)
         self._in_flight: dict[Future[S3Parameters], bytearray] = {}
         self._free_buffers: list[bytearray] = []
         self._sent: list[S3Parameters] = []
