@@ -14,11 +14,11 @@ import click
 
 from etcd_dr.cli.cluster_access import open_cluster, suggest_copies
 from etcd_dr.cli.command import Command
-from etcd_dr.cli.health import SnapshotFactsReader
 from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import Page, Table, hint_cell, key_value_table, table
 from etcd_dr.cli.parameters import dry_run_option, yes_option
 from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.cli.snapshot_facts import SnapshotFactsReader
 from etcd_dr.documents.defragmentation import (
     DefragmentationBlockerDocument,
     DefragmentationDocument,

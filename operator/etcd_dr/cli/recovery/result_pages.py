@@ -35,7 +35,6 @@ from etcd_dr.domain.recovery.assessment import CurrentClusterState
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.problems import problem_summary
 from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.steps import AwaitJoined, AwaitMembersStep, TalosAwaitReady
@@ -47,7 +46,7 @@ from etcd_dr.domain.text import (
     format_timestamp,
     singular_or_plural,
 )
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, hint, problem_summary
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
 
 _STATE_LABELS = {"under-way": "in progress", "open": "started", "to-do": "pending"}
