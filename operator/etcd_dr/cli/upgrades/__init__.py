@@ -1,0 +1,1 @@
+"""The `etcd-dr upgrade` commands, which never modify the cluster."""
