@@ -429,14 +429,15 @@ def evaluate_objectives(
     monitored_since: datetime | None = None,
     complete_since: datetime | None = None,
     changes: ChangeLogStatus | None = None,
+    with_history: bool = True,
 ) -> ObjectivesReport:
     """Evaluate the RPO, the RTO and past RPO compliance.
 
     `policy` is the retention policy, or None if retention deletes no snapshots. If `complete_since` is given, the
-    catalog must still contain every snapshot taken after that time.
+    catalog must still contain every snapshot taken after that time. The history is slow to compute for a large catalog.
     """
     history = None
-    if objectives.rpo is not None:
+    if with_history and objectives.rpo is not None:
         usable = [
             snapshot
             for snapshot in catalog.snapshots

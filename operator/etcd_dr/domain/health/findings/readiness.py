@@ -328,9 +328,7 @@ def node_access(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
         return  # k3s, RKE2 and k0s are restored with their own commands
     if not facts.node_access and (dry_run := _current_dry_run(facts, source)) is not None:
         checked = format_time_ago(dry_run.at, now=facts.now)
-        yield RuleMatch(
-            f"access to the nodes was last checked {checked} by {dry_run.by}", "", code="nodes.checked_earlier"
-        )
+        yield RuleMatch(f"access to the nodes was last checked {checked} by {dry_run.by}", code="nodes.checked_earlier")
         return
     if not facts.node_access:
         severity = Severity.INFO if facts.node_access is None else Severity.WARNING
@@ -421,7 +419,7 @@ def untested_restore(facts: ReadinessFacts, _source: Snapshot) -> Iterator[Findi
             f"the cluster was recovered from snapshot {recovered.snapshot_id} {since} ago, which counts as a "
             "successful drill"
         )
-        yield RuleMatch(summary, "", code="recovery.proven")
+        yield RuleMatch(summary, code="recovery.proven")
 
 
 @rule.restore_source(
@@ -700,11 +698,10 @@ def verification_level(facts: ReadinessFacts, source: Snapshot) -> Iterator[Rule
             ),
             code="snapshot.not_compared",
         )
-    if (
-        sum(snapshot.is_verified and facts.catalog.has_cluster_data(snapshot) for snapshot in facts.catalog.snapshots)
-        == 1
-    ):
-        yield RuleMatch("only one verified snapshot exists, so there is no fallback copy", "", code="snapshot.only_one")
+    catalog = facts.catalog
+    usable = [snapshot for snapshot in catalog.snapshots if snapshot.is_verified and catalog.has_cluster_data(snapshot)]
+    if len(usable) == 1:
+        yield RuleMatch("only one verified snapshot exists, so there is no fallback copy", code="snapshot.only_one")
 
 
 @rule.readiness(
@@ -753,7 +750,6 @@ def ownership(facts: ReadinessFacts, _source: Snapshot) -> Iterator[RuleMatch]:
     elif facts.running is None:
         yield RuleMatch(
             "the running cluster could not be identified, so the snapshots are assumed to belong to it",
-            "",
             code="cluster.not_compared",
         )
 

@@ -39,7 +39,7 @@ class RuleMatch:
     """
 
     summary: str
-    next_step: str
+    next_step: str = ""
     member: str | None = None
     evidence: Mapping[str, EvidenceValue] = field(default_factory=dict)
     about: str = ""
