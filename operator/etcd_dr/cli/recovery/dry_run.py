@@ -17,11 +17,10 @@ from etcd_dr.domain.findings import Finding, Severity, worst_severity
 from etcd_dr.domain.readiness.kit import failed_check, passed_check
 from etcd_dr.domain.readiness.rebuild import RebuildStatus, evaluate_rebuild, without_usable_snapshot
 from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import PassedDryRun
 from etcd_dr.errors import EtcdDrError
-from etcd_dr.hints import hint
+from etcd_dr.hints import hint, problem_advice, problem_summary
 from etcd_dr.wiring.members import node_access
 from etcd_dr.wiring.recovery import restore_check_ports
 from etcd_dr.workflows.readiness.settings import remote_stores

@@ -20,7 +20,6 @@ from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster import choose_new_members
 from etcd_dr.domain.recovery.new_machines import pair_machines
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.source_choice import is_foreign
 from etcd_dr.domain.recovery.steps import CheckMachines, Preflight, TalosPreflight
 from etcd_dr.domain.recovery.talos import choose_bootstrap_member, local_bytes_needed
@@ -30,7 +29,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import PassedDryRun, VerificationLevel
 from etcd_dr.domain.text import format_count, format_size
 from etcd_dr.errors import DecryptionFailed, EtcdDrError, LocalStorageFull, SnapshotDamaged, StoreError
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, combine_problems, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.programs import Restorer
 from etcd_dr.workflows.archive import Archive
