@@ -22,7 +22,6 @@ from etcd_dr.cli.command import ProgramCall
 from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import (
-    BATCH_SIZE,
     Document,
     LongDocument,
     OutputFormat,
@@ -140,7 +139,7 @@ class Invocation:
     def print_result(
         self,
         document: Document | LongDocument | Callable[[], Document | LongDocument],
-        page: PageElement | Callable[[], PageElement],
+        page: PageElement | Callable[[], None],
     ) -> None:
         """Print the command's result: `document` as JSON or YAML, or `page` as text.
 
@@ -150,32 +149,29 @@ class Invocation:
         Pass a function as `document` if it is slow to import or build. Pass a function as `page` if it writes the
         output itself, for example to a pager. A function is called only if its format is selected.
         """
-        if self.output is OutputFormat.TABLE:
-            content = page() if callable(page) else page
-            if content is not None:
-                draw(self.screen, content)
-            return
-        result = document() if callable(document) else document
-        if isinstance(result, LongDocument):
-            items = map(document_fields, result.items)
-            self.print_long_document(result.document, result.key, items, batch_size=result.batch_size)
+        if self.output is not OutputFormat.TABLE:
+            self._print_document(document() if callable(document) else document)
+        elif callable(page):
+            page()
         else:
-            result = self._with_selection_warnings(result)
-            self.screen.write(document_text(self.output, result, ascii_only=self.screen.ascii_only))
+            draw(self.screen, page)
 
     def print_text(self, *parts: PageElement) -> None:
         """Print text that precedes the result, such as a plan. Nothing is printed if the output is JSON or YAML."""
         if self.output is OutputFormat.TABLE:
             draw(self.screen, *parts)
 
-    def print_long_document(
-        self, document: Document, key: str, items: Iterable[object], *, batch_size: int = BATCH_SIZE
-    ) -> None:
-        """Print `document` as JSON or YAML with `items` under `key`, without holding all items in memory."""
+    def _print_document(self, result: Document | LongDocument) -> None:
         screen = self.screen
-        document = self._with_selection_warnings(document)
+        if not isinstance(result, LongDocument):
+            screen.write(
+                document_text(self.output, self._with_selection_warnings(result), ascii_only=screen.ascii_only)
+            )
+            return
+        document = self._with_selection_warnings(result.document)
+        items = map(document_fields, result.items)
         for chunk in document_chunks(
-            self.output, document, key, items, ascii_only=screen.ascii_only, batch_size=batch_size
+            self.output, document, result.key, items, ascii_only=screen.ascii_only, batch_size=result.batch_size
         ):
             screen.write(chunk)
 

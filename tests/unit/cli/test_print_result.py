@@ -61,3 +61,13 @@ def test_long_document_includes_selection_warnings() -> None:
     invocation.print_result(LongDocument({"items": []}, "items", []), "")
 
     assert json.loads(stdout.getvalue()) == {"items": [], "selection_warnings": ["an older snapshot was selected"]}
+
+
+@pytest.mark.parametrize(("output", "expected"), [("table", "raw\n"), ("json", "{}\n")])
+def test_page_that_writes_itself_runs_only_for_text_output(output: str, expected: str) -> None:
+    stdout = io.StringIO()
+    invocation = invocation_on(stdout, output)
+
+    invocation.print_result({}, lambda: invocation.screen.write("raw\n"))
+
+    assert stdout.getvalue() == expected
