@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import click
 
+from etcd_dr.domain.text import format_duration
 from etcd_dr.errors import UsageError
 
 if TYPE_CHECKING:
@@ -80,6 +81,32 @@ class BoundedNumber(click.ParamType[float]):
         return number
 
 
+class PositiveDuration(click.ParamType[timedelta]):
+    """A duration in the notation of the configuration file, with an optional upper bound."""
+
+    name = "duration"
+
+    def __init__(self, maximum: timedelta = timedelta.max) -> None:
+        self.maximum = maximum
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> timedelta:  # noqa: ARG002 - click's signature
+        from etcd_dr.config.durations import parse_duration  # This loads pydantic, which quick commands do not need.
+
+        flag = param.opts[0] if param is not None else ""
+        try:
+            duration = parse_duration(value)
+        except ValueError as error:
+            raise UsageError(str(error), subject=flag) from error
+        if not timedelta(0) < duration <= self.maximum:
+            limit = "" if self.maximum == timedelta.max else f" and at most {format_duration(self.maximum)}"
+            raise UsageError(
+                f"the duration must be longer than 0 s{limit}",
+                subject=flag,
+                next_step=f"Specify a duration, such as {flag} 2m.",
+            )
+        return duration
+
+
 # The path types accept missing files, so that the command can report the error with the appropriate exit status.
 PATH = click.Path(readable=False, path_type=Path)
 READABLE_PATH = click.Path(path_type=Path)
@@ -90,15 +117,6 @@ POSITIVE = BoundedNumber(int, minimum=1)
 SECONDS = BoundedNumber(float, minimum=1)
 
 TIME_FORMATS = "such as 10:42, 10m (ago) or 2026-08-20T03:00:00Z"
-
-
-def parse_duration_option(text: str, option: str) -> timedelta:
-    from etcd_dr.config.durations import parse_duration  # This loads pydantic, which quick commands do not need.
-
-    try:
-        return parse_duration(text)
-    except ValueError as error:
-        raise UsageError(str(error), subject=option) from error
 
 
 def revision_option(help_text: str, number_type: BoundedNumber = NON_NEGATIVE) -> Decorator:

@@ -65,21 +65,6 @@ _resource_options = collect_options(
 )
 
 
-@dataclass(frozen=True, kw_only=True)
-class RequestSnapshotOptions:
-    note: str
-    pin: bool
-    resource: RequestOptions
-    timeout: float
-
-
-@dataclass(frozen=True, kw_only=True)
-class RequestDrillOptions:
-    snapshot: str
-    resource: RequestOptions
-    timeout: float
-
-
 @click.command("request snapshot", cls=Command, when_stopped=_REQUEST_PENDING_HINT)
 @click.option("--note", metavar="TEXT", default="", help="Reason to record in the manifest.")
 @click.option("--pin", is_flag=True, help="Pin the snapshot, so that the retention policy keeps it.")
@@ -87,9 +72,8 @@ class RequestDrillOptions:
 @click.option(
     "--timeout", type=SECONDS, metavar="SECONDS", default=1800, show_default=True, help="Time to wait for the result."
 )
-@collect_options("options", RequestSnapshotOptions)
 @pass_invocation
-def snapshot(invocation: Invocation, options: RequestSnapshotOptions) -> int:
+def snapshot(invocation: Invocation, *, note: str, pin: bool, resource: RequestOptions, timeout: float) -> int:
     """Request a snapshot from the operator.
 
     Creates an EtcdSnapshot resource. If the kubectl-etcd_dr plugin is on your PATH, you can also run
@@ -104,11 +88,11 @@ def snapshot(invocation: Invocation, options: RequestSnapshotOptions) -> int:
     spec = RequestSpec(
         RequestKind.SNAPSHOT,
         _resolve_cluster_name(invocation),
-        options.resource.name,
-        note=options.note,
-        wants_pin=options.pin,
+        resource.name,
+        note=note,
+        wants_pin=pin,
     )
-    return _submit_request(invocation, spec, options)
+    return _submit_request(invocation, spec, resource, timeout)
 
 
 @click.command("request drill", cls=Command, when_stopped=_REQUEST_PENDING_HINT)
@@ -123,9 +107,8 @@ def snapshot(invocation: Invocation, options: RequestSnapshotOptions) -> int:
 @click.option(
     "--timeout", type=SECONDS, metavar="SECONDS", default=3600, show_default=True, help="Time to wait for the result."
 )
-@collect_options("options", RequestDrillOptions)
 @pass_invocation
-def drill(invocation: Invocation, options: RequestDrillOptions) -> int:
+def drill(invocation: Invocation, *, snapshot: str, resource: RequestOptions, timeout: float) -> int:
     """Request a drill from the operator.
 
     Creates an EtcdDrill resource. By default, the operator tests the latest verified snapshot. If it cannot decrypt that
@@ -140,10 +123,8 @@ def drill(invocation: Invocation, options: RequestDrillOptions) -> int:
       # Request a drill of a new snapshot without waiting
       etcd-dr request drill --cluster prod --snapshot fresh --no-wait
     """
-    spec = RequestSpec(
-        RequestKind.DRILL, _resolve_cluster_name(invocation), options.resource.name, selector=options.snapshot
-    )
-    return _submit_request(invocation, spec, options)
+    spec = RequestSpec(RequestKind.DRILL, _resolve_cluster_name(invocation), resource.name, selector=snapshot)
+    return _submit_request(invocation, spec, resource, timeout)
 
 
 def _resolve_cluster_name(invocation: Invocation) -> str:
@@ -161,13 +142,11 @@ def _resolve_cluster_name(invocation: Invocation) -> str:
     return names[0]
 
 
-def _submit_request(
-    invocation: Invocation, spec: RequestSpec, options: RequestSnapshotOptions | RequestDrillOptions
-) -> int:
-    kubeconfig = options.resource.kubeconfig
-    kube_context = options.resource.kube_context
-    namespace = options.resource.namespace
-    timeout = options.timeout if options.resource.wait else 0.0
+def _submit_request(invocation: Invocation, spec: RequestSpec, resource: RequestOptions, timeout: float) -> int:
+    kubeconfig = resource.kubeconfig
+    kube_context = resource.kube_context
+    namespace = resource.namespace
+    timeout = timeout if resource.wait else 0.0
     if namespace is not None and not re.match(NAMESPACE_PATTERN, namespace):
         raise UsageError(f"{namespace!r} is not a valid namespace name", subject="--namespace")
     if explicit_path := kubeconfig or invocation.environment.get("KUBECONFIG"):

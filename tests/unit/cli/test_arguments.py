@@ -239,3 +239,15 @@ def test_output_path_can_be_a_dangling_symlink(tmp_path: Path) -> None:
     parsed = parse_command_line("keygen", "--to", str(tmp_path / "key"))
 
     assert parsed.values["file"] == tmp_path / "key"
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [("soon", "invalid duration 'soon'"), ("0s", "longer than 0 s"), ("11m", "at most 10 min")],
+)
+def test_rejects_a_duration_that_is_invalid_or_out_of_range(cli: CommandLine, value: str, message: str) -> None:
+    result = cli("doctor", "--timeout", value)
+
+    assert result.status == 3
+    assert message in result.err
+    assert "--timeout" in result.err

@@ -116,12 +116,6 @@ _trust_recovery_option = click.option(
 
 
 @dataclass(frozen=True, kw_only=True)
-class RecoverStatusOptions:
-    recovery_id: str | None
-    state_dir: Path | None
-
-
-@dataclass(frozen=True, kw_only=True)
 class RecoverResumeOptions:
     recovery_id: str | None
     take_over: bool
@@ -432,7 +426,7 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
         cancellation = session.context.cancellation
         prompter = Prompter(invocation.stdin, Screen(invocation.stderr), subject=cluster, cancellation=cancellation)
         confirm_manual_step = prompter.confirm_manual_step if invocation.stdin.isatty() else None
-        ports = session.ports(trust_unsigned=options.trust_unsigned or (), confirm_manual_step=confirm_manual_step)
+        ports = session.ports(trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step)
         recovery_id = session.resolve_recovery_id(options.recovery_id)
         if recovery_id is None:
             return _print_past_recovery(
@@ -453,9 +447,7 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
         recovery_plan = require_plan(recovery_id, ports.journal)
         session.require_nodes(recovery_plan)
         with_recipients = session.for_plan(recovery_plan)
-        ports = with_recipients.ports(
-            trust_unsigned=options.trust_unsigned or (), confirm_manual_step=confirm_manual_step
-        )
+        ports = with_recipients.ports(trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step)
         prior_progress = JournalProgress.of(ports.journal.entries(recovery_id))
         outcome = resume_recovery(
             recovery_id,
@@ -499,7 +491,7 @@ def abort(invocation: Invocation, options: RecoverAbortOptions) -> int:
     """
     check_hint = hint("To check the recovery's progress first, run:", ShellCommand("etcd-dr recover status"))
     with _open_unfinished(invocation, options) as session:
-        ports = session.ports(trust_unsigned=options.trust_unsigned or ())
+        ports = session.ports(trust_unsigned=options.trust_unsigned)
         cluster = session.cluster
         recovery_id = session.resolve_recovery_id(options.recovery_id)
         if recovery_id is None:
@@ -548,9 +540,8 @@ def abort(invocation: Invocation, options: RecoverAbortOptions) -> int:
 @click.command("recover status", cls=Command, when_stopped=READ_ONLY_HINT)
 @_recovery_id_argument
 @state_dir_option
-@collect_options("options", RecoverStatusOptions)
 @pass_invocation
-def status(invocation: Invocation, options: RecoverStatusOptions) -> int:
+def status(invocation: Invocation, *, recovery_id: str | None, state_dir: Path | None) -> int:
     """Show the progress of recoveries.
 
     Shows who holds the recovery lock and what you can do next. With a recovery ID, shows every step of that recovery.
@@ -562,13 +553,13 @@ def status(invocation: Invocation, options: RecoverStatusOptions) -> int:
       # Show the progress of recoveries
       etcd-dr recover status
     """
-    with open_session(invocation, state_dir=options.state_dir) as session:
+    with open_session(invocation, state_dir=state_dir) as session:
         journal = session.journal()
         cluster = session.cluster
         now = session.context.clock.now()
         archive = session.shared_archive
-        if options.recovery_id is not None:
-            recovery_id = session.resolve_recovery_id(options.recovery_id) or options.recovery_id
+        if recovery_id is not None:
+            recovery_id = session.resolve_recovery_id(recovery_id) or recovery_id
             recovery = read_recovery(recovery_id, journal, archive=archive)
             invocation.print_result(
                 RecoveryStatusDocument.of(recovery), _complete_hints(invocation, status_page(recovery, now=now))

@@ -10,7 +10,6 @@ import os
 import re
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 import click
@@ -18,7 +17,7 @@ import click
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
-from etcd_dr.cli.parameters import READABLE_PATH, collect_options
+from etcd_dr.cli.parameters import READABLE_PATH
 from etcd_dr.cli.process import whoami
 from etcd_dr.documents.keys import (
     EncryptionKeyDocument,
@@ -54,14 +53,6 @@ trust:
 _NO_KEY_HINT = "No key was generated. Run the same command again."
 
 
-@dataclass(frozen=True, kw_only=True)
-class KeygenOptions:
-    file: Path | None
-    signing: bool
-    public_of: Path | None
-    post_quantum: bool
-
-
 @click.command("keygen", cls=Command, when_stopped=_NO_KEY_HINT)
 @click.option(
     "--to",
@@ -82,9 +73,10 @@ class KeygenOptions:
 @click.option(
     "--post-quantum", is_flag=True, help="Generate a post-quantum key pair. Requires age-keygen 1.3 or later."
 )
-@collect_options("options", KeygenOptions)
 @pass_invocation
-def keygen(invocation: Invocation, options: KeygenOptions) -> None:
+def keygen(
+    invocation: Invocation, *, file: Path | None, signing: bool, public_of: Path | None, post_quantum: bool
+) -> None:
     """Generate a key pair for encrypting or signing snapshots.
 
     Snapshots are encrypted to the public key (the age recipient), which is not secret. Only the private key (the age
@@ -105,27 +97,24 @@ def keygen(invocation: Invocation, options: KeygenOptions) -> None:
       # Print the public key of an existing private key
       etcd-dr keygen --public-of etcd-dr.key
     """
-    if options.public_of is not None:
-        public = _read_public_key(options.public_of)
-        invocation.print_result(PublicKeyDocument(file=str(options.public_of), public_key=public), (public, "whole"))
+    if public_of is not None:
+        public = _read_public_key(public_of)
+        invocation.print_result(PublicKeyDocument(file=str(public_of), public_key=public), (public, "whole"))
         return
-    if options.signing and options.post_quantum:
+    if signing and post_quantum:
         raise UsageError(
             "a post-quantum key is for encryption and cannot be combined with --signing",
             subject="--post-quantum",
             next_step="Specify only one of these options.",
         )
-    file = options.file
-    public, private = (
-        _generate_signing_pair() if options.signing else _generate_encryption_pair(post_quantum=options.post_quantum)
-    )
+    public, private = _generate_signing_pair() if signing else _generate_encryption_pair(post_quantum=post_quantum)
     if file is None:
         invocation.note(f"Public key: {public}")
         invocation.screen.write(private)
         return
 
     document: SigningKeyDocument | EncryptionKeyDocument
-    if options.signing:
+    if signing:
         public_file = file.with_name(f"{file.name}.pub")
         _write_new_files({file: (private, 0o600), public_file: (f"{public}\n", 0o644)})
         document = SigningKeyDocument(file=str(file), public_key_file=str(public_file), signer=public)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import ExitStack
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
 import click
@@ -14,7 +15,7 @@ from etcd_dr.cli.command import NAGIOS_UNKNOWN, Command
 from etcd_dr.cli.health_output import complete_finding_hints, finding_block
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, hint_block, table
-from etcd_dr.cli.parameters import PATH_TEXT
+from etcd_dr.cli.parameters import PATH_TEXT, PositiveDuration
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.progress import NoProgress
 from etcd_dr.cli.snapshots.copying import copy_between_stores, raise_if_copying_was_cancelled
@@ -22,7 +23,7 @@ from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice, read_trusted_catalog, resolve_snapshot
 from etcd_dr.cli.stop_hints import LIST_SNAPSHOTS_HINT
 from etcd_dr.cli.upgrades.inspection import open_and_inspect
-from etcd_dr.cli.upgrades.parameters import parse_timeout_seconds, target_version_option
+from etcd_dr.cli.upgrades.parameters import target_version_option
 from etcd_dr.config.target import Target
 from etcd_dr.documents.upgrades import UpgradeCheckDocument
 from etcd_dr.domain.findings import Severity
@@ -57,9 +58,16 @@ _UNPINNED_SNAPSHOT_HINT = hint(
     "--from", "from_", type=PATH_TEXT, metavar="SNAPSHOT", help="Check only this snapshot, file or data directory."
 )
 @click.option("--keep", is_flag=True, help="If the upgrade can proceed, take a snapshot and pin it for rollback.")
-@click.option("--timeout", "timeout_text", metavar="TIME", show_default="20s", help="Timeout for inspecting the nodes.")
+@click.option(
+    "--timeout",
+    type=PositiveDuration(timedelta(hours=1)),
+    metavar="TIME",
+    default="20s",
+    show_default=True,
+    help="Timeout for inspecting the nodes.",
+)
 @pass_invocation
-def check(invocation: Invocation, *, to: str, from_: str | None, keep: bool, timeout_text: str | None) -> int:
+def check(invocation: Invocation, *, to: str, from_: str | None, keep: bool, timeout: timedelta) -> int:
     """Check for problems that would break an etcd upgrade.
 
     Inspects the members and their databases. If access to the nodes is configured, also inspects their logs and
@@ -83,7 +91,6 @@ def check(invocation: Invocation, *, to: str, from_: str | None, keep: bool, tim
             subject="--keep",
             next_step="Remove --from or --keep.",
         )
-    timeout = parse_timeout_seconds("20s" if timeout_text is None else timeout_text, maximum=3600, example="2m")
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         context = invocation.context(cancellation, with_events=False, fail_fast=not keep)
         started_at = context.clock.monotonic()
@@ -99,7 +106,7 @@ def check(invocation: Invocation, *, to: str, from_: str | None, keep: bool, tim
                 target_release,
                 opened.inspection,
                 requested_version=to,
-                deadline=timeout,
+                deadline=timeout.total_seconds(),
                 dependencies=opened.toolset,
             )
             if keep and opened.access is not None:

@@ -7,6 +7,7 @@ member, the command uses a stored snapshot instead.
 from __future__ import annotations
 
 from contextlib import ExitStack
+from datetime import timedelta
 from pathlib import Path
 
 import click
@@ -14,11 +15,11 @@ import click
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Page, hint_block, table
-from etcd_dr.cli.parameters import PATH_TEXT
+from etcd_dr.cli.parameters import PATH_TEXT, PositiveDuration
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.drill import CHECK_RESULT_CELLS
 from etcd_dr.cli.upgrades.inspection import open_and_inspect
-from etcd_dr.cli.upgrades.parameters import parse_timeout_seconds, target_version_option
+from etcd_dr.cli.upgrades.parameters import target_version_option
 from etcd_dr.documents.rehearsal import UpgradeRehearsalDocument
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.releases import parse_upgrade_target
@@ -37,11 +38,16 @@ from etcd_dr.workflows.upgrades.rehearsal import choose_release, rehearse_cluste
 @click.option(
     "--from", "from_", type=PATH_TEXT, metavar="DIR", help="Copy this local data directory instead of a member."
 )
-@click.option("--timeout", "timeout_text", metavar="TIME", show_default="5m", help="Time to wait for etcd to start.")
+@click.option(
+    "--timeout",
+    type=PositiveDuration(),
+    metavar="TIME",
+    default="5m",
+    show_default=True,
+    help="Time to wait for etcd to start.",
+)
 @pass_invocation
-def rehearse(
-    invocation: Invocation, *, to: str, member: str | None, from_: str | None, timeout_text: str | None
-) -> int:
+def rehearse(invocation: Invocation, *, to: str, member: str | None, from_: str | None, timeout: timedelta) -> int:
     """Test the target etcd version on an isolated copy of a member.
 
     The original member keeps running during the test. The command starts the copy twice: first with the etcd settings
@@ -59,7 +65,6 @@ def rehearse(
     """
     target = invocation.target(queries_members=from_ is None)
     target_release = parse_upgrade_target(to, platform=get_platform(target.runs_on))
-    timeout = parse_timeout_seconds("5m" if timeout_text is None else timeout_text, example="10m")
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         context = invocation.context(cancellation, with_events=False)
         ports = rehearsal_ports(target, context, environ=invocation.environment)
@@ -73,7 +78,7 @@ def rehearse(
                 cluster=local_target.effective_name,
                 scratch=make_scratch(local_target),
                 ports=ports,
-                deadline=timeout,
+                deadline=timeout.total_seconds(),
             )
         else:
             opened = open_and_inspect(invocation, stack, context)
@@ -84,7 +89,7 @@ def rehearse(
                 drill=opened.target.drill,
                 dependencies=opened.toolset,
                 ports=ports,
-                deadline=timeout,
+                deadline=timeout.total_seconds(),
             )
     invocation.print_result(UpgradeRehearsalDocument.of(rehearsal), _rehearsal_page(invocation, rehearsal, to=to))
     return 0 if rehearsal.passed else ProofFailed.exit_status
