@@ -30,7 +30,7 @@ from etcd_dr.errors import (
     SnapshotNotFound,
     UsageError,
 )
-from etcd_dr.workflows.keys.range_sources import ClusterRange
+from etcd_dr.workflows.history.sources import ClusterSource
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster, revision_of, to_base64
 from real.recording_harness import LiveRecordingHarness, restart_from_snapshot
@@ -215,14 +215,14 @@ def test_continues_with_a_snapshot_if_etcd_compacts_during_the_read(
     expected = harness.populate()
     harness.save_snapshot()
     deleted = harness.delete(b"/app/")
-    state_at = ClusterRange.state_at
+    state_at = ClusterSource.state_at
 
-    def compact_first(source: ClusterRange, revision: int) -> Iterator[KeyVersion]:
+    def compact_first(source: ClusterSource, key_range: KeyRange, revision: int) -> Iterator[KeyVersion]:
         if revision == deleted - 1:
             harness.compact(deleted)
-        return state_at(source, revision)
+        return state_at(source, key_range, revision)
 
-    monkeypatch.setattr(ClusterRange, "state_at", compact_first)
+    monkeypatch.setattr(ClusterSource, "state_at", compact_first)
     sources = harness.sources(revision=deleted - 1) if by_revision else harness.sources(before_deletion=True)
 
     with sources.open_past(APP) as past:
@@ -299,7 +299,7 @@ def test_restore_does_not_select_an_older_deletion_if_etcds_history_is_unreadabl
     harness.delete(b"/app/flag")
     harness.save_snapshot()
     harness.delete(b"/app/")
-    monkeypatch.setattr(ClusterRange, "changes", Mock(side_effect=MemberUnreachable("timed out")))
+    monkeypatch.setattr(ClusterSource, "changes", Mock(side_effect=MemberUnreachable("timed out")))
     cli = CommandLine(harness.directory, harness.environment)
 
     result = cli("keys", "restore", "--prefix", "/app/", "--before-deletion", "--yes", "--store", cli.store)

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from copy import deepcopy
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from builders.command_line import CommandResult
+from builders.environment import FakeEnvironment
 from builders.object_restore import (
     FORBIDDEN,
     ObjectRestoreHarness,
@@ -27,14 +29,18 @@ from etcd_dr.domain.text import format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import ApiDenied, NoUsableMember, SnapshotNotFound, UsageError
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.keys.databases import (
+from etcd_dr.workflows.history.change_log import ChangeLogReader
+from etcd_dr.workflows.history.cluster import ClusterHistory
+from etcd_dr.workflows.history.databases import (
     OpenDatabase,
 )
+from etcd_dr.workflows.history.sources import DatabaseSource, MemberSource
+from etcd_dr.workflows.history.stored import StoredHistory
 from etcd_dr.workflows.objects.draft import ObjectRestoreRequest, RestoreDraft, draft_restore
-from etcd_dr.workflows.objects.find import ClusterChoice, ObjectHistory
-from etcd_dr.workflows.objects.logged import LoggedObjects
+from etcd_dr.workflows.objects.find import ClusterChoice
+from etcd_dr.workflows.objects.logged import LoggedDeletions
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions
-from etcd_dr.workflows.objects.sources import ObjectSources, ObjectWindow
+from etcd_dr.workflows.objects.search import ObjectSearch, ObjectSource, ObjectSources
 from fakes.changes import RecordedLog
 from fakes.etcd_history import EtcdHistory
 from fakes.object_server import FakeObjectServer
@@ -76,18 +82,33 @@ def history_with_settings(*, deleted: bool = False) -> EtcdHistory:
     return history
 
 
+def search_in(
+    open_member: Callable[[], AbstractContextManager[ObjectSource]] | None, store: StoredHistory | None
+) -> ObjectSources:
+    history = ClusterHistory(open_member, (lambda: store) if store else None, warn=lambda _: None)
+    return SimpleNamespace(open_search=lambda choice: nullcontext(ObjectSearch(history, choice)))
+
+
 def make_sources(
     histories: dict[str, EtcdHistory], *, on_open: Callable[[str], object] = lambda _: None
 ) -> ObjectSources:
     """Return sources with the given names, newest first. All sources except `member` are snapshots."""
 
-    def open_windows(_limit: int) -> Iterator[ObjectWindow]:
-        for name, history in histories.items():
-            on_open(name)
-            with boltdb.open_versions(snapshot_bytes_of(history)) as versions:
-                yield ObjectWindow.of(OpenDatabase(versions, name), from_argument="" if name == "member" else name)
+    @contextmanager
+    def open_source(name: str) -> Iterator[DatabaseSource]:
+        on_open(name)
+        with boltdb.open_versions(snapshot_bytes_of(histories[name])) as versions:
+            yield DatabaseSource.of(OpenDatabase(versions, name), from_argument=None if name == "member" else name)
 
-    return ObjectSources(ExitStack, open_windows, lambda: bool(histories))
+    def open_snapshots(_limit: int) -> Iterator[DatabaseSource]:
+        for name in list(histories)[1:]:
+            with open_source(name) as source:
+                yield source
+
+    if not histories:
+        return search_in(None, None)
+    store = Mock(newest_snapshots=open_snapshots, log_reader=ChangeLogReader((), FakeEnvironment()))
+    return search_in(partial(open_source, "member"), store)
 
 
 @pytest.mark.parametrize(
@@ -218,21 +239,18 @@ def timeline(tmp_path: Path) -> ObjectTimeline:
     return timeline
 
 
-def logged_objects(timeline: ObjectTimeline, *members: object) -> LoggedObjects:
-    return LoggedObjects(read_change_log(timeline.env.archive), timeline.env.catalog, timeline.env.ports, *members)
+def stored_history(timeline: ObjectTimeline) -> StoredHistory:
+    env = timeline.env
+    return StoredHistory(env.catalog, read_change_log(env.archive), env.ports, warn=lambda _: None)
 
 
 def undo_from_log(
-    timeline: ObjectTimeline, selector: ObjectSelector, *, latest: ObjectWindow | None = None
+    timeline: ObjectTimeline, selector: ObjectSelector, *, latest: MemberSource | None = None
 ) -> RestoreDraft:
     """Plan an undo from the change log. `latest` is a member's recent history, which is searched first."""
-    deletions = partial(logged_objects(timeline).deletions, selector)
-
-    def open_windows(_limit: int) -> Iterator[ObjectWindow]:
-        yield from [latest] if latest else deletions()
-
-    sources = ObjectSources(ExitStack, open_windows, lambda: True, logged=deletions)
-    return draft_undo(selector, sources, FakeObjectServer())
+    with closing(stored_history(timeline)) as store:
+        sources = search_in(partial(nullcontext, latest) if latest else None, store)
+        return draft_undo(selector, sources, FakeObjectServer())
 
 
 def list_deleted(timeline: ObjectTimeline, *arguments: object) -> CommandResult:
@@ -266,7 +284,9 @@ def test_recent_pod_deletion_does_not_hide_an_older_deletion(timeline: ObjectTim
 
     with boltdb.open_versions(timeline.env.database.to_bytes()) as member:
         for selector in (SHOP, ObjectSelector()):
-            draft = undo_from_log(timeline, selector, latest=ObjectWindow("etcd", member))
+            draft = undo_from_log(
+                timeline, selector, latest=MemberSource(name="etcd", until=member.revision, versions=member)
+            )
             assert {planned.stored.name for planned in draft.plan} >= {"shop", "settings"}
 
 
@@ -295,13 +315,13 @@ def test_history_lists_every_version_with_a_time_that_show_accepts(timeline: Obj
 
 
 def test_missing_segment_is_reported_and_does_not_hide_other_versions(timeline: ObjectTimeline) -> None:
-    versions = partial(logged_objects(timeline).versions, SETTINGS.without_contents(), ObjectHistory(EtcdHistory()))
-    second = list(versions())[2].revision
+    versions = partial(stored_history(timeline).log_reader.versions, SETTINGS.without_contents())
+    second = [version.revision for version, _ in versions()][2]
     timeline.env.store.delete(
         timeline.cluster.key(next(segment for segment in timeline.cluster.segments if segment.name.last >= second))
     )
 
-    remaining = [version.revision for version in versions()]
+    remaining = [version.revision for version, _ in versions()]
 
     assert second not in remaining
     assert len(remaining) >= 3
@@ -315,9 +335,10 @@ def test_objects_restored_by_a_recovery_are_not_listed_as_deleted(tmp_path: Path
     restored = deepcopy(timeline.env.database)
     delete_shop_and_wait_two_days(timeline)
     members = SimpleNamespace(endpoints=("m1",), history=lambda *_, **__: boltdb.open_versions(restored.to_bytes()))
+    logged = LoggedDeletions(stored_history(timeline), members, warn=lambda _: None)
     deleted_keys = [
         parse_record_key(change.record)
-        for change in logged_objects(timeline, members).deleted_since(ObjectSelector(), timeline.cluster.base.taken_at)
+        for change in logged.deleted_since(ObjectSelector(), timeline.cluster.base.taken_at)
     ]
     restored.revision = restored.restored_at = timeline.env.database.revision + 1_000_000
     restored.put(b"/registry/masterleases/10.0.0.1", b"")

@@ -7,9 +7,10 @@ no store is configured.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,25 +22,24 @@ from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read
 from etcd_dr.cli.snapshots.status import detect_plain_database
 from etcd_dr.config.target import Target
 from etcd_dr.domain.backup_names import parse_backup_name
-from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import UsageError
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.members import connect_etcd, make_scratch
+from etcd_dr.wiring.members import make_scratch
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.keys.data_directory import find_data_directory, is_data_directory
-from etcd_dr.workflows.keys.databases import (
+from etcd_dr.workflows.history.cluster import ClusterHistory, PrimaryT
+from etcd_dr.workflows.history.databases import (
     OpenDatabase,
     open_examined,
     open_file,
     open_live_snapshot,
     open_stored,
 )
+from etcd_dr.workflows.keys.data_directory import find_data_directory, is_data_directory
 
 if TYPE_CHECKING:
-    from etcd_dr.workflows.keys.logged import LoggedKeys  # Loads numpy.
+    from etcd_dr.workflows.history.stored import StoredHistory  # Loads numpy.
 
 
 def _open_member_data(
@@ -68,7 +68,7 @@ def _open_member_data(
 
 
 class DatabaseResolver:
-    """Opens the database that `--from` or `--at` selects, and the cluster's change log."""
+    """Opens the database that `--from` or `--at` selects, and the sources of a search."""
 
     def __init__(
         self,
@@ -88,7 +88,6 @@ class DatabaseResolver:
         self._trusted = list(trusted or ())
         self._at = at
         self._from = from_ or default_selector(trusted, at=at)
-        self._cached_listings: tuple[Catalog, ChangeLog] | None = None
 
     @property
     def is_explicit(self) -> bool:
@@ -113,9 +112,6 @@ class DatabaseResolver:
         target = self._invocation.target()
         return target.etcd is not None or target.talos is not None
 
-    def _has_sources(self) -> bool:
-        return self._has_members() or self._invocation.target().store is not None
-
     def open_database(self) -> AbstractContextManager[OpenDatabase]:
         reject_combination({"--from": self._from, "--at": self._at})
         if (path := self._path) is not None:
@@ -132,7 +128,7 @@ class DatabaseResolver:
             restore_point = resolve_restore_point(self._invocation, access, catalog, selector)
             tools = ConfiguredToolset(access.target, self._context, access.archive)
             if restore_point.segments:
-                from etcd_dr.workflows.keys.logged import open_logged  # Loads numpy.
+                from etcd_dr.workflows.history.change_log import open_logged  # Loads numpy.
 
                 with open_logged(restore_point, dependencies=tools) as built:
                     yield built
@@ -151,18 +147,27 @@ class DatabaseResolver:
         return open_file(path, dependencies=tools.with_identities())
 
     @contextmanager
-    def open_log(self, *, query_members: bool = True) -> Iterator[LoggedKeys]:
-        from etcd_dr.workflows.keys.logged import LoggedKeys  # Loads numpy.
+    def _open_history(
+        self,
+        open_primary: Callable[[], AbstractContextManager[PrimaryT]] | None,
+        *,
+        is_explicit: bool,
+        uses_store: bool,
+    ) -> Iterator[ClusterHistory[PrimaryT]]:
+        with ExitStack() as stack:
+            open_store = cache(lambda: stack.enter_context(self._open_store())) if uses_store else None
+            yield ClusterHistory(open_primary, open_store, self._invocation.warn_about_selection, is_explicit)
+
+    @contextmanager
+    def _open_store(self) -> Iterator[StoredHistory]:
+        from etcd_dr.workflows.history.stored import StoredHistory  # Loads numpy.
 
         configure_allocator()  # Worker threads may read a week of changes in chunks of several megabytes.
         with open_cluster(self._invocation, self._context, all_stores=True) as access:
-            if self._cached_listings is None:
-                self._cached_listings = read_trusted_catalog(access, self._trusted), read_change_log(access.archive)
-            catalog, log = self._cached_listings
+            catalog = read_trusted_catalog(access, self._trusted)
             tools = ConfiguredToolset(access.target, self._context, access.archive)
-            etcd = access.target.etcd if query_members else None
-            members = connect_etcd(etcd, self._context) if etcd is not None else None
-            yield LoggedKeys(log, catalog, tools, members, warn=self._warn)
+            with closing(StoredHistory(catalog, read_change_log(access.archive), tools, warn=self._warn)) as store:
+                yield store
 
     def _warn(self, text: str) -> None:
         self._invocation.warn_about_selection(escape_unprintable(text))

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from datetime import datetime
 from functools import cache, partial
-from typing import TYPE_CHECKING
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.parameters import KeySourceOptions
@@ -19,13 +18,11 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import make_scratch
 from etcd_dr.wiring.toolset import ConfiguredToolset
-from etcd_dr.workflows.keys.databases import open_live_snapshot
+from etcd_dr.workflows.history.sources import ClusterSource, DatabaseSource, RangeSource, open_live_source
 from etcd_dr.workflows.keys.past import PastRange
-from etcd_dr.workflows.keys.range_sources import ClusterRange, DatabaseRange, RangeSource
 from etcd_dr.workflows.keys.search import RangeSearch
 
-if TYPE_CHECKING:
-    from etcd_dr.workflows.keys.stored_ranges import StoredRanges  # Loads numpy.
+_SourceOpener = Callable[[], AbstractContextManager[RangeSource]]
 
 
 class KeySources(DatabaseResolver):
@@ -72,49 +69,41 @@ class KeySources(DatabaseResolver):
             self._require_times("--at", key_range, alternative="Use --before-deletion or --at-revision N instead")
         is_file = self._path is not None
         target = self._invocation.target(queries_members=not is_file)
+        uses_store = target.store is not None and not is_file and self._from != "now"
         with ExitStack() as stack:
             if is_explicit and not self._selects_cluster:
-                open_primary: Callable[[], RangeSource] | None = partial(self._open_selected, key_range, stack)
+                open_primary: _SourceOpener | None = self._open_selected
             else:
                 open_primary = self._cluster_opener(key_range, stack)
-            uses_store = target.store is not None and not is_file and self._from != "now"
+            history = stack.enter_context(
+                self._open_history(open_primary, is_explicit=is_explicit, uses_store=uses_store)
+            )
             yield RangeSearch(
-                key_range,
-                open_primary,
-                partial(self._open_store, key_range, stack) if uses_store else None,
-                stack,
-                make_scratch(target),
-                self._context,
-                self._invocation.warn_about_selection,
-                is_explicit=is_explicit,
-                searches_store=self._from is None,
+                key_range, history, stack, make_scratch(target), self._context, searches_store=self._from is None
             )
 
-    def _cluster_opener(self, key_range: KeyRange, stack: ExitStack) -> Callable[[], RangeSource] | None:
+    def _cluster_opener(self, key_range: KeyRange, stack: ExitStack) -> _SourceOpener | None:
         if not self._has_members():
             return None
         target = self._invocation.target()
         tools = ConfiguredToolset(target, self._context)
         if target.etcd is None:  # The Talos API provides snapshots, but cannot read keys.
-            return lambda: DatabaseRange.of(stack.enter_context(open_live_snapshot(tools)), key_range)
+            return partial(open_live_source, tools)
         connect = cache(lambda: stack.enter_context(tools.open_key_client()))
-        return lambda: ClusterRange.of(connect(), key_range, now=self._context.clock.now())
+        return lambda: nullcontext(ClusterSource.of(connect(), key_range, now=self._context.clock.now()))
 
-    def _open_selected(self, key_range: KeyRange, stack: ExitStack) -> RangeSource:
+    @contextmanager
+    def _open_selected(self) -> Iterator[DatabaseSource]:
         if self._at is None:
-            database = self.open_database()
+            opening = self.open_database()
         else:
-            database = self._open_stored(RestorePointOptions(at=self._at, revision=self._revision))
-        path = self._path
-        return DatabaseRange.of(
-            stack.enter_context(database), key_range, from_argument=str(path.absolute()) if path else None
-        )
-
-    def _open_store(self, key_range: KeyRange, stack: ExitStack) -> StoredRanges:
-        from etcd_dr.workflows.keys.stored_ranges import StoredRanges  # Loads numpy.
-
-        logged = stack.enter_context(self.open_log(query_members=False))
-        return stack.enter_context(closing(StoredRanges(logged, key_range)))
+            opening = self._open_stored(RestorePointOptions(at=self._at, revision=self._revision))
+        with opening as database:
+            if database.snapshot is not None:
+                name = f"snapshot {database.name}"
+                yield DatabaseSource.of(database, name=name, from_argument=str(database.snapshot.id))
+            else:
+                yield DatabaseSource.of(database, from_argument=str(self._path.absolute()) if self._path else None)
 
     def _require_times(self, flag: str, key_range: KeyRange, *, alternative: str) -> None:
         if self._invocation.target().store is not None:

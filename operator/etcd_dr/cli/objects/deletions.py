@@ -18,6 +18,7 @@ from etcd_dr.cli.objects.options import SourceResolver
 from etcd_dr.cli.objects.parameters import ObjectsListOptions
 from etcd_dr.cli.output import Cell, HintBlock, Page, hint_block, table
 from etcd_dr.documents.objects import DeletionListDocument, LoggedDeletionDocument, UnrecordedPeriodDocument
+from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.database import parse_record_key
 from etcd_dr.domain.object_keys import ANY_PREFIX, guess_prefix, normalize_etcd_prefix
@@ -29,8 +30,7 @@ from etcd_dr.errors import SnapshotNotFound, UsageError
 from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
-    from etcd_dr.workflows.keys.logged import UnrecordedInterval  # Loads numpy.
-    from etcd_dr.workflows.objects.logged import LoggedObjects
+    from etcd_dr.workflows.history.stored import UnrecordedInterval  # Loads numpy.
 
 _BURST_INTERVAL = timedelta(minutes=1)
 """The maximum time between two deletions in a namespace for them to be treated as one incident."""
@@ -69,18 +69,19 @@ def list_logged_deletions(
             ),
         )
     start = parse_time_selector(since, now=now)
-    with sources.open_log() as logged:
-        if not logged.log.spans:
+    with sources.open_logged_deletions() as logged:
+        log = logged.store.log
+        if not log.spans:
             raise SnapshotNotFound(
                 "there is no change log, so only deletions from the last few minutes can be listed",
-                subject=logged.dependencies.archive.cluster,
+                subject=logged.store.dependencies.archive.cluster,
                 next_step=hint(
                     "List the recent deletions:",
                     ShellCommand("etcd-dr objects list --deleted"),
                     "To record all future deletions, enable continuous recording. See `etcd-dr docs record-changes`.",
                 ),
             )
-        log_end = max(span.until for span in logged.log.spans)
+        log_end = max(span.until for span in log.spans)
         if start.timestamp > log_end and is_in_future(start.timestamp, now=now):
             raise UsageError(
                 "the time is in the future",
@@ -90,7 +91,7 @@ def list_logged_deletions(
                     ShellCommand("etcd-dr objects list --deleted --since 1h"),
                 ),
             )
-        gaps = logged.gaps(start.timestamp)
+        gaps = logged.store.gaps(start.timestamp)
         changes = logged.deleted_since(selection, start.timestamp)
         rows = [_deletion_row(parse_record_key(change.record), change.revision, at=change.at) for change in changes]
         for gap in gaps:
@@ -99,11 +100,11 @@ def list_logged_deletions(
     rows.sort(key=lambda row: (_earliest_time(row) or datetime.min.replace(tzinfo=UTC), row.revision), reverse=True)
     if start.assumption:
         invocation.note(f"interpreted the time as {format_rfc3339(start.timestamp)}, assuming {start.assumption}")
-    if min(span.since for span in logged.log.spans) <= start.timestamp <= log_end:
+    if min(span.since for span in log.spans) <= start.timestamp <= log_end:
         invocation.note(
             f"Searched the change log from {format_timestamp(start.timestamp)} to {format_timestamp(log_end)}."
         )
-    for line in _coverage_warnings(logged, start.timestamp, gaps, now=now):
+    for line in _coverage_warnings(log, start.timestamp, gaps, now=now):
         invocation.warn_about_selection(invocation.hints.complete(line))
     if not rows and start.timestamp <= log_end:
         invocation.note("no matching deletions found in this time range (recreated objects are not listed)")
@@ -119,10 +120,10 @@ def list_logged_deletions(
 
 
 def _coverage_warnings(
-    logged: LoggedObjects, since: datetime, gaps: Sequence[UnrecordedInterval], *, now: datetime
+    log: ChangeLog, since: datetime, gaps: Sequence[UnrecordedInterval], *, now: datetime
 ) -> Iterator[str]:
-    log_start = min(span.since for span in logged.log.spans)
-    log_end = max(span.until for span in logged.log.spans)
+    log_start = min(span.since for span in log.spans)
+    log_end = max(span.until for span in log.spans)
     if since > log_end:
         yield hint(
             f"The change log ends at {format_timestamp(log_end)}. To list the deletions in etcd's recent history, run:",
@@ -146,7 +147,7 @@ def _coverage_warnings(
         )
     if len(gaps) > _MAX_GAPS:
         yield f"{format_count(len(gaps) - _MAX_GAPS, 'older gap')} not shown. To list all gaps, use -o json."
-    if not logged.log.is_recording(now=now):
+    if not log.is_recording(now=now):
         yield hint("Continuous recording has stopped. To find the cause, run:", ShellCommand("etcd-dr health"))
 
 

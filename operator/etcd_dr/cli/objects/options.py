@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,55 +20,34 @@ from etcd_dr.cli.objects.parameters import (
     ObjectSourceOptions,
 )
 from etcd_dr.cli.process import home_directory
+from etcd_dr.config.target import Target
 from etcd_dr.domain.objects.selector import ObjectSelector, parse_names
 from etcd_dr.domain.objects.stored import ObjectIdentity, StoredObject
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import ConfigError, EtcdDrError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Context
+from etcd_dr.ports.etcd import HistoryConnector
 from etcd_dr.ports.kubernetes import ObjectServer
 from etcd_dr.wiring.clients import load_value_decryptor, open_object_server
 from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.wiring.toolset import ConfiguredToolset
-from etcd_dr.workflows.keys.windows import (
-    member_windows,
-    stored_windows,
-)
-from etcd_dr.workflows.objects.find import ClusterChoice, ObjectHistory, ObjectRevision
-from etcd_dr.workflows.objects.sources import ObjectSources, ObjectWindow
+from etcd_dr.workflows.history.sources import DatabaseSource, open_member_or_snapshot
+from etcd_dr.workflows.objects.find import ClusterChoice
+from etcd_dr.workflows.objects.search import ObjectSearch, ObjectSource
 
 if TYPE_CHECKING:
-    from etcd_dr.workflows.objects.logged import LoggedObjects  # Loads numpy.
+    from etcd_dr.workflows.objects.logged import LoggedDeletions  # Loads numpy.
 
 _ADMIN_KUBECONFIG = Path("/etc/kubernetes/admin.conf")
 
 
 class SourceResolver(DatabaseResolver):
-    """Selects the data sources from which a command reads Kubernetes objects.
+    """Implements `ObjectSources`. If the user specifies a source with `--from` or `--at`, only that source is used."""
 
-    If the user specifies a source with `--from` or `--at`, only that source is used. If neither option is given, all
-    configured sources are searched, and the following arguments select the data to read from the change log:
-
-    - `deleted` selects the state just before the matching objects were last deleted.
-    - `revision` selects the state at that revision.
-    - `versions` selects every version of an object. Snapshots from periods that the change log covers are skipped.
-    """
-
-    def __init__(
-        self,
-        invocation: Invocation,
-        context: Context,
-        origin: ObjectSourceOptions,
-        *,
-        deleted: ObjectSelector | None = None,
-        revision: int | None = None,
-        versions: bool = False,
-    ) -> None:
+    def __init__(self, invocation: Invocation, context: Context, origin: ObjectSourceOptions) -> None:
         # Unlike the `keys` commands, the `objects` commands accept an empty --from as the default source.
         super().__init__(invocation, context, from_=origin.from_ or None, at=origin.at, trusted=origin.trust_unsigned)
-        self._deleted = deleted
-        self._revision = revision
-        self._versions = versions
 
     def format_flags(self, *, etcd_prefix: str | None = None, namespaces: Sequence[str] = ()) -> str:
         """Return the flags that select the same source in a follow-up command, each preceded by a space."""
@@ -75,61 +55,35 @@ class SourceResolver(DatabaseResolver):
         source_flags = ObjectSourceOptions(from_=self._from, at=self._at, trust_unsigned=self._trusted).format_args()
         return "".join(f" -n {shlex.quote(namespace)}" for namespace in namespaces) + prefix_flag + source_flags
 
-    def search_sources(self) -> ObjectSources:
-        return ObjectSources(
-            self.open_database, self._history_windows, self._has_sources, self._logged_versions, self._deletions
-        )
+    @contextmanager
+    def open_search(self, choice: ClusterChoice) -> Iterator[ObjectSearch]:
+        open_primary: Callable[[], AbstractContextManager[ObjectSource]] | None = None
+        members = None
+        if self.is_explicit:
+            open_primary = self._open_selected
+        elif self._has_members():
+            target = self._invocation.target()
+            members = self._connect(target)
+            tools = ConfiguredToolset(target, self._context)
+            open_primary = partial(open_member_or_snapshot, members, dependencies=tools, warn=self._warn)
+        uses_store = not self.is_explicit and self._invocation.target().store is not None
+        with self._open_history(open_primary, is_explicit=self.is_explicit, uses_store=uses_store) as history:
+            yield ObjectSearch(history, choice, members)
 
     @contextmanager
-    def open_log(self, *, query_members: bool = True) -> Iterator[LoggedObjects]:
-        from etcd_dr.workflows.objects.logged import LoggedObjects  # Loads numpy.
+    def open_logged_deletions(self) -> Iterator[LoggedDeletions]:
+        from etcd_dr.workflows.objects.logged import LoggedDeletions  # Loads numpy.
 
-        with super().open_log(query_members=query_members) as logged:
-            yield LoggedObjects(logged.log, logged.catalog, logged.dependencies, logged.members, logged.warn)
+        with self._open_store() as store:
+            yield LoggedDeletions(store, self._connect(self._invocation.target(queries_members=False)), self._warn)
 
-    def _logged_versions(self, selection: ObjectSelector, objects: ObjectHistory) -> Iterator[ObjectRevision]:
-        if not self.is_explicit and self._invocation.target().store is not None:
-            with self.open_log() as logged:
-                yield from logged.versions(selection, objects)
+    @contextmanager
+    def _open_selected(self) -> Iterator[DatabaseSource]:
+        with self.open_database() as database:
+            yield DatabaseSource.of(database, from_argument=self._from or database.name)
 
-    def _deletions(self) -> Iterator[ObjectWindow]:
-        if self._deleted is not None and not self.is_explicit and self._invocation.target().store is not None:
-            with self.open_log() as logged:
-                yield from logged.deletions(self._deleted)
-
-    def _history_windows(self, limit: int) -> Iterator[ObjectWindow]:
-        """Yield the key history from each data source, reading at most `limit` snapshots.
-
-        If a source cannot be read, it is reported and skipped.
-        """
-        if self.is_explicit:
-            with self.open_database() as database:
-                yield ObjectWindow.of(database, from_argument=self._from or database.name)
-            return
-
-        target = self._invocation.target()
-        members_responded = False
-        if self._has_members():
-            members = connect_etcd(target.etcd, self._context) if target.etcd is not None else None
-            for window in member_windows(
-                members, dependencies=ConfiguredToolset(target, self._context), warn=self._warn
-            ):
-                members_responded = True
-                yield ObjectWindow.wrap(window)
-        if target.store is None or not limit:
-            return
-        with self.open_log(query_members=members_responded) as logged:
-            if self._deleted is not None:
-                yield from logged.deletions(self._deleted)
-            elif self._revision is not None:
-                yield from map(ObjectWindow.wrap, logged.at_revision(self._revision))
-            snapshots = [
-                snapshot for snapshot in logged.catalog.snapshots if not (self._versions and logged.covers(snapshot))
-            ]
-            for window in map(
-                ObjectWindow.wrap, stored_windows(snapshots, dependencies=logged.dependencies, limit=limit)
-            ):
-                yield logged.with_later_changes(window) if self._deleted is not None else window
+    def _connect(self, target: Target) -> HistoryConnector | None:
+        return connect_etcd(target.etcd, self._context) if target.etcd is not None else None
 
 
 def parse_selection(options: ObjectSelectionOptions) -> ObjectSelector:

@@ -1,17 +1,13 @@
-"""Searches the history of a key range: first etcd's own history, then the change log and the stored snapshots.
-
-Older sources are opened only if the newer ones do not have the answer. An unreadable source is reported and skipped. If
-the search then finds nothing, it fails with that source's error. A missing etcd permission always fails the search.
-"""
+"""Searches a cluster's history for the past states, deletions and versions of one key range."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, replace
 from datetime import datetime
-from functools import cached_property, partial
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from functools import partial
+from typing import NamedTuple, TypeVar
 
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.history import (
@@ -25,30 +21,22 @@ from etcd_dr.domain.keys.history import (
 )
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.timeline import DeletionTimeline, HistoryPeriod, ObservedChange, RemovalGroup, can_follow
-from etcd_dr.domain.text import escape_unprintable, format_count
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
-    AccessDenied,
-    Cancelled,
     EtcdDrError,
     KeyNotFound,
-    LocalStorageFull,
     RevisionUnavailable,
     SnapshotNotFound,
-    UsageError,
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchSpace
+from etcd_dr.workflows.history.cluster import MAX_LISTED_SOURCES, MAX_SEARCHED_SNAPSHOTS, ClusterHistory, CompactedState
+from etcd_dr.workflows.history.sources import FIRST_REVISION, ClusterSource, DatabaseSource, RangeSource
 from etcd_dr.workflows.keys.past import PastRange, open_key_table
-from etcd_dr.workflows.keys.range_sources import FIRST_REVISION, ClusterRange, DatabaseRange, RangeSource
-from etcd_dr.workflows.keys.windows import MAX_SEARCHED_SNAPSHOTS, no_source_error
-
-if TYPE_CHECKING:
-    from etcd_dr.workflows.keys.stored_ranges import StoredRanges  # Loads numpy.
 
 _Result = TypeVar("_Result")
 _COMPACTION_RETRIES = 2
-_MAX_LISTED_SOURCES = 6
 _COMPACTED = "they were compacted, and no searched source contains them"
 
 
@@ -77,84 +65,54 @@ class _LastDeletion(NamedTuple):
 class RangeSearch:
     """One search. The keys that it returns can be read until `stack` is closed.
 
-    `open_primary` opens the running cluster or the source that the user specified. If `is_explicit` is set, no
-    other source can replace it, although the change log can continue it. `searches_store` extends its history backward
-    with the change log and the stored snapshots.
+    `searches_store` extends the history of the primary source backward with the change log and the stored snapshots.
     """
 
     key_range: KeyRange
-    open_primary: Callable[[], RangeSource] | None
-    open_store: Callable[[], StoredRanges] | None
+    sources: ClusterHistory[RangeSource]
     stack: ExitStack
     scratch: ScratchSpace
     context: Context
-    warn: Callable[[str], object]
-    is_explicit: bool = False
     searches_store: bool = True
-    _searched: list[str] = field(default_factory=list)
-    _gaps: list[HistoryGap] = field(default_factory=list)
-    _failures: dict[str, EtcdDrError] = field(default_factory=dict)
 
     def final_state(self) -> PastRange:
         """Return the newest state in the primary source."""
 
         def read() -> PastRange:
-            if self.open_primary is None:
-                raise no_source_error(is_configured=False)
-            source = self.open_primary()
+            source = self._open_primary()
             return self._read_state(source, source.until)
 
         return _retry_after_compaction(read)
 
     def at_revision(self, revision: int) -> PastRange:
         """Return the state at exactly this revision. Raises SnapshotNotFound if no source contains it."""
-        primary = None
-        if self.open_primary is not None:
-            with self._skip_if_unreadable("etcd"):
-                primary = self.open_primary()
-                if (past := self._try_revision(primary, revision)) is not None:
-                    return past
-        sources: Iterable[RangeSource] = ()
-        if (store := self._store) is not None:
-            if self.is_explicit and primary is not None:
-                sources = store.following(primary.from_argument or "")
-            else:
-                sources = store.containing(revision)
-        for source in sources:
-            with self._skip_if_unreadable(source.name):
-                if (past := self._try_revision(source, revision)) is not None:
-                    self._warn_if_diverged(past, primary)
-                    return past
-        self._raise_if_incomplete()
-        if store is not None and not self.is_explicit:
-            self._searched += [source.describe() for source in store.newest_first()]
-        raise SnapshotNotFound(
-            f"revision {revision} is not available in {self._format_searched()}", next_step=self._older_source_hint()
+        past = self.sources.read_at(
+            revision, partial(self._read_state, revision=revision), partial(self._read_compacted, revision=revision)
         )
+        if past is None:
+            self.sources.raise_if_incomplete()
+            raise SnapshotNotFound(
+                f"revision {revision} is not available in {self.sources.format_searched()}",
+                next_step=self._older_source_hint(),
+            )
+        primary = self.sources.primary
+        if isinstance(primary, ClusterSource) and past.source != primary.name:
+            with self.sources.skip_if_unreadable("etcd"):
+                self._warn_if_diverged(past, primary)
+        return past
 
-    def _try_revision(self, source: RangeSource, revision: int) -> PastRange | None:
-        try:
-            if source.after <= revision <= source.until:
-                return self._read_state(source, revision)
-            if self.key_range.is_single_key and revision < source.after:
-                # Compaction keeps the last version of each key, which may be old enough.
-                versions = [version for version in source.state_at(source.after) if version.revision <= revision]
-                if versions:
-                    return self._read_state(source, revision, versions)
-        except RevisionUnavailable:
-            self._searched.append(escape_unprintable(f"{source.name} (compacted during the search)"))
-        else:
-            self._searched.append(source.describe())
-        return None
+    def _read_compacted(self, source: RangeSource, revision: int) -> CompactedState[PastRange] | None:
+        versions = list(source.state_at(self.key_range, source.after)) if self.key_range.is_single_key else []
+        if not versions:
+            return None
+        return CompactedState(self._read_state(source, revision, versions), versions[0].revision)
 
-    def _warn_if_diverged(self, past: PastRange, primary: RangeSource | None) -> None:
-        if not isinstance(primary, ClusterRange):
-            return
+    def _warn_if_diverged(self, past: PastRange, primary: ClusterSource) -> None:
         current = primary.client.read_range(self.key_range, keys_only=True)
         if past.revision > primary.until or not all(
             can_follow(version, past.keys.get(version.key), revision=past.revision) for version in current
         ):
-            self.warn(
+            self.sources.warn(
                 f"{past.headline} is not part of the running cluster's history. The cluster may have been restored or "
                 "replaced since then."
             )
@@ -184,20 +142,20 @@ class RangeSearch:
         error = None
         for source, period, _ in self._periods(ignored_revisions=ignored_revisions):
             if not timeline.groups:
-                error = next(iter(self._failures.values()), None)
+                error = next(iter(self.sources.failures.values()), None)
             sources.append(source)
             timeline.add_older(period)
             if timeline.has_newest_deletion:
-                if self.searches_store and self.open_store is not None and period.after > FIRST_REVISION:
+                if self.searches_store and self.sources.open_store is not None and period.after > FIRST_REVISION:
                     unsearched_until = period.after
                 break
         if not timeline.groups:
-            self._raise_if_incomplete()
+            self.sources.raise_if_incomplete()
             raise self._no_deletion_error(leased_count=len(timeline.missing_leased_keys))
         newest, *older = (_summarize(group, sources) for group in timeline.groups)
         is_likely_partial = newest.key_count > 1 or newest.revision_before == sources[-1].after
         if not timeline.has_newest_deletion and is_likely_partial:
-            self.warn(
+            self.sources.warn(
                 f"the available history starts at revision {sources[-1].after}. If the deletion started earlier, the "
                 "keys that it deleted first are not included."
             )
@@ -205,15 +163,18 @@ class RangeSearch:
         return _LastDeletion(sources[timeline.groups[0].period_index], newest, others, unsearched_until, error)
 
     def _warn_of_inferred(self, past: PastRange, deletion: RangeDeletion, ignored_revisions: Sequence[range]) -> None:
-        self.warn(
+        self.sources.warn(
             f"the deletion itself is no longer in the available history. Using {past.headline}, the newest known "
             "state that has the keys. Changes between this state and the deletion are unknown."
         )
         if any(own.start <= deletion.last_revision and deletion.first_revision < own.stop for own in ignored_revisions):
-            self.warn("an earlier key restore or undo ran in the same period, and may have deleted these keys")
+            self.sources.warn("an earlier key restore or undo ran in the same period, and may have deleted these keys")
 
     def _no_deletion_error(self, *, leased_count: int) -> KeyNotFound:
-        details = [f"no deletion found in {self._format_searched()}", *map(str, self._gaps[:_MAX_LISTED_SOURCES])]
+        details = [
+            f"no deletion found in {self.sources.format_searched()}",
+            *map(str, self.sources.gaps[:MAX_LISTED_SOURCES]),
+        ]
         if leased_count:
             details.append(f"ignored {format_count(leased_count, 'deleted key')} that had a lease")
         return KeyNotFound(
@@ -228,8 +189,8 @@ class RangeSearch:
         sources: list[RangeSource] = []
         floor = 0
         for source, period, _ in self._periods(with_values=with_values):
-            if not sources and since is not None and self._store is not None:
-                floor = self._store.revision_before(since, source)
+            if not sources and since is not None and self.sources.store is not None:
+                floor = self.sources.store.revision_before(since, source)
             sources.append(source)
             timeline.add_older(period)
             if period.after <= floor:
@@ -257,9 +218,9 @@ class RangeSearch:
                 keys += sorted(missing, key=lambda deleted: deleted.last_version.key)
                 deletions.append(deletion)
         if not keys:
-            self._raise_if_incomplete()
+            self.sources.raise_if_incomplete()
         if since is not None and any(key.at is None for key in keys):
-            self.warn("deletions without a recorded time are included, although they may be older than --since")
+            self.sources.warn("deletions without a recorded time are included, although they may be older than --since")
         leased_count = sum(revision > floor for revision in timeline.missing_leased_keys.values())
         newest = sources[0]
         return DeletedKeys(
@@ -267,8 +228,8 @@ class RangeSearch:
             tuple(deletions),
             newest.name,
             newest.until,
-            tuple(self._searched),
-            tuple(self._gaps),
+            tuple(self.sources.searched),
+            tuple(self.sources.gaps),
             leased_count,
         )
 
@@ -293,14 +254,14 @@ class RangeSearch:
             if limit is not None and len(revisions) > limit:
                 break
         if not revisions:
-            self._raise_if_incomplete()
+            self.sources.raise_if_incomplete()
         is_truncated = limit is not None and len(revisions) > limit
         revisions = revisions[:limit]
         times = self._times_of((revision, key) for revision in revisions if entries[revision].at is None)
         timed = tuple(
             replace(entries[revision], at=times.get(revision, entries[revision].at)) for revision in revisions
         )
-        return KeyHistoryResult(key, timed, tuple(self._searched), tuple(self._gaps), is_truncated)
+        return KeyHistoryResult(key, timed, tuple(self.sources.searched), tuple(self.sources.gaps), is_truncated)
 
     def _periods(
         self, *, with_values: bool = False, ignored_revisions: Sequence[range] = ()
@@ -315,11 +276,11 @@ class RangeSearch:
                 return
         reason = _COMPACTED
         snapshot_count = 0
-        store = self._store if self.searches_store else None
+        store = self.sources.store if self.searches_store else None
         for source in store.newest_first() if store is not None else ():
             if newer is not None and source.after >= newer.after:
                 continue
-            snapshot_count += isinstance(source, DatabaseRange)
+            snapshot_count += isinstance(source, DatabaseSource)
             if snapshot_count > MAX_SEARCHED_SNAPSHOTS:
                 reason = f"the search stopped after {format_count(MAX_SEARCHED_SNAPSHOTS, 'snapshot')}"
                 break
@@ -327,19 +288,21 @@ class RangeSearch:
                 yield older
                 newer = older.period
         if newer is None:
-            self._raise_if_incomplete()
-            raise no_source_error(is_configured=self.open_store is not None)
+            self.sources.raise_if_incomplete()
+            raise self.sources.no_source_error()
         if newer.after > FIRST_REVISION:
-            self._gaps.append(HistoryGap(reason, FIRST_REVISION + 1, newer.after))
+            self.sources.gaps.append(HistoryGap(reason, FIRST_REVISION + 1, newer.after))
 
     def _read_primary(self, read: _PeriodReader) -> _SourcePeriod | None:
-        if (open_primary := self.open_primary) is not None:
-            with self._skip_if_unreadable("etcd"):
-                primary = _retry_after_compaction(lambda: read(open_primary(), None))
+        if self.sources.open_primary is not None:
+            with self.sources.skip_if_unreadable("etcd"):
+                primary = _retry_after_compaction(lambda: read(self._open_primary(), None))
                 source = primary.source
-                self._searched.append(source.describe())
+                self.sources.searched.append(source.describe())
                 if not (source.is_complete_at(source.after) and source.is_complete_at(source.until)):
-                    self._gaps.append(HistoryGap("the WAL is incomplete, so some keys and deletions may be missing"))
+                    self.sources.gaps.append(
+                        HistoryGap("the WAL is incomplete, so some keys and deletions may be missing")
+                    )
                 return primary
         return None
 
@@ -347,16 +310,16 @@ class RangeSearch:
         self, source: RangeSource, newer: HistoryPeriod | None, read: _PeriodReader
     ) -> _SourcePeriod | None:
         until = source.until if newer is None else min(source.until, newer.after)
-        with self._skip_if_unreadable(source.name):
+        with self.sources.skip_if_unreadable(source.name):
             older = read(source, until)
             if newer is not None and not older.period.can_precede(newer):
-                self._gaps.append(
+                self.sources.gaps.append(
                     HistoryGap(f"skipped {source.describe()}, which is from a different history of the cluster")
                 )
                 return None
             if newer is not None and until < newer.after:
-                self._gaps.append(HistoryGap(_COMPACTED, until + 1, newer.after))
-            self._searched.append(source.describe(until))
+                self.sources.gaps.append(HistoryGap(_COMPACTED, until + 1, newer.after))
+            self.sources.searched.append(source.describe(until))
             return older
         return None
 
@@ -367,9 +330,11 @@ class RangeSearch:
         until = until or source.until
         initial = {
             version.key: ObservedChange.of(version, with_values=with_values)
-            for version in source.state_at(source.after)
+            for version in source.state_at(self.key_range, source.after)
         }
-        changes = source.changes(until, self.scratch, with_values=with_values) if until > source.after else ()
+        changes = (
+            source.changes(self.key_range, until, self.scratch, with_values=with_values) if until > source.after else ()
+        )
         kept: Sequence[ObservedChange] = ()
         if self.key_range.is_single_key:
             changes = kept = list(changes)
@@ -379,10 +344,12 @@ class RangeSearch:
         return _SourcePeriod(source, period, kept)
 
     def _read_state(self, source: RangeSource, revision: int, versions: Sequence[KeyVersion] = ()) -> PastRange:
-        keys = self.stack.enter_context(open_key_table(versions or source.state_at(revision), scratch=self.scratch))
+        keys = self.stack.enter_context(
+            open_key_table(versions or source.state_at(self.key_range, revision), scratch=self.scratch)
+        )
         is_complete = bool(versions) or source.is_complete_at(revision)
         if not is_complete:
-            self.warn(
+            self.sources.warn(
                 f"the state at revision {revision} was reconstructed from an incomplete WAL. Keys may be missing, and "
                 "revision numbers may differ from those that etcd assigned."
             )
@@ -391,51 +358,19 @@ class RangeSearch:
         return PastRange(self.key_range, keys, source.name, revision, taken_at, source.cluster_id, is_complete, pinned)
 
     def _times_of(self, changes: Iterable[tuple[int, bytes]]) -> dict[int, datetime]:
-        if self.searches_store and (wanted := set(changes)) and self._store is not None:
-            with self._skip_if_unreadable("the times in the change log"):
-                return self._store.times_of(wanted)
+        if self.searches_store and (wanted := set(changes)) and self.sources.store is not None:
+            with self.sources.skip_if_unreadable("the times in the change log"):
+                return self.sources.store.times_of(self.key_range, wanted)
         return {}
 
-    @cached_property
-    def _store(self) -> StoredRanges | None:
-        if self.open_store is not None:
-            with self._skip_if_unreadable("the store"):
-                store = self.open_store()
-                if count := store.unusable_count:
-                    self._gaps.append(HistoryGap(f"skipped {format_count(count, 'damaged or untrusted snapshot')}"))
-                return store
-        return None
-
-    @contextmanager
-    def _skip_if_unreadable(self, name: str) -> Iterator[None]:
-        try:
-            yield
-        except (AccessDenied, Cancelled, LocalStorageFull, UsageError):
-            raise
-        except EtcdDrError as error:
-            if self.is_explicit or self.open_store is None:
-                raise
-            if name not in self._failures:
-                self._failures[name] = error
-                self.warn(escape_unprintable(f"cannot read {name}: {error}"))
-                self._gaps.append(HistoryGap(f"{name} could not be read"))
-
-    def _raise_if_incomplete(self) -> None:
-        """Raise the error of the first unreadable source, so that a failed search never looks like an empty result."""
-        if self._failures:
-            raise next(iter(self._failures.values()))
-        if self.open_primary is None and self.open_store is None:
-            raise no_source_error(is_configured=False)
-
-    def _format_searched(self) -> str:
-        names = list(dict.fromkeys(self._searched))
-        if len(names) > _MAX_LISTED_SOURCES:
-            names[_MAX_LISTED_SOURCES:] = [format_count(len(names) - _MAX_LISTED_SOURCES, "older source")]
-        return " or ".join(names) or "the store, which has no usable snapshots"
+    def _open_primary(self) -> RangeSource:
+        if self.sources.open_primary is None:
+            raise self.sources.no_source_error()
+        return self.stack.enter_context(self.sources.open_primary())
 
     def _older_source_hint(self) -> str:
         wal = "A member's write-ahead log may still contain compacted changes. To search it, specify --from DATA_DIR."
-        if self.open_store is None:
+        if self.sources.open_store is None:
             return hint("To search a backup, specify --store PLACE or --from FILE.", wal)
         return hint(
             wal,

@@ -19,7 +19,7 @@ from etcd_dr.domain.text import format_count
 from etcd_dr.errors import ApiDenied, RevisionUnavailable, SnapshotNotFound, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.kubernetes import ObjectServer
-from etcd_dr.workflows.keys.windows import (
+from etcd_dr.workflows.history.cluster import (
     MAX_SEARCHED_SNAPSHOTS,
 )
 from etcd_dr.workflows.objects.find import (
@@ -32,7 +32,7 @@ from etcd_dr.workflows.objects.find import (
     find_live,
 )
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, live_system_uid, plan_restore
-from etcd_dr.workflows.objects.sources import ObjectSources, ObjectWindow, find_past_objects
+from etcd_dr.workflows.objects.search import ObjectSearch, ObjectSource, ObjectSources
 
 _CONTAINER_KINDS = {"namespaces": "namespace", CRD_RESOURCE: "crd"}
 """Maps each resource type that contains other objects to its KIND on the command line.
@@ -212,19 +212,21 @@ def draft_restore(
     API server belong to different clusters.
     """
     if request.searches_sources:
-        draft = _draft_undo(request, sources, server, warn)
+        with sources.open_search(request.choice) as search:
+            draft = _draft_undo(request, search, server, warn)
     elif request.revision is not None:
-        look_up = partial(find_past_objects, sources, choice=request.choice, revision=request.revision)
-        lookup = look_up(request.selection)
-        draft = _build_draft(
-            lookup.headline,
-            lookup.matches,
-            lambda selection: look_up(selection).matches,
-            server=server,
-            options=request.options,
-        )
+        with sources.open_search(request.choice) as search:
+            look_up = partial(search.at_revision, revision=request.revision)
+            lookup = look_up(request.selection)
+            draft = _build_draft(
+                lookup.headline,
+                lookup.matches,
+                lambda selection: look_up(selection).matches,
+                server=server,
+                options=request.options,
+            )
     else:
-        with sources.database() as database:
+        with sources.open_database() as database:
             objects = request.choice.database(database.versions)
             find = partial(find_before_deletion if request.before_deletion else find_live, objects)
             draft = _build_draft(
@@ -249,53 +251,57 @@ def _build_draft(
 
 
 def _draft_undo(
-    request: ObjectRestoreRequest, sources: ObjectSources, server: ObjectServer, warn: Callable[[str], object]
+    request: ObjectRestoreRequest, search: ObjectSearch, server: ObjectServer, warn: Callable[[str], object]
 ) -> RestoreDraft:
     searched: list[str] = []
     fallback: RestoreDraft | None = None
-    for window in sources.windows(MAX_SEARCHED_SNAPSHOTS):
-        if (draft := _draft_undo_from(window, request, server, warn)) is None:
+    for source in search.deletion_sources(request.selection, snapshot_limit=MAX_SEARCHED_SNAPSHOTS):
+        if (draft := _draft_undo_from(source, request, search, server, warn)) is None:
             continue
-        searched.append(window.source)
+        searched.append(source.name)
         if draft.has_missing_objects:
-            is_live = len(searched) == 1 and not window.from_argument
-            return _skip_routine_deletions(draft, request, sources, server, warn) if is_live else draft
+            is_live = len(searched) == 1 and not source.from_argument
+            return _skip_routine_deletions(draft, request, search, server, warn) if is_live else draft
         if fallback is None or not fallback.plan:
             fallback = draft
     if fallback is not None and fallback.plan:
         return fallback
     if not searched:
-        raise sources.no_source_error()
+        raise search.history.no_source_error()
     raise _nothing_to_restore(f"no matching recent deletions found in {' or '.join(searched)}")
 
 
 def _draft_undo_from(
-    window: ObjectWindow, request: ObjectRestoreRequest, server: ObjectServer, warn: Callable[[str], object]
+    source: ObjectSource,
+    request: ObjectRestoreRequest,
+    search: ObjectSearch,
+    server: ObjectServer,
+    warn: Callable[[str], object],
 ) -> RestoreDraft | None:
-    """Draft a plan that restores deleted objects from the history in `window`.
+    """Draft a plan that restores deleted objects from the history in `source`.
 
     Returns None if etcd was compacted while the history was being read.
     """
     # If the entire cluster is selected, consider only deleted objects. Comparing all objects could take an hour.
-    deletions_only = window.file is None or not window.from_argument or request.selection.matches_all
+    deletions_only = not source.from_argument or request.selection.matches_all
     try:
-        objects = window.objects(request.choice)
+        objects = search.objects_in(source)
         find: FindObjects = partial(find_deleted, objects)
         if isinstance(objects, ObjectDatabase) and not deletions_only:
             find = partial(find_before_deletion, objects)
         matches = find(request.selection)
     except RevisionUnavailable as error:
-        warn(f"{window.source}: {error.message}")
+        warn(f"{source.name}: {error.message}")
         return None
-    if not window.from_argument:
-        _check_cluster(window, objects, server)
-    return _build_draft(window.source, matches, find, server=server, options=request.options)
+    if not source.from_argument:
+        _check_cluster(source, objects, server)
+    return _build_draft(source.name, matches, find, server=server, options=request.options)
 
 
 def _skip_routine_deletions(
     draft: RestoreDraft,
     request: ObjectRestoreRequest,
-    sources: ObjectSources,
+    search: ObjectSearch,
     server: ObjectServer,
     warn: Callable[[str], object],
 ) -> RestoreDraft:
@@ -306,8 +312,8 @@ def _skip_routine_deletions(
     """
     if request.selection.names or not draft.is_routine:
         return draft
-    for window in sources.logged():
-        older = _draft_undo_from(window, request, server, warn)
+    for source in search.logged_deletion_sources(request.selection):
+        older = _draft_undo_from(source, request, search, server, warn)
         if older is not None and older.has_missing_objects and not older.is_routine:
             names = [
                 str(planned.stored.identity) for planned in draft.plan if planned.action in _MISSING_OBJECT_ACTIONS
@@ -333,12 +339,12 @@ def _check_permissions(plan: Sequence[PlannedObject], server: ObjectServer) -> N
         )
 
 
-def _check_cluster(window: ObjectWindow, objects: ObjectHistory, server: ObjectServer) -> None:
+def _check_cluster(source: ObjectSource, objects: ObjectHistory, server: ObjectServer) -> None:
     """Raise UsageError if etcd and the API server belong to different clusters, which is almost always a mistake."""
     live = live_system_uid(server)
     if objects.uid and live and objects.uid != live:
         raise UsageError(
-            f"the source ({window.source}) belongs to a different cluster than {server.cluster}",
+            f"the source ({source.name}) belongs to a different cluster than {server.cluster}",
             next_step="Select the correct cluster with --kubeconfig FILE or --kube-context NAME. To restore objects "
             "into a different cluster, specify `--from now`.",
         )

@@ -1,24 +1,19 @@
-"""Searches the change log for versions and deletions of Kubernetes objects.
+"""Searches the change log for deletions of Kubernetes objects.
 
-- An object's versions are read directly from the log segments, without building a database. Segments are searched
-  newest first, and a segment is parsed only if it contains the object's name.
 - Undoing a deletion requires the object's last state and the other objects that were deleted with it. To find them, the
   database is rebuilt at the revision of the deletion. Only the last few minutes of its history are used, so that
   unrelated earlier deletions are excluded.
-- The log cannot show which objects currently exist, because it can have gaps, and because a recovery restores objects
-  without producing watch events. The current keys are therefore read from a member or the newest snapshot
-  (`ExistingKeys`). An object that has been recreated does not count as deleted.
+- An object that has been recreated does not count as deleted, even if the log does not show it (`ExistingKeys`).
 - Deletions of short-lived objects (pods, Jobs and leases) are ignored unless the user specifies the objects by name.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
-from functools import partial
 from typing import NamedTuple
 
 from etcd_dr.boltdb.peek import FileVersions
@@ -35,16 +30,18 @@ from etcd_dr.domain.objects.selector import ObjectSelector
 from etcd_dr.domain.objects.stored import may_be_terminating, read_object
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.text import format_timestamp
+from etcd_dr.ports.etcd import HistoryConnector
 from etcd_dr.workflows.changes.build import (
     FULL_HISTORY,
 )
 from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS
-from etcd_dr.workflows.keys.databases import (
+from etcd_dr.workflows.history.change_log import open_logged, parse_change
+from etcd_dr.workflows.history.databases import (
     open_stored,
 )
-from etcd_dr.workflows.keys.logged import LoggedKeys, UnrecordedInterval, open_logged, parse_change
-from etcd_dr.workflows.objects.find import ObjectHistory, ObjectRevision
-from etcd_dr.workflows.objects.sources import ObjectWindow
+from etcd_dr.workflows.history.existing_keys import ExistingKeys
+from etcd_dr.workflows.history.sources import DatabaseSource, HistorySource
+from etcd_dr.workflows.history.stored import StoredHistory, UnrecordedInterval
 
 _MAX_DELETIONS = 3
 _HISTORY_WINDOW = timedelta(minutes=10)
@@ -67,49 +64,44 @@ All such keys share this instance to save memory, because a week of changes can 
 """
 
 
-@dataclass(frozen=True)
-class LoggedObjects(LoggedKeys):
-    """Searches a cluster's change log and its base snapshots for Kubernetes objects."""
+class LoggedDeletions:
+    """The deletions of Kubernetes objects in a store's change log. `members` are asked which objects exist."""
 
-    _latest: dict[bytes, _LatestKeyState] = field(default_factory=dict, repr=False, compare=False)
-    """The latest state of each key that the most recent search for deletions encountered."""
+    def __init__(self, store: StoredHistory, members: HistoryConnector | None, warn: Callable[[str], object]) -> None:
+        self.store = store
+        self._existing = ExistingKeys(store, members, warn)
+        self._warn = warn
+        self._latest: dict[bytes, _LatestKeyState] = {}
+        """The latest state of each key that the most recent search for deletions encountered."""
 
-    def versions(self, selection: ObjectSelector, objects: ObjectHistory) -> Iterator[ObjectRevision]:
-        """Yield every recorded version of the selected objects, newest first."""
-        for change in self.changes(selection):
-            version = parse_change(change)
-            if (location := objects.parse_key(version.key)) is None:
-                continue
-            if version.value is None:
-                if selection.may_match_parsed_key(location):
-                    yield ObjectRevision(version.revision, None, change.at)
-            elif (stored_object := objects.read(version)) is not None and selection.matches(stored_object):
-                yield ObjectRevision(version.revision, stored_object, change.at, version.version)
-
-    def deletions(self, selection: ObjectSelector) -> Iterator[ObjectWindow]:
-        """Yield a `ObjectWindow` for each recent deletion that matches `selection`, newest first."""
+    def sources(self, selection: ObjectSelector) -> Iterator[DatabaseSource]:
+        """Yield the history that leads up to each recent deletion that matches `selection`, newest first."""
         before: int | None = None
         for _ in range(_MAX_DELETIONS):
             if (deleted := self._last_deletion(selection, before=before)) is None:
                 return
-            restore_point = self.log.at_revision(deleted.revision, self._bases)
+            restore_point = self.store.log.at_revision(deleted.revision, self.store.catalog.snapshots)
             if restore_point is not None:
-                with open_logged(restore_point, dependencies=self.dependencies, history=FULL_HISTORY) as database:
+                with open_logged(restore_point, dependencies=self.store.dependencies, history=FULL_HISTORY) as database:
                     before = _hide_older_history(database.versions, parse_record_key(deleted.record))
                     when = f" up to {format_timestamp(deleted.at)}" if deleted.at else ""
-                    yield self.with_later_changes(ObjectWindow.of(database, source=f"the change log{when}"))
+                    yield DatabaseSource.of(database, name=f"the change log{when}")
             before = min(before or deleted.revision, deleted.revision)
 
-    def with_later_changes(self, window: ObjectWindow) -> ObjectWindow:
-        """Return a copy of `window` that uses the change log to detect recreated objects.
-
-        Call `deletions` first to load the changes.
-        """
-        if not self.spans:
-            return window
-        return replace(
-            window, update_deletion=partial(self._update_deletion, revision=window.history.revision, at=window.taken_at)
-        )
+    def with_later_changes(self, deletion: ObjectDeletion, source: HistorySource) -> ObjectDeletion:
+        """Update a deletion in `source` if the object was recreated later. Call `sources` first to read the changes."""
+        if not self.store.spans:
+            return deletion
+        state = self._latest.get(deletion.key)
+        if state is not None and state.revision > source.until:
+            return replace(
+                deletion, is_recreated=state.exists and not state.is_terminating, is_terminating=state.is_terminating
+            )
+        if deletion.end_revision and self._existing.was_recreated(
+            deletion.key, revision=source.until, at=source.taken_at
+        ):
+            return replace(deletion, is_recreated=True)
+        return deletion
 
     def deleted_since(self, selection: ObjectSelector, since: datetime) -> Iterator[ChangeEvent]:
         """Yield deletion events for matching objects that are still deleted, newest first.
@@ -120,9 +112,9 @@ class LoggedObjects(LoggedKeys):
         latest.clear()
         deleted: list[ChangeEvent] = []
         gap_starts = [
-            gap.adjacent_snapshots[0].taken_at for gap in self.gaps(since) if gap.adjacent_snapshots is not None
+            gap.adjacent_snapshots[0].taken_at for gap in self.store.gaps(since) if gap.adjacent_snapshots is not None
         ]
-        for change in self.changes(selection, since=min([since, *gap_starts])):
+        for change in self.store.log_reader.changes(selection, since=min([since, *gap_starts])):
             if (key := parse_record_key(change.record)) in latest:
                 continue
             if not _is_relevant(key, selection):
@@ -142,14 +134,14 @@ class LoggedObjects(LoggedKeys):
             return
         before, after = gap.adjacent_snapshots
         try:
-            remaining_keys = self._keys_in(after)
-            with open_stored(before, dependencies=self.dependencies) as database:
+            remaining_keys = self._existing.hashes_in(after)
+            with open_stored(before, dependencies=self.store.dependencies) as database:
                 keys = database.versions.keys()
                 snapshot_keys = {
                     key for key in keys if hash(key) not in remaining_keys and selection.may_match_key(key)
                 }
         except UNUSABLE_SEGMENT_ERRORS as error:
-            self.warn(
+            self._warn(
                 f"cannot determine which objects were deleted between {format_timestamp(gap.since)} and "
                 f"{format_timestamp(gap.until)}: {error}"
             )
@@ -164,14 +156,14 @@ class LoggedObjects(LoggedKeys):
             existed = last is None or (last.exists and last.at is not None and last.at <= gap.since)
             if not existed or hash(key) in remaining_keys or not _is_relevant(key, selection):
                 continue
-            if not self._was_recreated(key, revision=revision_of(after) + 1, at=after.taken_at):
+            if not self._existing.was_recreated(key, revision=revision_of(after) + 1, at=after.taken_at):
                 yield key
 
     def _last_deletion(self, selection: ObjectSelector, *, before: int | None) -> ChangeEvent | None:
         latest = self._latest
         latest.clear()
         deleted: dict[bytes, ChangeEvent] = {}
-        with closing(self.changes(selection)) as changes:
+        with closing(self.store.log_reader.changes(selection)) as changes:
             for change in changes:
                 if (key := parse_record_key(change.record)) in latest:
                     if key in deleted and _has_labels(change, selection):
@@ -195,15 +187,8 @@ class LoggedObjects(LoggedKeys):
                     deleted[key] = change
         return max(deleted.values(), key=lambda change: change.revision, default=None)
 
-    def _update_deletion(self, deletion: ObjectDeletion, *, revision: int, at: datetime | None) -> ObjectDeletion:
-        state = self._latest.get(deletion.key)
-        if state is not None and state.revision > revision:
-            return replace(
-                deletion, is_recreated=state.exists and not state.is_terminating, is_terminating=state.is_terminating
-            )
-        if deletion.end_revision and self._was_recreated(deletion.key, revision=revision, at=at):
-            return replace(deletion, is_recreated=True)
-        return deletion
+    def _was_undone(self, deleted: ChangeEvent) -> bool:
+        return self._existing.was_recreated(parse_record_key(deleted.record), revision=deleted.revision, at=deleted.at)
 
 
 def _is_relevant(key: bytes, selection: ObjectSelector) -> bool:

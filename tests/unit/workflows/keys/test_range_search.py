@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from typing import NoReturn
 from unittest.mock import Mock
 
@@ -16,8 +16,9 @@ from etcd_dr.domain.keys.history import merge_deletions
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.timeline import HistoryPeriod, ObservedChange
 from etcd_dr.errors import AccessDenied, KeyNotFound, SnapshotNotFound, StoreUnreachable
-from etcd_dr.workflows.keys.range_sources import ClusterRange
-from etcd_dr.workflows.keys.reversal import reverse_changes
+from etcd_dr.workflows.history.cluster import ClusterHistory
+from etcd_dr.workflows.history.reversal import reverse_changes
+from etcd_dr.workflows.history.sources import ClusterSource
 from etcd_dr.workflows.keys.search import RangeSearch
 from fakes.key_client import FakeKeyClient
 
@@ -39,16 +40,13 @@ def warnings() -> list[str]:
 
 @pytest.fixture
 def search(etcd: FakeKeyClient, warnings: list[str]) -> Iterator[RangeSearch]:
+    history = ClusterHistory(
+        open_primary=lambda: nullcontext(ClusterSource.of(etcd, APP, now=SystemClock().now())),
+        open_store=None,
+        warn=warnings.append,
+    )
     with ExitStack() as stack:
-        yield RangeSearch(
-            APP,
-            open_primary=lambda: ClusterRange.of(etcd, APP, now=SystemClock().now()),
-            open_store=None,
-            stack=stack,
-            scratch=MemoryScratch(limit_bytes=1 << 20),
-            context=Mock(),
-            warn=warnings.append,
-        )
+        yield RangeSearch(APP, history, stack, MemoryScratch(limit_bytes=1 << 20), context=Mock())
 
 
 def unreachable_store() -> NoReturn:
@@ -152,15 +150,15 @@ def test_an_unavailable_revision_is_not_replaced_by_another(
 def test_the_store_is_not_opened_if_etcd_has_the_deletion(etcd: FakeKeyClient, search: RangeSearch) -> None:
     etcd.compact()
     etcd.delete_prefix(b"/app/")
-    search.open_store = Mock()
+    search.sources.open_store = Mock()
 
     assert len(search.before_deletion().keys) == 3
-    search.open_store.assert_not_called()
+    search.sources.open_store.assert_not_called()
 
 
 def test_an_unreadable_store_is_not_reported_as_an_empty_result(etcd: FakeKeyClient, search: RangeSearch) -> None:
     etcd.compact(etcd.delete_prefix(b"/app/"))
-    search.open_store = unreachable_store
+    search.sources.open_store = unreachable_store
 
     with pytest.raises(StoreUnreachable):
         search.deleted()
@@ -169,14 +167,14 @@ def test_an_unreadable_store_is_not_reported_as_an_empty_result(etcd: FakeKeyCli
 
 
 def test_a_missing_permission_does_not_fall_back_to_the_store(search: RangeSearch) -> None:
-    search.open_primary = Mock(side_effect=AccessDenied("permission denied"))
-    search.open_store = Mock()
+    search.sources.open_primary = Mock(side_effect=AccessDenied("permission denied"))
+    search.sources.open_store = Mock()
 
     with pytest.raises(AccessDenied):
         search.before_deletion()
     with pytest.raises(AccessDenied):
         search.at_revision(2)
-    search.open_store.assert_not_called()
+    search.sources.open_store.assert_not_called()
 
 
 @pytest.mark.parametrize("batch_sizes", [(2, 3), (128, 128, 44), (128, 128, 1)])

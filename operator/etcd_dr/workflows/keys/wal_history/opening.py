@@ -22,6 +22,7 @@ from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchSpace
+from etcd_dr.workflows.history.databases import OpenDatabase
 from etcd_dr.workflows.keys.data_directory import (
     MemberDataPaths,
     database_at_rest,
@@ -29,7 +30,6 @@ from etcd_dr.workflows.keys.data_directory import (
     modified_at,
     translate_os_errors,
 )
-from etcd_dr.workflows.keys.databases import OpenDatabase
 from etcd_dr.workflows.keys.wal_history.versions import MemberWal, WalHistory, exempt_from_gc, open_wal
 
 _TOO_BUSY = "the database kept changing while it was being copied (to read from a running member, use --from now)"
