@@ -13,7 +13,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import Any, Generic, TypeVar
 
@@ -25,7 +24,7 @@ from etcd_dr.adapters.platforms.member_files import ShellMemberFiles, read_membe
 from etcd_dr.adapters.platforms.shell import NodeSession, Shell
 from etcd_dr.adapters.platforms.this_host import open_shell
 from etcd_dr.adapters.programs import Write
-from etcd_dr.config.connections import ControlPlaneSection
+from etcd_dr.config.connections import ControlPlaneSection, NodeSection
 from etcd_dr.domain.health.log_causes import has_served
 from etcd_dr.domain.members.member_records import FILES, MemberRecords
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
@@ -327,17 +326,11 @@ class NodeGroup:
 def open_over_ssh(
     section: ControlPlaneSection,
     cancellation: Cancellation,
-    *,
-    create_service: Callable[..., ServiceT],
-    node_type: type[ShellNode[ServiceT]],
+    create_node: Callable[[Shell, NodeSection], ShellNode[Any]],
 ) -> NodeGroup:
     """Return the configured nodes without connecting to them.
 
     Each node is accessed over ssh, unless it is the local machine.
     """
-    nodes = []
-    for node in section.nodes:
-        address = node.address or node.name
-        shell = open_shell(node, section.ssh, cancellation)
-        nodes.append(node_type(shell, partial(create_service, address=address.rpartition("@")[2])))
+    nodes = [create_node(open_shell(node, section.ssh, cancellation), node) for node in section.nodes]
     return NodeGroup(section.platform, nodes)

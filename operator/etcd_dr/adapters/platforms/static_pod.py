@@ -43,8 +43,8 @@ from etcd_dr.adapters.platforms.manifest import (
     read_manifest,
 )
 from etcd_dr.adapters.platforms.node import FencingService, FencingShellNode, NodeGroup, open_over_ssh
-from etcd_dr.adapters.platforms.shell import LOG_LINES, NodeSession
-from etcd_dr.config.connections import ControlPlaneSection, StaticPodSection
+from etcd_dr.adapters.platforms.shell import LOG_LINES, NodeSession, Shell
+from etcd_dr.config.connections import ControlPlaneSection, NodeSection, StaticPodSection
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import LaunchConfig, raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import ContainerStatus, NodeReport
@@ -78,12 +78,11 @@ class _PodManifestFile(NamedTuple):
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup:
-    return open_over_ssh(
-        section,
-        cancellation,
-        create_service=lambda session, address: StaticPodService(session, section.static_pod, address=address),
-        node_type=StaticPodNode,
-    )
+    def create_node(shell: Shell, node: NodeSection) -> StaticPodNode:
+        host = (node.address or node.name).rpartition("@")[2]
+        return StaticPodNode(shell, lambda session: StaticPodService(session, section.static_pod, address=host))
+
+    return open_over_ssh(section, cancellation, create_node)
 
 
 class StaticPodService(FencingService):

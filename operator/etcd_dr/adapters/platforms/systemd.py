@@ -22,7 +22,7 @@ from etcd_dr.adapters.platforms import scripts
 from etcd_dr.adapters.platforms.inspection import PRINT_VERSION, NodeProbe, parse_unit_state, parse_version_output
 from etcd_dr.adapters.platforms.launch.settings import find_join_settings
 from etcd_dr.adapters.platforms.node import FencingService, FencingShellNode, NodeGroup, open_over_ssh
-from etcd_dr.adapters.platforms.shell import NodeSession, check_script_result
+from etcd_dr.adapters.platforms.shell import NodeSession, Shell, check_script_result
 from etcd_dr.adapters.platforms.systemd_discovery import find_etcd_units
 from etcd_dr.adapters.platforms.systemd_startup import (
     UnitStartup,
@@ -38,7 +38,7 @@ from etcd_dr.adapters.platforms.systemd_unit import (
     raw_exec_start,
 )
 from etcd_dr.adapters.programs import ProgramResult
-from etcd_dr.config.connections import ControlPlaneSection, SystemdSection
+from etcd_dr.config.connections import ControlPlaneSection, NodeSection, SystemdSection
 from etcd_dr.domain.nodes.etcd import LaunchConfig, raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.hints import ShellCommand, hint
@@ -144,11 +144,11 @@ def _quote(word: str) -> str:
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup:
-    def create_service(session: NodeSession, **_: str) -> SystemdService:
-        unit = next((node.unit for node in section.nodes if node.name == session.node), None)
-        return SystemdService(session, section.systemd.model_copy(update={"unit": unit}) if unit else section.systemd)
+    def create_node(shell: Shell, node: NodeSection) -> FencingShellNode[SystemdService]:
+        settings = section.systemd.model_copy(update={"unit": node.unit}) if node.unit else section.systemd
+        return FencingShellNode(shell, lambda session: SystemdService(session, settings))
 
-    return open_over_ssh(section, cancellation, create_service=create_service, node_type=FencingShellNode)
+    return open_over_ssh(section, cancellation, create_node)
 
 
 class SystemdService(FencingService):
