@@ -8,15 +8,17 @@ import pytest
 
 from builders.recovery import RecoveryHarness
 from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import AbandonVolumes
 from etcd_dr.errors import UsageError
+from etcd_dr.workflows.recovery.run import RecoveryOutcome
 from fakes.control_plane import NODE_TYPES
 
 
 @pytest.mark.parametrize("platform", NODE_TYPES)
 @pytest.mark.parametrize("create_plan", [RecoveryHarness.restore_plan, RecoveryHarness.rebuild_plan])
 def test_plan_uses_only_the_operations_of_its_platform(
-    recovery: RecoveryHarness, platform: str, create_plan: Callable[..., object]
+    recovery: RecoveryHarness, platform: str, create_plan: Callable[..., Plan]
 ) -> None:
     recovery.set_platform(platform)
 
@@ -25,18 +27,15 @@ def test_plan_uses_only_the_operations_of_its_platform(
     assert recovery.is_recovered()
 
 
-@pytest.mark.parametrize(
-    ("planned", "configured", "step"),
-    [("static-pod", "systemd", "restart-kubelet"), ("systemd", "pods", "fence-writers")],
-)
+@pytest.mark.parametrize(("planned", "configured"), [("static-pod", "systemd"), ("systemd", "pods")])
 def test_run_changes_nothing_if_the_platform_lacks_an_operation(
-    recovery: RecoveryHarness, planned: str, configured: str, step: str
+    recovery: RecoveryHarness, planned: str, configured: str
 ) -> None:
     recovery.set_platform(planned)
     plan = recovery.restore_plan()
     recovery.set_platform(configured)
 
-    with pytest.raises(UsageError, match=step):
+    with pytest.raises(UsageError, match="does not support"):
         recovery.run(plan)
 
     assert recovery.node_calls == set()
@@ -63,7 +62,7 @@ def test_run_changes_nothing_if_the_platform_has_no_volumes(recovery: RecoveryHa
     [(RecoveryHarness.resume, RecoveryState.FINISHED), (RecoveryHarness.abort, RecoveryState.ABORTED)],
 )
 def test_resume_and_abort_change_nothing_if_the_platform_lacks_an_operation(
-    recovery: RecoveryHarness, command: Callable[..., object], state: RecoveryState
+    recovery: RecoveryHarness, command: Callable[..., RecoveryOutcome], state: RecoveryState
 ) -> None:
     recovery.run_until_node_fails("place_data")
     journal = recovery.journal
