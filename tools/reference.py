@@ -8,6 +8,8 @@ import itertools
 import re
 import types
 import typing
+from collections.abc import Mapping
+from functools import cache
 from pathlib import Path
 from typing import Any, Union
 
@@ -32,7 +34,8 @@ def rebase_links(text: str) -> str:
     )
 
 
-def field_docstrings(model: type[Model]) -> dict[str, str]:
+@cache
+def field_docstrings(model: type[Model]) -> Mapping[str, str]:
     """Parse the field docstrings from the source code, because Python discards them."""
     [definition] = ast.parse(inspect.getsource(model)).body
     docstrings = {}

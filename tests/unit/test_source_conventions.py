@@ -1,6 +1,6 @@
 """Conventions that keep the source readable and the JSON output stable."""
 
-import ast
+import re
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -11,10 +11,11 @@ from etcd_dr.documents.base import Duration, EtcdId, ExactTimestamp, JsonDocumen
 
 def test_class_names_are_unique():
     modules = [path for path in Path(etcd_dr.__file__).parent.rglob("*.py") if path.parent.name != "proto"]
-    statements = [statement for path in modules for statement in ast.parse(path.read_bytes()).body]
+    source = "\n".join(path.read_text(encoding="utf-8") for path in modules)
 
-    counts = Counter(statement.name for statement in statements if isinstance(statement, ast.ClassDef))
+    counts = Counter(re.findall(r"^class (\w+)", source, re.MULTILINE))
 
+    assert "JsonDocument" in counts
     assert [name for name, count in counts.items() if count > 1] == []
 
 
