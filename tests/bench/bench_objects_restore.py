@@ -141,11 +141,11 @@ def restore(server: KubeApiserver, namespace: str, directory: Path) -> tuple[int
     result = kube_command_line(server, directory)(
         "objects", "restore", "-n", namespace, "--before-deletion", "--yes", "-o", "json"
     )
-    match = re.search(r"(\d+) objects created in (?:(\d+)m )?([\d.]+)s", result.err)
+    match = re.search(r"(\d+) objects created in (?:(\d+) min ?)?(?:([\d.]+) s)?", result.err)
     # One Job had already finished, so the restore skips it.
     if match is None or {item["outcome"] for item in result.document["results"]} - {"created", "exists"}:
         sys.exit(f"the restore failed:\n{result.err}")
-    return int(match[1]), 60 * int(match[2] or 0) + float(match[3]), result.document["results"]
+    return int(match[1]), 60 * int(match[2] or 0) + float(match[3] or 0), result.document["results"]
 
 
 def create(kubectl: list[str], items: list[KubernetesObject]) -> float:

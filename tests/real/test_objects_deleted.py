@@ -92,7 +92,7 @@ def test_one_command_restores_a_deleted_namespace(
     assert {item["outcome"] for item in result.document["results"]} <= {"created", "exists"}
     assert [item for item in result.document["results"] if item["way_on"]] == []
     assert f"token Secret ({namespace}/web-api)" in result.err
-    [created_count] = re.findall(r"(\d+) objects created in [\d.]+s", result.err)
+    [created_count] = re.findall(r"(\d+) objects created in ", result.err)
     assert int(created_count) >= 30
     settle(server, namespace)
     after = shop_objects(server, namespace)
