@@ -95,8 +95,8 @@ envtest: $(VENV_STAMP) ## Install kube-apiserver and kube-controller-manager fro
 kubeadm: $(VENV_STAMP) ## Build kubeadm test nodes (requires root and Go; 4 minutes with micromamba, otherwise 15)
 	@$(BIN)/python -m tools.kubeadm
 
-chart: $(VENV_STAMP) tools ## Regenerate the chart's schema, checks, README, plain manifests and golden rendering
-	@for module in chart_schema chart_checks chart_values_page chart_renderings; do $(BIN)/python -m tools.$$module || exit; done
+chart: $(VENV_STAMP) tools ## Regenerate the chart's schema, data files, README, plain manifests and golden rendering
+	@for module in chart_schema chart_files chart_values_page chart_renderings; do $(BIN)/python -m tools.$$module || exit; done
 
 pages: $(VENV_STAMP) ## Regenerate the reference pages in docs/
 	@for module in configuration_page findings_page metrics_page commands_page errors_page json_output_page records_page alerts_page; do $(BIN)/python -m tools.$$module || exit; done

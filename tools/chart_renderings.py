@@ -24,7 +24,7 @@ _KUBERNETES_VERSION = "1.31.0"
 _HEADER = """\
 # Generated from {values} by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n {namespace} -f VALUES
+#   helm template etcd-dr charts/etcd-dr --no-hooks --set immutableConfig=false -n {namespace} -f VALUES
 """
 
 
@@ -45,6 +45,7 @@ class Rendering:
 def render(helm: Path, chart: Path, *, values: Path, namespace: str) -> str:
     command = ["template", "etcd-dr", chart, "--no-hooks", "--namespace", namespace, "--values", values]
     command += ["--kube-version", _KUBERNETES_VERSION]
+    command += ["--set", "immutableConfig=false"]  # Users edit the ConfigMap of a plain manifest.
     with tempfile.TemporaryDirectory() as home:
         result = subprocess.run(
             [helm, *command], env={"HOME": home, "PATH": ""}, capture_output=True, text=True, check=False

@@ -7,7 +7,7 @@ anything.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import fields
 from pathlib import Path
 from typing import Any, get_args, get_origin
@@ -34,7 +34,7 @@ def _section(**fields: dict[str, Any]) -> dict[str, Any]:
     return {"type": "object", "additionalProperties": False, "properties": fields}
 
 
-FOREIGN_VALUE_NAMES = {
+_FOREIGN_VALUE_NAMES = {
     "args": "config, which contains all operator settings",
     "containerSecurityContext": "securityContext",
     "extraArgs": "config, which contains all operator settings",
@@ -50,10 +50,16 @@ FOREIGN_VALUE_NAMES = {
     "volumeMounts": "extraVolumeMounts",
     "volumes": "extraVolumes",
 }
-"""Value names that are common in other charts, mapped to their equivalents in this chart.
+"""Value names that are common in other charts, mapped to their equivalents in this chart."""
 
-The schema accepts these names so that a template can reject them with a helpful message.
-"""
+
+def _foreign_value(replacement: str) -> dict[str, Any]:
+    """Return a rule that accepts only an empty value. Its error names the replacement (see `_explain_unknown_keys`)."""
+    return {
+        "if": {"not": {"enum": [None, False, 0, "", [], {}]}},
+        "then": {"const": f"removed, because this chart does not support it; use {replacement}"},
+    }
+
 
 _PORT: dict[str, Any] = {"type": "integer", "minimum": 1, "maximum": 65535}
 _NAMES: dict[str, Any] = {"type": "array", "items": {"type": "string", "pattern": "^([a-z0-9-]+/)?[a-z0-9.-]+$"}}
@@ -95,6 +101,8 @@ VALUES = _section(
     nameOverride=_STRING,
     fullnameOverride=_STRING,
     commonLabels=_STRING_MAP,
+    checkBeforeUpgrade=_BOOL,
+    immutableConfig=_BOOL,
     kubeadm=_BOOL,
     etcdCertificates=_section(
         secretName=_STRING, existingSecret=_STRING, hostPath={"type": "string", "pattern": "^(/.*)?$"}
@@ -200,28 +208,11 @@ VALUES = _section(
     tags={"type": ["object", "null"]},
     # Helm adds this key automatically.
     **{"global": {"type": ["object", "null"]}},
-    **{name: {} for name in FOREIGN_VALUE_NAMES},
+    **{name: _foreign_value(replacement) for name, replacement in _FOREIGN_VALUE_NAMES.items()},
 )
 
 
 _THRESHOLDS = sorted(field.name for field in fields(Thresholds))
-
-
-def sections_with_defaults(
-    values: Mapping[str, Any], schema: Mapping[str, Any] = VALUES, prefix: str = ""
-) -> Iterator[tuple[str, Any]]:
-    """Yield the path and default value of each section in the chart's values, parents first.
-
-    Free-form mappings and lists yield an empty value, so that users can clear their defaults with null. `resources` is
-    skipped because it is optional.
-    """
-    for name, value in values.items():
-        nested = schema["properties"].get(name, {})
-        if "properties" in nested and name != "resources":
-            yield f"{prefix}{name}", value
-            yield from sections_with_defaults(value, nested, f"{prefix}{name}.")
-        elif isinstance(value, dict | list) and name != "resources":
-            yield f"{prefix}{name}", type(value)()
 
 
 def schema_text() -> str:
@@ -263,9 +254,8 @@ def _explain_unknown_keys(schema: Any) -> Any:
         return schema
     explained = {keyword: _explain_unknown_keys(value) for keyword, value in schema.items()}
     if schema.get("additionalProperties") is False:
-        # The keys of FOREIGN_VALUE_NAMES have an empty rule. The schema accepts them only so that a template can reject
-        # them.
-        valid_keys = ", ".join(sorted(key for key, rule in schema["properties"].items() if rule))
+        foreign_keys = {key for key in _FOREIGN_VALUE_NAMES if "if" in schema["properties"].get(key, {})}
+        valid_keys = ", ".join(sorted(schema["properties"].keys() - foreign_keys))
         explained["additionalProperties"] = {
             "const": f"removed or renamed, because its key is unknown. Valid keys: {valid_keys}"
         }

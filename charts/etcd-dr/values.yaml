@@ -43,6 +43,13 @@ config: {}
 #  encryption:
 #    recipients: [age1…]
 
+# Validate `config` in a Job before each upgrade, and change nothing if it is invalid. Set to false if the Job cannot run,
+# for example because the same upgrade creates its image pull Secret. `helm test` runs the Job in either case.
+checkBeforeUpgrade: true
+# Mount an immutable copy of the configuration, so that old pods keep their configuration after a failed upgrade. If
+# false, the pods mount the ConfigMap with the release's full name, which you can edit, as in the plain manifests.
+immutableConfig: true
+
 # Back up the kubeadm cluster that the chart is installed in, including the files that a rebuild on blank machines needs.
 # Applies to the first cluster in config.clusters, which then needs no `etcd` section. The pods run on control-plane
 # nodes as UID 0 with all capabilities dropped, and can read /etc/kubernetes, including the cluster's CA keys (see
@@ -233,7 +240,7 @@ securityContext: {}
 # identity does not apply to pods on the host network.
 hostNetwork: false
 
-# Resources of the operator container and the `helm test` pod. A snapshot uses at most 200 MB of memory plus reclaimable
+# Resources of the operator container and the hook pods. A snapshot uses at most 200 MB of memory plus reclaimable
 # file cache, measured with databases of up to 8 GB and 12 million keys (see docs/concepts/resource-usage.md). Each additional worker
 # (config.operator.snapshot_workers, default: 2) uses about 100 MB. The change log uses between 4 MB (idle cluster) and
 # 100 MB (thousands of writes per second). A scheduled drill runs etcd in this pod, so add the memory that one member of

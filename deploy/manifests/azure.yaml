@@ -1,6 +1,6 @@
 # Generated from deploy/examples/azure.yaml by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n kube-system -f VALUES
+#   helm template etcd-dr charts/etcd-dr --no-hooks --set immutableConfig=false -n kube-system -f VALUES
 ---
 # Source: etcd-dr/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -746,6 +746,8 @@ spec:
           image: etcd-dr:0.1.0
           imagePullPolicy: IfNotPresent
           args: [operator]
+          # If the operator rejects its configuration, `kubectl describe pod` shows the error.
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
@@ -757,7 +759,7 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "9eb78b8ae659708f"
+              value: "1e6ea1da6b441eda"
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix

@@ -1,6 +1,6 @@
 # Generated from deploy/examples/external-etcd.yaml by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES
+#   helm template etcd-dr charts/etcd-dr --no-hooks --set immutableConfig=false -n etcd-dr -f VALUES
 ---
 # Source: etcd-dr/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -764,6 +764,8 @@ spec:
           image: etcd-dr:0.1.0
           imagePullPolicy: IfNotPresent
           args: [operator]
+          # If the operator rejects its configuration, `kubectl describe pod` shows the error.
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
@@ -775,7 +777,7 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "1a5f32cbc3eafc00"
+              value: "0bb3f5e8f23d9eaa"
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix

@@ -1,6 +1,6 @@
 # Generated from deploy/examples/kubeadm.yaml by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n kube-system -f VALUES
+#   helm template etcd-dr charts/etcd-dr --no-hooks --set immutableConfig=false -n kube-system -f VALUES
 ---
 # Source: etcd-dr/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -749,6 +749,8 @@ spec:
           image: etcd-dr:0.1.0
           imagePullPolicy: IfNotPresent
           args: [operator]
+          # If the operator rejects its configuration, `kubectl describe pod` shows the error.
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
@@ -760,7 +762,7 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "3b8c17ddb860d021"
+              value: "d79daf7d18992476"
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix

@@ -1,6 +1,6 @@
 # Generated from deploy/examples/pods.yaml by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES
+#   helm template etcd-dr charts/etcd-dr --no-hooks --set immutableConfig=false -n etcd-dr -f VALUES
 ---
 # Source: etcd-dr/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -1316,6 +1316,8 @@ spec:
           image: etcd-dr:0.1.0
           imagePullPolicy: IfNotPresent
           args: [operator]
+          # If the operator rejects its configuration, `kubectl describe pod` shows the error.
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
@@ -1327,7 +1329,7 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "35565ddf38224ee0"
+              value: "4a7dfd526419e9c3"
             - name: ETCD_DR_KUBERNETES__RECOVERIES
               value: "true"
             - name: ETCD_DR_STATE_DIR

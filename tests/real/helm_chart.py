@@ -49,6 +49,11 @@ class RenderedChart(dict[str, list[Manifest]]):
         return self["Deployment"][0]["spec"]["template"]["spec"]
 
     @property
+    def check_pod(self) -> Manifest:
+        """The pod of the Job that validates the configuration."""
+        return self["Job"][0]["spec"]["template"]["spec"]
+
+    @property
     def container(self) -> Manifest:
         [container] = self.pod["containers"]
         return container
@@ -62,9 +67,15 @@ class RenderedChart(dict[str, list[Manifest]]):
     @property
     def config(self) -> dict[str, Any]:
         """The configuration in the ConfigMap. Raises an error if etcd-dr would reject it."""
-        text = self["ConfigMap"][0]["data"]["etcd-dr.yaml"]
+        text = self.mounted_config(self.pod)
         parse_config(text, {}, subject="the ConfigMap")
         return yaml.safe_load(text)
+
+    def mounted_config(self, pod: Manifest) -> str:
+        """Return the text of the configuration file that a pod mounts."""
+        [name] = [volume["configMap"]["name"] for volume in pod["volumes"] if volume["name"] == "config"]
+        [data] = [config_map["data"] for config_map in self["ConfigMap"] if config_map["metadata"]["name"] == name]
+        return data["etcd-dr.yaml"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -199,6 +199,7 @@ def test_pods_have_only_the_required_privileges(chart: Chart, values: Path) -> N
 
     assert set(pod_privileges(rendered.pod)) == scratch | needed
     assert set(pod_privileges(rendered["Pod"][0]["spec"])) <= scratch | needed
+    assert set(pod_privileges(rendered.check_pod)) <= needed & {"user 0"}
 
 
 def pod_privileges(pod: Manifest) -> Iterator[str]:

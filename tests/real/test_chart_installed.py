@@ -55,7 +55,9 @@ def test_signing_keys_survive_upgrades_and_reinstallation(any_version_cluster: H
 
     notes = any_version_cluster.helm("install", *release, "--create-namespace")
     original_key = any_version_cluster.get("secret", "etcd-dr-signing")["data"]["signing.key"]
-    any_version_cluster.helm("upgrade", *release, "--set", "signing.nodes={cp1,cp2}")
+    any_version_cluster.helm(
+        "upgrade", *release, "--set", "signing.nodes={cp1,cp2}", "--no-hooks"
+    )  # no kubelet runs the hook
     upgraded_keys = any_version_cluster.get("secret", "etcd-dr-signing")["data"]
     any_version_cluster.helm("uninstall", "etcd-dr")
     any_version_cluster.helm("install", *release)
@@ -77,7 +79,7 @@ def test_release_can_be_installed_upgraded_and_uninstalled(cluster: HelmCluster)
     assert {"Deployment", "Service", "PodDisruptionBudget", "NetworkPolicy", "Role", "RoleBinding"} <= kinds
     assert cluster.get("deployment", "etcd-dr")["spec"]["replicas"] == 2
 
-    cluster.helm("upgrade", *release, "--set", "replicas=1")
+    cluster.helm("upgrade", *release, "--set", "replicas=1", "--no-hooks")  # no kubelet runs the hook
     assert cluster.get("deployment", "etcd-dr")["spec"]["replicas"] == 1
 
     cluster.helm("uninstall", "etcd-dr")

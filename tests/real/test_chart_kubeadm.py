@@ -53,8 +53,6 @@ def test_an_existing_mount_of_the_directory_is_not_duplicated(chart: Chart) -> N
     ("overrides", "error"),
     [
         ({f"{CLUSTER}.talos": {}}, "must not have talos"),
-        ({"config.encryption": {"enabled": False}}, "encryption is disabled"),
-        ({"kubeadm": False}, "does not specify how to connect"),
         ({"kubeadm": False, f"{CLUSTER}.etcd": {"kubeadm": True}}, "not mounted in the pod"),
     ],
     ids=str,

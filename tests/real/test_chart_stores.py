@@ -141,22 +141,6 @@ def test_azure_pod_label_is_added_only_if_a_store_uses_workload_identity(chart: 
     ("overrides", "message"),
     [
         (
-            {"config.clusters[0].copies[0].store": "ofsite"},
-            'copies[0].store "ofsite" is not defined in config.stores; add it there, or use offsite',
-        ),
-        ({"config.clusters[0].copies[0].store": "local"}, 'copies[0].store "local" is the cluster\'s main store'),
-        ({"config.clusters[0].copies[1].store": "offsite"}, 'copies[1].store "offsite" is a duplicate'),
-        (
-            {"config.stores[0]": {"name": "local", "prefix": "etcd/", "azure": CONTAINER}},
-            'copies[0].store "offsite" has the same location as store "local"',
-        ),
-        (
-            {"config.clusters[0].copies[0].retention.keep_within": "10min"},
-            'copies[0].retention.keep_within "10min" is shorter',
-        ),
-        ({"config.stores[1]": {"name": "offsite", "gcs": {"bucket": "gs://backups"}}}, "is not a valid bucket name"),
-        ({"config.clusters[0].watch.store": "offsite"}, "has both copies and watch"),
-        (
             {"storeCredentials.stores.ofsite.secretName": "azure"},
             "storeCredentials.stores.ofsite refers to a store that is not defined in config.stores",
         ),
@@ -166,10 +150,6 @@ def test_azure_pod_label_is_added_only_if_a_store_uses_workload_identity(chart: 
         (
             {"config.stores[0].s3.access_key_file": "/etc/etcd-dr/store/access-key"},
             "storeCredentials.stores.local.secretName has no effect",
-        ),
-        (
-            {"config.stores[1].azure.sas_token_file": "/etc/etcd-dr/credentials/offsite/sas-token"},
-            "has both account_key_file and sas_token_file",
         ),
         ({"config.stores[1]": {"name": "offsite", "directory": {"path": "/mnt"}}}, "offsite refers to a directory"),
         (
@@ -181,7 +161,7 @@ def test_azure_pod_label_is_added_only_if_a_store_uses_workload_identity(chart: 
         ),
     ],
 )
-def test_invalid_copies_and_credentials_are_rejected(chart: Chart, overrides: dict[str, Any], message: str) -> None:
+def test_invalid_credentials_and_mounts_are_rejected(chart: Chart, overrides: dict[str, Any], message: str) -> None:
     assert message in chart.render_error(COPIES, overrides)
 
 

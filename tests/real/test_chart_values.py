@@ -312,10 +312,8 @@ def test_pod_mounts_only_the_signing_key_of_its_node(chart: Chart) -> None:
     assert "NODE_NAME" in rendered.env
 
 
-RECIPIENT = "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2"
 CLUSTER = "config.clusters[0]"
 STORE = "config.stores[0]"
-NOTIFICATIONS = "config.notifications"
 TALOS_ONLY = {"name": "prod", "store": "backups", "talos": {}}
 
 
@@ -385,97 +383,23 @@ INVALID_VALUES = [
     ({"image.tag": 1.1}, "must be a string; quote it"),
     ({"image.repository": "registry.example.com/etcd-dr:1.0"}, "use image.tag"),
     ({"fullnameOverride": "Etcd_DR"}, 'fullnameOverride results in the invalid Kubernetes name "Etcd_DR"'),
-    ({"replicaCount": 2}, "replicaCount is not supported by this chart; use replicas"),
-    ({"extraArgs": ["--log-level=debug"]}, "extraArgs is not supported by this chart; use config"),
+    ({"replicaCount": 2}, "this chart does not support it; use replicas"),
+    ({"extraArgs": ["--log-level=debug"]}, "this chart does not support it; use config"),
     ({"metrics.podMonitor.enabled": True}, "serviceMonitor or podMonitor"),
     ({"config.kubernetes": None, "replicas": 2}, "config.kubernetes: {}"),
     ({"config.kubernetes.leases.enabled": False, "replicas": 2}, "requires leases"),
     ({"config.clusters": []}, "config.clusters is empty"),
     ({"config.clusters": {**TALOS_ONLY, "scheduel": {}}}, "scheduel"),
-    ({"config.clusters": [TALOS_ONLY] * 2}, 'config.clusters[1].name "prod" is a duplicate'),
-    (
-        {"config.clusters": [{**TALOS_ONLY, "changes": {"enabled": True}}]},
-        "cannot be recorded through the Talos machine API",
-    ),
-    (
-        {NOTIFICATIONS: [{"name": "pager", "format": "pagerduty"}]},
-        f"{NOTIFICATIONS}[0] has format: pagerduty; set routing_key_file",
-    ),
-    (
-        {NOTIFICATIONS: [{"name": "chat", "url_file": "/u", "clusters": ["pord"]}]},
-        f'{NOTIFICATIONS}[0].clusters lists "pord"',
-    ),
-    ({NOTIFICATIONS: [{"name": "chat", "url": "hooks.example.com"}]}, f"{NOTIFICATIONS}[0].url is not"),
-    ({f"{CLUSTER}.name": "Prod Cluster"}, f'{CLUSTER}.name "Prod Cluster" is not a valid cluster name; use'),
-    (
-        {f"{CLUSTER}.schedule.cron": "every hour"},
-        f'{CLUSTER}.schedule.cron "every hour" is not a valid cron expression',
-    ),
-    ({f"{CLUSTER}.schedule.cron": "@reboot"}, '"@reboot" is not a valid cron expression'),
-    ({f"{CLUSTER}.schedule.cron": "0 22-6 * * *"}, "contains a descending range (22-6)"),
-    ({f"{CLUSTER}.schedule.cron": "0 3 * * sat-sun"}, "contains a descending range (6-0)"),
-    ({f"{CLUSTER}.schedule.time_zone": "CET/Berlin"}, '"CET/Berlin" is not a known time zone'),
-    ({f"{CLUSTER}.schedule.jitter": "5 moments"}, '"5 moments" is not a valid duration; use a value such as 30s'),
-    ({f"{CLUSTER}.schedule": {"cron": "*/5 * * * *", "jitter": "300s"}}, 'jitter "300s" must be shorter than'),
-    ({f"{CLUSTER}.schedule": {"cron": "17 3 * * *", "jitter": "1d"}}, 'jitter "1d" must be shorter than'),
-    ({f"{CLUSTER}.health": {"interval": "0s"}}, '"0s" is not a valid duration longer than 0s; use a value such as 30s'),
-    ({f"{CLUSTER}.store": "backup"}, f'{CLUSTER}.store "backup" is not defined in config.stores'),
-    ({f"{CLUSTER}.etcd.endpoints": ["10.0.0.1:2379"]}, f'{CLUSTER}.etcd.endpoints[0] "10.0.0.1:2379" is not a valid'),
-    ({f"{CLUSTER}.etcd.key": None}, f"{CLUSTER}.etcd has cert without key"),
-    ({f"{CLUSTER}.etcd": None}, f"{CLUSTER} does not specify how to connect to the cluster"),
     ({f"{CLUSTER}.etcd.cacert": "/etc/kubernetes/pki/etcd/ca.crt"}, "change the path to /etc/etcd-dr/pki/ca.crt"),
+    ({f"{CLUSTER}.etcd.cacert": ""}, f"{CLUSTER}.etcd.cacert is empty"),
     ({"etcdCertificates.secretName": ""}, "set etcdCertificates.secretName"),
     ({"storeCredentials.secretName": ""}, "set storeCredentials.secretName"),
     ({"config.page": {"token_file": "/etc/etcd-dr/page/token"}}, "set page.secretName"),
-    ({f"{STORE}.s3.endpoint": "minio:9000"}, f'{STORE}.s3.endpoint "minio:9000" is not a valid server URL'),
-    ({f"{STORE}.s3.access_key_file": None}, f"{STORE}.s3 has secret_key_file without access_key_file"),
-    ({f"{STORE}.s3": None}, f"{STORE} is incomplete; specify exactly one of s3, azure, gcs or directory"),
-    ({f"{STORE}.directory": {"path": "/backups"}}, f"{STORE} has s3 and directory"),
-    ({f"{STORE}.prefix": "a//b"}, f'{STORE}.prefix "a//b" is not a valid store prefix'),
-    ({f"{STORE}.s3.object_lock_mode": "GOVERNANCE"}, f"{STORE}.s3 has object_lock_mode without object_lock_for"),
-    ({f"{CLUSTER}.etcd.password_file": "/p"}, f"{CLUSTER}.etcd has password_file without username; specify username"),
-    ({"config.notifications": [{"name": "chat"}]}, "config.notifications[0] has neither url nor url_file"),
     ({f"{CLUSTER}.health": {"thresholds": {"ca_warning": 90}}}, "ca_warning"),
-    ({"config.encryption.recipients": ["age1qth..."]}, "config.encryption.recipients[0] is not a valid recipient"),
-    (
-        {"config.encryption.recipients": [RECIPIENT.replace("2gk", "2gh")]},
-        "config.encryption.recipients[0] has an invalid checksum",
-    ),
-    ({"config.encryption": {"recipients": []}}, "config.encryption.recipients is required"),
-    ({f"{CLUSTER}.schedule.cron": "0 0 3 * * *"}, '"0 0 3 * * *" has six fields'),
-    ({f"{CLUSTER}.schedule.cron": "0 0 30 2 *"}, '"0 0 30 2 *" never runs'),
-    ({f"{CLUSTER}.schedule.cron": "TZ=UTC 0 3 * * *"}, "set time_zone at the same level as cron"),
-    ({f"{CLUSTER}.schedule": {"cron": "@every 7h"}}, 'use "0 */6 * * *"'),
-    ({f"{CLUSTER}.schedule": {"cron": "90m"}}, 'use "0 * * * *"'),
-    (
-        {f"{CLUSTER}.retention": {"keep_within": "6m"}},
-        'keep_within "6m" is ambiguous, because m means months in restic',
-    ),
-    ({f"{CLUSTER}.retention": {"keep_within": "5min"}}, 'keep_within "5min" is shorter than the time between'),
-    ({f"{CLUSTER}.etcd.endpoints": "https://fd00::5:2379"}, "an IPv6 address without brackets"),
-    ({f"{CLUSTER}.etcd.endpoints": "https://a:1,https://a:1"}, "endpoints contains a duplicate entry"),
     ({f"{CLUSTER}.etcd.cacert": "/certs/ca.crt"}, 'cacert "/certs/ca.crt" is not mounted in the pod'),
     ({f"{CLUSTER}.etcd.cacert": "ca.crt"}, 'cacert "ca.crt" is not mounted in the pod'),
-    (
-        {f"{CLUSTER}.tripwire": {"interval": "1h"}},
-        f"{CLUSTER}.tripwire requires within to be at least twice the interval",
-    ),
     ({f"{CLUSTER}.companions": {"kubeadm": True}}, "set the top-level value kubeadm: true"),
-    ({f"{CLUSTER}.companions": {"node_files": ["/a"]}}, "configure the nodes in control_plane"),
-    ({f"{CLUSTER}.control_plane": {"platform": "static-pod"}}, "control_plane has no nodes"),
     ({STORE: {"name": "backups", "directory": {"path": "/tmp/x"}}}, 'path "/tmp/x" is not mounted in the pod'),
-    ({f"{STORE}.s3.sse": "AES256", f"{STORE}.s3.sse_kms_key_id": "k"}, "also set sse: aws:kms"),
-    ({f"{STORE}.s3.object_lock_mode": "GOVERNANCE", f"{STORE}.s3.object_lock_for": "36h"}, "whole number of days"),
-    (
-        {"config.kubernetes.leases": {"duration": "15s"}},
-        "config.kubernetes.leases could have two leaders at the same time",
-    ),
-    ({"config.kubernetes.leases": {"retry_period": "15s"}}, "renew_deadline must be at least twice retry_period"),
-    (
-        {"config.page": {"enabled": True, "listen": "0.0.0.0:9380"}},
-        "config.page would be exposed without authentication",
-    ),
-    ({"config.encryption.recipients": ["ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ"]}, "is not a valid recipient"),
 ]
 
 
@@ -484,30 +408,15 @@ def test_rejects_invalid_values_with_an_actionable_error(chart: Chart, overrides
     assert error in chart.render_error(KUBEADM, overrides)
 
 
-def test_reports_all_errors_at_once(chart: Chart) -> None:
-    """For a comma-separated list of endpoints, the error quotes only the invalid endpoint."""
-    overrides = {
-        f"{CLUSTER}.name": "A",
-        f"{CLUSTER}.schedule.cron": "sometimes",
-        "config.encryption": {"recipients": []},
-    }
-
-    error = chart.render_error(
-        KUBEADM, {**overrides, f"{CLUSTER}.etcd.endpoints": "https://10.0.0.1:2379, 10.0.0.2:2379"}
-    )
-
-    assert error.count("\n- config.") == 4
-    assert f'{CLUSTER}.etcd.endpoints "10.0.0.2:2379" is not a valid etcd endpoint' in error
-
-
-def test_errors_do_not_print_misplaced_secrets(chart: Chart) -> None:
-    """Helm's output often ends up in CI logs."""
+def test_misplaced_secrets_are_rejected_and_not_printed(chart: Chart) -> None:
+    """They must not reach the ConfigMap, or Helm's output, which often ends up in CI logs."""
     overrides = {
         "config.encryption.recipients": ["AGE-SECRET-KEY-1HUNTER2"],
         f"{CLUSTER}.etcd.endpoints": ["https://root:hunter2@10.0.0.1:2379"],
         f"{CLUSTER}.etcd.key": "-----BEGIN PRIVATE KEY-----\nhunter2",
         f"{STORE}.s3.endpoint": "https://key:hunter2@minio:9000",
-        NOTIFICATIONS: [{"name": "chat", "url": "hooks.example.com/hunter2"}],
+        f"{STORE}.s3.bucket": "s3://key:hunter2@backups",
+        "config.trust.signers": ["-----BEGIN OPENSSH PRIVATE KEY-----\nhunter2"],
     }
 
     error = chart.render_error(KUBEADM, overrides)
@@ -528,46 +437,6 @@ def test_requires_enough_scratch_space_for_buffered_changes(chart: Chart, overri
     """A pod that exceeds its volume or memory limit is terminated, which loses the buffered changes."""
     assert error in chart.render_error(KUBEADM, {f"{CLUSTER}.changes.enabled": True, **overrides})
     assert chart.template(KUBEADM, overrides).returncode == 0, "the values must be valid if recording is disabled"
-
-
-NODE_PKI = "/etc/kubernetes/pki"
-VAULT = {"vault.hashicorp.com/secret-volume-path": "/etc/etcd-dr/store"}
-MOUNTED = {"extraVolumes": [{"name": "pki", "hostPath": {"path": NODE_PKI}}], f"{CLUSTER}.etcd.cacert": f"{NODE_PKI}/a"}
-NEWER_SETTINGS = [
-    "commonLabels",
-    "envFrom",
-    "strategy",
-    "podSecurityContext",
-    "securityContext",
-    "topologySpreadConstraints",
-]
-VALID_VALUES = [
-    {"config.encryption": {"enabled": False}, f"{CLUSTER}.changes.enabled": True},
-    {"config.encryption.recipients": [f" {RECIPIENT.upper()} "], f"{CLUSTER}.retention": {"keep_within": "180d"}},
-    {"config.encryption": {"recipients_files": ["/usr/share/keys.txt"]}, f"{CLUSTER}.schedule": {"cron": "@every 6h"}},
-    {"config.encryption": {"recipients": []}, "env": [{"name": "ETCD_DR_ENCRYPTION__ENABLED", "value": "false"}]},
-    {f"{CLUSTER}.store": "later", "env": [{"name": "ETCD_DR_CLUSTERS__PROD__STORE", "value": "backups"}]},
-    {f"{CLUSTER}.schedule": {"cron": "*/5 * * * *", "jitter": "4m 59s"}},
-    {f"{CLUSTER}.schedule": {"cron": "0 0 31 2 MON"}, f"{CLUSTER}.etcd.cacert": "/etc/ssl/certs/ca-certificates.crt"},
-    {f"{CLUSTER}.schedule": None, f"{CLUSTER}.verify": None, f"{CLUSTER}.etcd.endpoints": "https://a:1, https://b:1,"},
-    {**MOUNTED, "extraVolumeMounts": [{"name": "pki", "mountPath": f"{NODE_PKI}/"}]},
-    {"storeCredentials.secretName": "", "podAnnotations": VAULT},
-    {"config.kubernetes.leases": {"duration": "60s", "renew_deadline": "40s"}},
-    {NOTIFICATIONS: [{"name": "chat", "url": "https://chat.example.com/hook", "clusters": "prod"}]},
-    {NOTIFICATIONS: [{"name": "pager", "format": "pagerduty", "routing_key_file": "/usr/share/key"}]},
-    {f"{CLUSTER}.control_plane": {"platform": "systemd", "nodes": [{"name": "a"}], "ssh": {"identity_file": "~/id"}}},
-    {f"{CLUSTER}.control_plane": {"platform": "static-pod", "nodes": [{"name": "Node1"}]}},
-    # `helm upgrade --reuse-values` reuses old defaults, which lack newer settings.
-    dict.fromkeys([*NEWER_SETTINGS, "resources"]),
-]
-
-
-@pytest.mark.parametrize("overrides", VALID_VALUES, ids=str)
-def test_accepts_values_that_etcd_dr_accepts(chart: Chart, overrides: Overrides) -> None:
-    """Environment variables, extra mounts and injectors can supply settings and files that `config` lacks."""
-    result = chart.template(KUBEADM, overrides)
-
-    assert result.returncode == 0, result.stderr
 
 
 @pytest.mark.quick

@@ -29,7 +29,7 @@ from etcd_dr.domain.health.findings.evaluation import finding_codes
 from etcd_dr.domain.validation_messages import describe_validation_errors
 from etcd_dr.errors import UsageError
 from scenarios.documented_json import examples
-from tools import alerts_page, chart_checks, chart_schema, commands_page, errors_page, json_output_page
+from tools import alerts_page, chart_files, chart_schema, commands_page, errors_page, json_output_page
 from tools.chart_values_page import README, render_readme
 from tools.check_links import links
 from tools.json_key_descriptions import KEY_DESCRIPTIONS
@@ -46,7 +46,8 @@ ROOT = Path(__file__).parents[2]
         pytest.param(errors_page.PAGE, errors_page.render_page, id="exit statuses"),
         pytest.param(alerts_page.PAGE, alerts_page.render_page, id="alerts"),
         pytest.param(chart_schema.SCHEMA, chart_schema.schema_text, id="chart schema"),
-        pytest.param(chart_checks.CHECKS, chart_checks.checks_text, id="chart checks"),
+        pytest.param(chart_files.DEFAULTS, chart_files.defaults_text, id="chart defaults"),
+        pytest.param(chart_files.SETTINGS, chart_files.settings_text, id="chart settings"),
         pytest.param(README, lambda: render_readme(README.read_text(encoding="utf-8")), id="chart values"),
     ],
 )

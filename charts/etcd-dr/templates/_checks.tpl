@@ -1,41 +1,24 @@
 {{- /*
-Validates `config` before anything is installed, because a pod that fails at startup takes no backups. Prints one line
-per error, with the path, the problem and the fix.
+The checks that only the chart can make: Secrets, mounts, permissions, object names and volume sizes. Each template
+prints one line per error, with the value, the problem and the fix.
 
-The field formats and constraints come from files/checks.yaml, which is generated from the configuration models.
-Settings that an ETCD_DR_… variable overrides, and the contents of Secrets, are checked only by the operator.
+Do not validate the settings in `config` here. The operator does that, at startup and in config-check.yaml.
 */}}
+
+{{- /* Rejects secrets and unmounted files in `config`. Sections that an ETCD_DR_… variable overrides are skipped. */}}
 {{- define "etcd-dr.validateConfig" -}}
-{{- $checks := .Files.Get "files/checks.yaml" | fromYaml }}
 {{- $variables := include "etcd-dr.envNames" . }}
-{{- $config := dict }}
+{{- $context := dict "values" .Values "fileSettings" (.Files.Get "files/settings.yaml" | fromYaml).file_settings }}
 {{- range $key, $value := include "etcd-dr.config" . | fromYaml }}
 {{- if not (regexMatch (printf " ETCD_DR_%s(__| )" (upper $key)) $variables) }}
-{{- $_ := set $config $key $value }}
+{{- include "etcd-dr.validateField" (dict "value" $value "field" (printf "config.%s" $key) "context" $context) }}
 {{- end }}
-{{- end }}
-{{- $context := merge (dict "values" .Values) $checks }}
-{{- include "etcd-dr.validateField" (dict "value" $config "rules" $checks.config "field" "config" "context" $context) }}
-{{- include "etcd-dr.validateClusters" $config }}
-{{- range $i, $cluster := $config.clusters }}
-{{- include "etcd-dr.validateCopies" (dict "cluster" . "field" (printf "config.clusters[%d]" $i) "config" $config) }}
-{{- include "etcd-dr.validateAgainstSchedule" (dict "cluster" . "field" (printf "config.clusters[%d]" $i) "context" $context) }}
-{{- end }}
-{{- if not (contains " ETCD_DR_ENCRYPTION__" $variables) }}
-{{- include "etcd-dr.validateEncryption" $config }}
 {{- end }}
 {{- end }}
 
-{{- /*
-Validates the values outside `config`, including value names from other charts and invalid object or image names.
-*/}}
+{{- /* Validates the values outside `config`. */}}
 {{- define "etcd-dr.validateValues" -}}
 {{- $values := .Values }}
-{{- range $name, $replacement := (.Files.Get "files/checks.yaml" | fromYaml).other_names }}
-{{- if get $values $name }}
-- {{ $name }} is not supported by this chart; use {{ $replacement }}
-{{ end }}
-{{- end }}
 {{- include "etcd-dr.validateStoreCredentials" . }}
 {{- include "etcd-dr.validateKubeadm" . }}
 {{- if and $values.signing.create (not (include "etcd-dr.secret" $values.signing)) (not (include "etcd-dr.hasClusterAccess" .)) }}
@@ -50,6 +33,11 @@ Validates the values outside `config`, including value names from other charts a
 - signing.nodes requires a Secret with the nodes' keys; set signing.create: true or signing.secretName
 {{ end }}
 {{- $statefulSets := include "etcd-dr.statefulSets" . | fromYamlArray }}
+{{- range $statefulSets }}
+{{- if not (regexMatch "^[a-z0-9][a-z0-9-]*/[^/]+$" .) }}
+- cannot create a Role for the StatefulSet {{ quote . }}; set config.clusters[].control_plane.pods.statefulset to NAMESPACE/NAME
+{{ end }}
+{{- end }}
 {{- $namespaces := list }}
 {{- range $statefulSets }}{{ $namespaces = append $namespaces (dir .) }}{{ end }}
 {{- range $kind := list "secrets" "configMaps" }}
@@ -103,9 +91,6 @@ Validates the values outside `config`, including value names from other charts a
 {{- if or (kindIs "map" .talos) .watch .control_plane }}
 - kubeadm applies to the first cluster in config.clusters, which must not have talos, watch or control_plane; list the kubeadm cluster first, without these sections
 {{ end }}
-{{- if and .companions.kubeadm (not (dig "enabled" true (default dict $config.encryption))) (not .companions.allow_unencrypted) }}
-- kubeadm stores the cluster's CA keys with each snapshot, but encryption is disabled; set config.encryption.recipients, or set config.clusters[0].companions.allow_unencrypted: true
-{{ end }}
 {{- else if and (not $.Values.kubeadm) (not (contains "/etc/kubernetes" (toJson $.Values.extraVolumeMounts))) }}
 {{- if or (include "etcd-dr.valueAt" (list . "etcd.kubeadm")) (and (include "etcd-dr.valueAt" (list . "companions.kubeadm")) (not .control_plane)) }}
 - config.clusters[{{ $i }}] reads kubeadm's files, which are not mounted in the pod; set the top-level value kubeadm: true
@@ -144,222 +129,36 @@ Validates the values outside `config`, including value names from other charts a
 {{- end }}
 {{- end }}
 
-{{- /* Converts a Kubernetes quantity such as 8Gi to bytes. Returns 0 for an unsupported format. */}}
-{{- define "etcd-dr.bytes" -}}
-{{- $units := dict "" 1 "k" 1000 "M" 1000000 "G" 1000000000 "T" 1000000000000 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
-{{- $quantity := toString . }}
-{{- if regexMatch "^[0-9.]+([kMGT]|[KMGT]i)?$" $quantity }}
-{{- mulf (regexFind "^[0-9.]+" $quantity | float64) (get $units (regexFind "[A-Za-z]*$" $quantity)) | int64 }}
-{{- else }}0{{ end }}
-{{- end }}
-
-{{- /* The names of the user's environment variables, each surrounded by spaces. */}}
-{{- define "etcd-dr.envNames" }} {{ range include "etcd-dr.env" . | fromYamlArray }}{{ .name }} {{ end }}{{ end }}
-
-{{- /*
-Validates `value` recursively. `rules` is either a format name or a mapping with the rules for each field. The rules of
-a list apply to each of its entries.
-*/}}
+{{- /* Validates each string in `value`, recursively. `field` is the path of `value`, such as `config.stores[0]`. */}}
 {{- define "etcd-dr.validateField" -}}
 {{- $args := . }}
 {{- if kindIs "slice" .value }}
-{{- $names := list }}
 {{- range $i, $entry := .value }}
-{{- if kindIs "map" $entry }}
-{{- if and $entry.name (has $entry.name $names) }}
-- {{ $args.field }}[{{ $i }}].name {{ quote $entry.name }} is a duplicate; use a unique name for each entry
-{{ end }}
-{{- $names = append $names $entry.name }}
+{{- include "etcd-dr.validateField" (dict "value" $entry "field" (printf "%s[%d]" $args.field $i) "context" $args.context) }}
 {{- end }}
-{{- include "etcd-dr.validateField" (dict "value" $entry "rules" $args.rules "field" (printf "%s[%d]" $args.field $i) "context" $args.context) }}
+{{- else if kindIs "map" .value }}
+{{- range $key, $entry := .value }}
+{{- include "etcd-dr.validateField" (dict "value" $entry "field" (printf "%s.%s" $args.field $key) "context" $args.context) }}
 {{- end }}
-{{- else if and (kindIs "map" .value) (kindIs "map" .rules) }}
-{{- range .rules.ties }}
-{{- include "etcd-dr.validateConstraint" (dict "constraint" . "value" $args.value "field" $args.field "context" $args.context) }}
-{{- end }}
-{{- range $key, $value := .value }}
-{{- if hasKey $args.rules $key }}
-{{- include "etcd-dr.validateField" (dict "value" $value "rules" (get $args.rules $key) "field" (printf "%s.%s" $args.field $key) "context" $args.context) }}
-{{- end }}
-{{- end }}
-{{- else if and (kindIs "string" .value) (kindIs "string" .rules) }}
-{{- if eq .rules "file" }}
+{{- else if kindIs "string" .value }}
+{{- $setting := regexReplaceAll "\\[[0-9]+\\]" .field "" }}
+{{- if has $setting .context.fileSettings }}
 {{- include "etcd-dr.validateFile" . }}
 {{- else }}
-{{- include "etcd-dr.validateFormat" . }}
+{{- include "etcd-dr.rejectSecret" (merge (dict "setting" $setting) .) }}
 {{- end }}
 {{- end }}
 {{- end }}
 
-{{- /*
-Returns the value at a dotted path such as `companions.kubeadm` as a string, or an empty string if it is unset, empty or
-false. The arguments are the mapping and the path.
-*/}}
-{{- define "etcd-dr.valueAt" -}}
-{{- $value := first . }}
-{{- range splitList "." (last .) }}
-{{- $value = ternary (get (ternary $value dict (kindIs "map" $value)) .) "" (kindIs "map" $value) }}
-{{- end }}
-{{- if $value }}{{ ternary $value (toJson $value) (kindIs "string" $value) }}{{ end }}
-{{- end }}
-
-{{- /* Returns "true" if every field matches its pattern. The arguments are the mapping and the patterns by field. */}}
-{{- define "etcd-dr.matches" -}}
-{{- $value := first . }}
-{{- $matches := true }}
-{{- range $field, $pattern := last . }}
-{{- $matches = and $matches (regexMatch $pattern (include "etcd-dr.valueAt" (list $value $field))) }}
-{{- end }}
-{{- if $matches }}true{{ end }}
-{{- end }}
-
-{{- /* Converts a duration to seconds. The arguments are the duration and the seconds per unit. */}}
-{{- define "etcd-dr.seconds" -}}
-{{- $units := last . }}
-{{- $seconds := 0.0 }}
-{{- range regexFindAll "[0-9.]+[a-z]+" (first . | toString | nospace | lower) -1 }}
-{{- $seconds = addf $seconds (mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[a-z]+" .))) }}
-{{- end }}
-{{- $seconds }}
-{{- end }}
-
-{{- /* Validates one constraint between fields. tools/chart_checks.py describes the types of constraints. */}}
-{{- define "etcd-dr.validateConstraint" -}}
-{{- $args := . }}
-{{- if .constraint.when }}
-{{- if and (include "etcd-dr.matches" (list .value .constraint.when)) (not (include "etcd-dr.matches" (list .value .constraint.then))) }}
-- {{ .field }} {{ .constraint.mistake }}
+{{- /* Rejects a value that would put a secret into the ConfigMap. The value is not printed, because it may end up in CI logs. */}}
+{{- define "etcd-dr.rejectSecret" -}}
+{{- if regexMatch "AGE-(SECRET-KEY|PLUGIN)-|(?i:age-secret-key-1)|-----BEGIN .*PRIVATE KEY" .value }}
+- {{ .field }} contains a private key, which must not be stored in a ConfigMap; specify the public key instead
+{{ else if and (regexMatch "[.](endpoints?|bucket)$" .setting) (contains "@" .value) }}
+- {{ .field }} contains credentials, which must not be stored in a ConfigMap; remove them, and mount them from a Secret
+{{ else if and (regexMatch "[.]azure[.](endpoint|account|container)$" .setting) (regexMatch "[?;=@]" .value) }}
+- {{ .field }} contains parameters or credentials, which must not be stored in a ConfigMap; remove them, and use account_key_file, sas_token_file or connection_string_file
 {{ end }}
-{{- else if .constraint.times }}
-{{- $sum := 0.0 }}
-{{- range $field, $weight := .constraint.times }}
-{{- $duration := get $args.value $field }}
-{{- $sum = addf $sum (mulf $weight (ternary (include "etcd-dr.seconds" (list $duration $args.context.seconds)) (get $args.constraint.usual $field) (not (empty $duration)))) }}
-{{- end }}
-{{- if or (lt $sum 0.0) (and (eq $sum 0.0) (not .constraint.may_be_zero)) }}
-- {{ .field }} {{ .constraint.mistake }}
-{{ end }}
-{{- else if .constraint.distinct }}
-{{- $entries := get .value .constraint.distinct }}
-{{- if kindIs "string" $entries }}{{ $entries = $entries | nospace | splitList "," | compact }}{{ end }}
-{{- if ne (len (default list $entries)) (default list $entries | uniq | len) }}
-- {{ .field }}.{{ .constraint.distinct }} contains a duplicate entry; remove it
-{{ end }}
-{{- else }}
-{{- include "etcd-dr.validatePresence" . }}
-{{- end }}
-{{- end }}
-
-{{- /* Validates a `together`, `needs` or `one` constraint, which depend only on whether fields are set. */}}
-{{- define "etcd-dr.validatePresence" -}}
-{{- $args := . }}
-{{- $present := list }}
-{{- $missing := list }}
-{{- range concat (default list .constraint.together) (default list .constraint.needs) (default list .constraint.one) }}
-{{- if and (hasKey $args.value .) (not (kindIs "invalid" (get $args.value .))) }}{{ $present = append $present . }}{{ else }}{{ $missing = append $missing . }}{{ end }}
-{{- end }}
-{{- if .constraint.one }}
-{{- if ne (len $present) 1 }}
-- {{ .field }} {{ with $present }}has {{ join " and " . }}{{ else }}is incomplete{{ end }}; specify exactly one of {{ initial .constraint.one | join ", " }} or {{ last .constraint.one }}
-{{ end }}
-{{- else if and $present $missing (or .constraint.together (has (first .constraint.needs) $present)) }}
-- {{ .field }} has {{ first $present }} without {{ first $missing }}; specify {{ ternary "both or neither" (printf "%s as well" (first $missing)) (hasKey .constraint "together") }}
-{{ end }}
-{{- end }}
-
-{{- define "etcd-dr.validateFormat" -}}
-{{- $args := . }}
-{{- $format := get .context.kinds .rules }}
-{{- $texts := list .value }}
-{{- /* Split a string that represents a list. If the path ends with an index, the string is a single entry. */}}
-{{- if and (hasKey $format "separator") (not (hasSuffix "]" .field)) }}
-{{- $texts = list }}
-{{- range regexReplaceAll $format.separator .value "\n${1}" | splitList "\n" }}{{ with trim . }}{{ $texts = append $texts . }}{{ end }}{{ end }}
-{{- $texts = default (list "") $texts }}
-{{- end }}
-{{- range $text := $texts }}
-{{- $message := ternary "" $format.mistake (regexMatch $format.pattern $text) }}
-{{- range $pattern, $specialMessage := $format.but }}{{ if regexMatch $pattern $text }}{{ $message = $specialMessage }}{{ end }}{{ end }}
-{{- if and $format.multiple_of (not $message) }}
-{{- $seconds := include "etcd-dr.seconds" (list $text $args.context.seconds) | float64 | int64 }}
-{{- if mod $seconds $format.multiple_of }}{{ $message = $format.mistake }}{{ end }}
-{{- end }}
-{{- if $message }}
-{{- /* Text before an @ may be credentials, as may the parameters of an Azure URL. A leading @ is a schedule such as @daily. */}}
-{{- $isSecret := or $format.is_secret (regexMatch ".@|(sig|AccountKey)=" $text) }}
-- {{ $args.field }}{{ if not $isSecret }} {{ $text | trunc 80 | quote }}{{ end }} {{ $message }}
-{{ else if and (eq $args.rules "recipient") (regexMatch "(?i)^\\s*age1[^1]+$" $text) (not (include "etcd-dr.hasValidChecksum" (list $text $args.context.checksum))) }}
-- {{ $args.field }} has an invalid checksum; copy the public key again from the output of age-keygen
-{{ else if and (eq $args.rules "cron") (regexMatch "(?i)^\\s*(@?every\\s+)?[0-9.]+\\s*[a-z]" $text) }}
-{{- include "etcd-dr.validateInterval" (dict "text" $text "field" $args.field "context" $args.context) }}
-{{- else if eq $args.rules "cron" }}
-{{- $numbers := upper $text }}
-{{- range $name, $number := $args.context.numbers }}
-{{- $numbers = replace $name (toString $number) $numbers }}
-{{- end }}
-{{- range regexFindAll "[0-9]+-[0-9]+" $numbers -1 }}
-{{- $bounds := splitList "-" . }}
-{{- if gt (first $bounds | atoi) (last $bounds | atoi) }}
-- {{ $args.field }} {{ quote $text }} contains a descending range ({{ . }}); split it into two ranges, such as 22-23,0-6, or use 7 for Sunday
-{{ end }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{- /* Rejects an interval that cron cannot express, and suggests the next shorter interval. */}}
-{{- define "etcd-dr.validateInterval" -}}
-{{- $interval := regexReplaceAll "(?i)^\\s*@?every" .text "" }}
-{{- $seconds := include "etcd-dr.seconds" (list $interval .context.seconds) | float64 }}
-{{- $nearest := first .context.intervals }}
-{{- range .context.intervals }}{{ if ge $seconds (float64 .seconds) }}{{ $nearest = . }}{{ end }}{{ end }}
-{{- if ne $seconds (float64 $nearest.seconds) }}
-- {{ .field }} {{ quote .text }} does not divide an hour or a day evenly, so cron cannot express it; use {{ quote $nearest.fields }}
-{{ end }}
-{{- end }}
-
-{{- /* Returns "true" if an age key has a valid Bech32 checksum. The checksum state has six characters. */}}
-{{- define "etcd-dr.hasValidChecksum" -}}
-{{- $tables := last . }}
-{{- $letters := $tables.letters }}
-{{- $state := $tables.begin }}
-{{- range $letter := first . | trim | lower | trimPrefix "age1" | splitList "" }}
-{{- $feedback := splitList "" (index $tables.feedback (splitList (substr 0 1 $state) $letters | first | len)) }}
-{{- $shifted := splitList "" (printf "%s%s" (substr 1 6 $state) $letter) }}
-{{- $state = "" }}
-{{- range $i, $char := $shifted }}
-{{- $row := index $tables.xor (splitList $char $letters | first | len) | splitList "" }}
-{{- $state = printf "%s%s" $state (index $row (splitList (index $feedback $i) $letters | first | len)) }}
-{{- end }}
-{{- end }}
-{{- if eq $state "qqqqqp" }}true{{ end }}
-{{- end }}
-
-{{- /*
-Compares the jitter and the retention period with the schedule's interval. Only common schedules are checked here. The
-operator checks the others.
-*/}}
-{{- define "etcd-dr.validateAgainstSchedule" -}}
-{{- $schedule := default dict .cluster.schedule }}
-{{- $fields := regexReplaceAll "\\s+" (toString $schedule.cron | trim) " " }}
-{{- $fields = regexReplaceAll "^[0-9]+ " $fields "0 " }}
-{{- $fields = regexReplaceAll "^0 [0-9]+ " $fields "0 0 " }}
-{{- if hasKey .context.gaps $fields }}
-{{- $gap := get .context.gaps $fields | float64 }}
-{{- $jitter := include "etcd-dr.seconds" (list $schedule.jitter .context.seconds) | float64 }}
-{{- if and (gt $jitter 0.0) (ge $jitter $gap) }}
-- {{ .field }}.schedule.jitter {{ quote $schedule.jitter }} must be shorter than the time between two runs of {{ quote $schedule.cron }}, or runs could start out of order; use a shorter jitter, such as 1m
-{{ end }}
-{{- $policies := dict .field .cluster.retention }}
-{{- range $i, $copy := .cluster.copies }}{{ $_ := set $policies (printf "%s.copies[%d]" $.field $i) .retention }}{{ end }}
-{{- range $field, $policy := $policies }}
-{{- $within := (default dict $policy).keep_within }}
-{{- $retention := include "etcd-dr.seconds" (list $within $.context.seconds) | float64 }}
-{{- if and (gt $retention 0.0) (lt $retention $gap) }}
-- {{ $field }}.retention.keep_within {{ quote $within }} is shorter than the time between two runs of {{ quote $schedule.cron }}, so only the newest snapshot would be kept; use a longer duration, such as 7d
-{{ end }}
-{{- end }}
-{{- end }}
 {{- end }}
 
 {{- /*
@@ -422,82 +221,4 @@ Files that only a recovery reads are also allowed, because the recovery may run 
 - {{ .field }} {{ quote $path }} is not mounted in the pod; {{ $hint }}
 {{ end }}
 {{- end }}
-{{- end }}
-
-{{- define "etcd-dr.validateClusters" -}}
-{{- $config := . }}
-{{- $stores := list }}
-{{- range .stores }}{{ $stores = append $stores .name }}{{ end }}
-{{- $names := list }}
-{{- range .clusters }}{{ $names = append $names .name }}{{ end }}
-{{- range $i, $receiver := .notifications }}
-{{- range ternary (list .clusters) .clusters (kindIs "string" .clusters) }}
-{{- if not (has . $names) }}
-- config.notifications[{{ $i }}].clusters lists {{ quote . }}, which is not defined in config.clusters; use {{ join " or " $names }}
-{{ end }}
-{{- end }}
-{{- end }}
-{{- range $i, $cluster := .clusters }}
-{{- $field := printf "config.clusters[%d]" $i }}
-{{- if and (hasKey $config "stores") (kindIs "string" .store) (not (has .store $stores)) }}
-- {{ $field }}.store {{ quote .store }} is not defined in config.stores; add it there{{ with $stores }}, or use {{ join " or " . }}{{ end }}
-{{ end }}
-{{- $externalStore := "" }}{{ with .watch }}{{ $externalStore = .store }}{{ end }}
-{{- if and $externalStore (hasKey $config "stores") (not (has $externalStore $stores)) }}
-- {{ $field }}.watch.store {{ quote $externalStore }} is not defined in config.stores; add it there{{ with $stores }}, or use {{ join " or " . }}{{ end }}
-{{ end }}
-{{- if and $externalStore (eq $externalStore (toString .store)) }}
-- {{ $field }}.store must differ from watch.store, which is read-only; specify another store for the verification results
-{{ end }}
-{{- if and $externalStore (not .store) (ne (len (without $stores $externalStore)) 1) }}
-- {{ $field }}.store is required for the verification results of external backups; specify a store other than {{ quote $externalStore }}
-{{ end }}
-{{- if not (or .store $externalStore) }}
-- {{ $field }}.store is required; specify the name of an entry in config.stores
-{{ end }}
-{{- $isInPods := eq (include "etcd-dr.valueAt" (list . "control_plane.platform")) "pods" }}
-{{- if and (kindIs "map" .etcd) (not $isInPods) (not (or (include "etcd-dr.valueAt" (list . "etcd.endpoints")) (include "etcd-dr.valueAt" (list . "etcd.kubeadm")))) }}
-- {{ $field }}.etcd.endpoints is required; specify the client URLs of the members, such as ["https://10.0.0.1:2379"]
-{{ end }}
-{{- if not (or .etcd $externalStore (kindIs "map" .talos) $isInPods) }}
-- {{ $field }} does not specify how to connect to the cluster; set etcd: {endpoints: ["https://10.0.0.1:2379"]}, or talos: {} on Talos Linux, or the top-level value kubeadm: true
-{{ end }}
-{{- end }}
-{{- end }}
-
-{{- /* Requires each copy of a cluster to be a defined store in a location that the cluster does not already use. */}}
-{{- define "etcd-dr.validateCopies" -}}
-{{- $main := toString .cluster.store }}
-{{- $locations := dict }}
-{{- range .config.stores }}
-{{- $address := pick (or .s3 .azure .gcs .directory dict) "bucket" "container" "account" "endpoint" "connection_string_file" "path" }}
-{{- $_ := set $locations .name (list (include "etcd-dr.bucketKind" .) $address (trimAll "/" (default "" .prefix)) | toJson) }}
-{{- end }}
-{{- $used := list $main }}
-{{- range $i, $copy := .cluster.copies }}
-{{- $subject := printf "%s.copies[%d].store %q" $.field $i .store }}
-{{- if eq .store $main }}
-- {{ $subject }} is the cluster's main store; specify another store for the copy
-{{ else if has .store $used }}
-- {{ $subject }} is a duplicate; list each store only once
-{{ else if hasKey $locations .store }}
-{{- range $used }}
-{{- if eq (get $locations .) (get $locations $copy.store) }}
-- {{ $subject }} has the same location as store {{ quote . }}; specify another bucket, directory or prefix for the copy
-{{ end }}
-{{- end }}
-{{- else if hasKey $.config "stores" }}
-- {{ $subject }} is not defined in config.stores; add it there{{ with without (keys $locations | sortAlpha) $main }}, or use {{ join " or " . }}{{ end }}
-{{ end }}
-{{- $used = append $used .store }}
-{{- end }}
-{{- end }}
-
-{{- define "etcd-dr.validateEncryption" -}}
-{{- $encryption := default dict .encryption }}
-{{- $takesSnapshots := false }}
-{{- range .clusters }}{{ if not .watch }}{{ $takesSnapshots = true }}{{ end }}{{ end }}
-{{- if and $takesSnapshots (dig "enabled" true $encryption) (not (or $encryption.recipients $encryption.recipients_files)) }}
-- config.encryption.recipients is required because encryption is enabled; create a key with `age-keygen -o etcd-dr.key`, keep that file outside the cluster, and add its public key as recipients: [age1…]. To store snapshots unencrypted, readable by anyone with access to the store, set config.encryption.enabled: false
-{{ end }}
 {{- end }}

@@ -4,7 +4,7 @@ Every template must include this first.
 */}}
 {{- define "etcd-dr.applyDefaults" -}}
 {{- $values := .Values }}
-{{- range $path, $defaults := (.Files.Get "files/checks.yaml" | fromYaml).sections }}
+{{- range $path, $defaults := .Files.Get "files/defaults.yaml" | fromYaml }}
 {{- $parent := $values }}
 {{- $names := splitList "." $path }}
 {{- range initial $names }}{{ $parent = get $parent . }}{{ end }}
@@ -12,6 +12,27 @@ Every template must include this first.
 {{- $_ := set $parent (last $names) $defaults }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /*
+Returns the value at a dotted path such as `companions.kubeadm` as a string, or an empty string if it is unset, empty or
+false. The arguments are the mapping and the path.
+*/}}
+{{- define "etcd-dr.valueAt" -}}
+{{- $value := first . }}
+{{- range splitList "." (last .) }}
+{{- $value = ternary (get (ternary $value dict (kindIs "map" $value)) .) "" (kindIs "map" $value) }}
+{{- end }}
+{{- if $value }}{{ ternary $value (toJson $value) (kindIs "string" $value) }}{{ end }}
+{{- end }}
+
+{{- /* Converts a Kubernetes quantity such as 8Gi to bytes. Returns 0 for an unsupported format. */}}
+{{- define "etcd-dr.bytes" -}}
+{{- $units := dict "" 1 "k" 1000 "M" 1000000 "G" 1000000000 "T" 1000000000000 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- $quantity := toString . }}
+{{- if regexMatch "^[0-9.]+([kMGT]|[KMGT]i)?$" $quantity }}
+{{- mulf (regexFind "^[0-9.]+" $quantity | float64) (get $units (regexFind "[A-Za-z]*$" $quantity)) | int64 }}
+{{- else }}0{{ end }}
 {{- end }}
 
 {{- define "etcd-dr.name" -}}
@@ -117,6 +138,9 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- with $variables }}{{ toYaml . }}{{ end }}
 {{- end }}
 
+{{- /* The names of the user's environment variables, each surrounded by spaces. */}}
+{{- define "etcd-dr.envNames" }} {{ range include "etcd-dr.env" . | fromYamlArray }}{{ .name }} {{ end }}{{ end }}
+
 {{- /* The Secret name from a section of the values. `existingSecret` is an alias that is common in other charts. */}}
 {{- define "etcd-dr.secret" -}}
 {{- .secretName | default .existingSecret | default "" }}
@@ -219,6 +243,23 @@ mount directory, its defaults are not added, because the user may have different
 {{- $_ := set $config "encryption" (set $encryption "identity_files" $files) }}
 {{- end }}
 {{- toYaml $config }}
+{{- end }}
+
+{{- /* The data of a ConfigMap that contains the configuration. */}}
+{{- define "etcd-dr.configData" -}}
+etcd-dr.yaml: |
+  {{- include "etcd-dr.config" . | nindent 2 }}
+{{- end }}
+
+{{- /* Returns "true" unless `immutableConfig` is false. After `--reuse-values`, the value can be missing. */}}
+{{- define "etcd-dr.hasImmutableConfig" -}}
+{{- if ne (toString .Values.immutableConfig) "false" }}true{{ end }}
+{{- end }}
+
+{{- /* The name of the ConfigMap that the operator's pods mount. */}}
+{{- define "etcd-dr.mountedConfigMap" -}}
+{{- include "etcd-dr.fullname" . }}
+{{- if include "etcd-dr.hasImmutableConfig" . }}-{{ include "etcd-dr.configData" . | sha256sum | trunc 10 }}{{ end }}
 {{- end }}
 
 {{- /*

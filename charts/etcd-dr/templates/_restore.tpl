@@ -80,7 +80,7 @@ chart's context and the store.
 
 {{- /* The commands that supply the credentials and CA bundles of all stores outside the cluster, as a YAML list. */}}
 {{- define "etcd-dr.credentialCommands" -}}
-{{- $checks := .Files.Get "files/checks.yaml" | fromYaml }}
+{{- $settings := .Files.Get "files/settings.yaml" | fromYaml }}
 {{- $stores := (include "etcd-dr.config" . | fromYaml).stores }}
 {{- $logins := dict "s3" "export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=..." "azure" "az login" "gcs" "gcloud auth application-default login" }}
 {{- $commands := list }}
@@ -95,7 +95,7 @@ chart's context and the store.
 {{- if gt (uniq $secrets | len) 1 }}
 {{- $assignments = append $assignments (printf "%s__%s=FILE" $override (upper $setting)) }}
 {{- else }}
-{{- $assignments = append $assignments (index $checks.credential_assignments $kind $setting) }}
+{{- $assignments = append $assignments (index $settings.credential_assignments $kind $setting) }}
 {{- end }}
 {{- end }}
 {{- $commands = append $commands (ternary (get $logins $kind) (printf "export %s" (join " " $assignments)) (empty $assignments)) }}

@@ -74,7 +74,7 @@ affinity: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{- /* The scheduling fields of the `helm test` pod. It runs on the same nodes as the operator, without the rules between pods. */}}
+{{- /* The scheduling fields of the hook pods. They run on the same nodes as the operator, without the rules between pods. */}}
 {{- define "etcd-dr.placement" -}}
 {{- include "etcd-dr.schedulingFields" (list . (pick (include "etcd-dr.affinity" . | fromYaml) "nodeAffinity")) }}
 {{- end }}

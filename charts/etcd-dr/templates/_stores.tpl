@@ -21,7 +21,7 @@ caKey: {{ default "ca.crt" $ca.key | quote }}
 {{- $store := last . }}
 {{- $files := dict }}
 {{- with $kind := include "etcd-dr.bucketKind" $store }}
-{{- range $setting, $_ := get ((first $).Files.Get "files/checks.yaml" | fromYaml).credential_assignments $kind }}
+{{- range $setting, $_ := get ((first $).Files.Get "files/settings.yaml" | fromYaml).credential_assignments $kind }}
 {{- with get (get $store $kind) $setting }}{{ $_ := set $files $setting . }}{{ end }}
 {{- end }}
 {{- end }}
@@ -40,7 +40,7 @@ precedence. The arguments are the chart's context and the store.
 {{- $entry := include "etcd-dr.storeEntry" (list $root.Values $store.name) | fromYaml }}
 {{- if $entry.secret }}
 {{- if not (or $settings.profile (include "etcd-dr.credentialFiles" $ | fromYaml)) }}
-{{- range $setting, $key := get ($root.Files.Get "files/checks.yaml" | fromYaml).default_secret_keys $kind }}
+{{- range $setting, $key := get ($root.Files.Get "files/settings.yaml" | fromYaml).default_secret_keys $kind }}
 {{- $_ := set $settings $setting (printf "/etc/etcd-dr/credentials/%s/%s" $store.name $key) }}
 {{- end }}
 {{- end }}

@@ -14,6 +14,4 @@ metadata:
   name: {{ include "etcd-dr.fullname" . }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "etcd-dr.labels" . | nindent 4 }}
-data:
-  etcd-dr.yaml: |
-    {{- include "etcd-dr.config" . | nindent 4 }}
+data: {{- include "etcd-dr.configData" . | nindent 2 }}

@@ -83,10 +83,17 @@ spec:
           image: {{ include "etcd-dr.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [operator]
+          # If the operator rejects its configuration, `kubectl describe pod` shows the error.
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
               value: /etc/etcd-dr/config/etcd-dr.yaml
+            {{- if include "etcd-dr.hasImmutableConfig" . }}
+            # Makes configuration errors refer to Helm values instead of the file.
+            - name: HELM_RELEASE
+              value: {{ quote .Release.Name }}
+            {{- end }}
             # Listen on both IPv4 and IPv6.
             - name: ETCD_DR_OPERATOR__LISTEN
               value: "[::]:9379"
@@ -181,7 +188,7 @@ spec:
             {{- end }}
       volumes:
         - name: config
-          configMap: {name: {{ include "etcd-dr.fullname" . }}}
+          configMap: {name: {{ include "etcd-dr.mountedConfigMap" . }}}
         - name: scratch
           emptyDir:
             sizeLimit: {{ .Values.scratch.sizeLimit }}

@@ -90,7 +90,10 @@ def normalize_cron(text: str) -> str:
     try:
         next(CronSim(fields, datetime(2024, 1, 1, tzinfo=UTC)))
     except CronSimError as error:
-        raise ValueError(f"invalid cron expression {text!r}: {error}") from error
+        raise ValueError(
+            f"invalid cron expression {text!r}: {error}; use values and dates that exist, and split a descending "
+            "range such as 22-6 into 22-23,0-6"
+        ) from error
     except StopIteration as error:
         raise ValueError(f"the cron expression {text!r} never matches a date") from error
     return fields

@@ -19,6 +19,7 @@ from typing import Any
 from pydantic import ValidationError
 
 from etcd_dr.config.fields import CONFIG_DIRECTORY, EnvironmentString
+from etcd_dr.config.helm_release import find_helm_release
 from etcd_dr.config.helm_values import CHART_SECRETS, find_chart_values, read_chart_values
 from etcd_dr.config.model import Config
 from etcd_dr.config.suggestions import explain_config_errors
@@ -50,14 +51,19 @@ def load_config(path: Path, environment: Mapping[str, str]) -> Config:
             subject=str(path),
             next_step="Check the file, or specify another file with --config or ETCD_DR_CONFIG.",
         ) from error
-    return parse_config(text, environment, subject=str(path), directory=path.parent.absolute())
+    release = find_helm_release(path, environment)
+    subject = f"values of the Helm release {release}" if release else str(path)
+    return parse_config(text, environment, subject=subject, directory=path.parent.absolute(), is_rendered=bool(release))
 
 
-def parse_config(text: str, environment: Mapping[str, str], *, subject: str, directory: Path | None = None) -> Config:
+def parse_config(
+    text: str, environment: Mapping[str, str], *, subject: str, directory: Path | None = None, is_rendered: bool = False
+) -> Config:
     """Parse the text of a configuration file and apply overrides from environment variables.
 
     `subject` is the name used for the configuration in error messages. Relative paths are resolved against `directory`.
-    Raises ConfigError if the configuration is invalid.
+    If `is_rendered` is set, the chart rendered the text, and errors refer to Helm values. Raises ConfigError if the
+    configuration is invalid.
     """
     try:
         document = read_yaml(text) or {}
@@ -74,7 +80,7 @@ def parse_config(text: str, environment: Mapping[str, str], *, subject: str, dir
     try:
         return Config.model_validate(document, context={CONFIG_DIRECTORY: directory, CHART_SECRETS: secrets})
     except ValidationError as error:
-        messages, total = explain_config_errors(error, document)
+        messages, total = explain_config_errors(error, document, as_helm_values=is_rendered)
         override_note = f" These environment variables override the file: {', '.join(overrides)}." if overrides else ""
         raise ConfigError(
             _describe_errors(messages, total),

@@ -21,6 +21,7 @@ import yaml
 from pydantic import BaseModel, ValidationError
 
 from etcd_dr.config.fields import CONFIG_DIRECTORY, CorrectableValue, EnvironmentString, accepted_types
+from etcd_dr.config.helm_release import format_helm_value
 from etcd_dr.config.model import Config
 from etcd_dr.config.stores.argument import parse_store_url
 from etcd_dr.config.stores.bucket import BucketSection
@@ -64,13 +65,15 @@ _KEY_SYNONYMS = {
 """Maps configuration keys to the space-separated names that other tools use for them."""
 
 
-def explain_config_errors(error: ValidationError, document: object) -> tuple[list[str], int]:
+def explain_config_errors(error: ValidationError, document: object, *, as_helm_values: bool) -> tuple[list[str], int]:
     """Return messages with suggestions for the first errors, and the total number of errors."""
     errors = list(describe_validation_errors(error))
     missing = [key_path for key_path, message in errors if message == MISSING]
     empty = _find_empty_keys(error)
     messages = [
-        _format_error(key_path, message, document, missing=missing, is_empty=key_path in empty)
+        _format_error(
+            key_path, message, document, missing=missing, is_empty=key_path in empty, as_helm_value=as_helm_values
+        )
         for key_path, message in errors[:_MAX_EXPLAINED_ERRORS]
     ]
     return messages, len(errors)
@@ -84,7 +87,9 @@ def _find_empty_keys(error: ValidationError) -> set[str]:
     }
 
 
-def _format_error(key_path: str, message: str, document: object, *, missing: Sequence[str], is_empty: bool) -> str:
+def _format_error(
+    key_path: str, message: str, document: object, *, missing: Sequence[str], is_empty: bool, as_helm_value: bool
+) -> str:
     parts = key_path.split(".") if key_path else []
     display_parts = []
     for part in parts:
@@ -103,7 +108,8 @@ def _format_error(key_path: str, message: str, document: object, *, missing: Seq
         )
     elif is_empty:
         message += ", but is empty"
-    return f"{'.'.join(display_parts)}: {message}" if display_parts else message
+    location = format_helm_value(key_path) if as_helm_value else ".".join(display_parts)
+    return f"{location}: {message}" if location else message
 
 
 def _get_child(document: object, part: str) -> object:

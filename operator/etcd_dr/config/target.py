@@ -280,9 +280,9 @@ class Target:
                     "If the cluster has no age identity (private key) yet, create one:",
                     ShellCommand("etcd-dr keygen --to etcd-dr.key"),
                     "Keep the key file outside the store, and make sure that it is available during a recovery. "
-                    "Specify its public key with --recipient age1...",
-                    "To store snapshots unencrypted instead, add --no-encryption. Anyone with read access to the "
-                    "store can then read every Secret in the cluster.",
+                    "Add its public key to encryption.recipients, or specify it with --recipient age1...",
+                    "To store snapshots unencrypted instead, set encryption.enabled: false or add --no-encryption. "
+                    "Anyone with read access to the store can then read every Secret in the cluster.",
                 ),
             )
         return encryption

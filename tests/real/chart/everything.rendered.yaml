@@ -1,6 +1,6 @@
 # Generated from tests/real/chart/everything.yaml by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES
+#   helm template etcd-dr charts/etcd-dr --no-hooks --set immutableConfig=false -n etcd-dr -f VALUES
 ---
 # Source: etcd-dr/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -353,6 +353,8 @@ spec:
           image: registry.example.com/etcd-dr@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
           imagePullPolicy: IfNotPresent
           args: [operator]
+          # If the operator rejects its configuration, `kubectl describe pod` shows the error.
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
@@ -364,7 +366,7 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "5777651a3eecc9d7"
+              value: "b577cd64c09f22e4"
             - name: ETCD_DR_PAGE__LISTEN
               value: "[::]:9380"
             - name: HTTPS_PROXY

@@ -56,6 +56,10 @@ class ProtectedCluster:
         return self.kit / "etcd-dr.yaml"
 
     @property
+    def values(self) -> Path:
+        return self.network.directory / "values.yaml"
+
+    @property
     def plan(self) -> dict[str, Any]:
         """The last plan that `recover` ran."""
         plan: dict[str, Any] = json.loads((self.kit / "plan.json").read_text())
@@ -74,9 +78,8 @@ class ProtectedCluster:
         self.cluster.make_secret("etcd-dr-store", credentials)
         values = self._values(cron=cron)
         self._write_kit(values["config"], {"pki": certificates, "store": credentials})
-        path = self.network.directory / "values.yaml"
-        path.write_text(yaml.safe_dump(values))
-        self._run_helm("install", "etcd-dr", CHART, "--values", path, "--wait", "--timeout", "5m")
+        self.values.write_text(yaml.safe_dump(values))
+        self.helm("install", "etcd-dr", CHART, "--values", self.values, "--wait", "--timeout", "5m")
 
     def wait_for_snapshot(self, *, seconds: float = 300) -> dict[str, Any]:
         """Wait for the next scheduled snapshot that is verified as `consistent`, and return it."""
@@ -157,7 +160,8 @@ class ProtectedCluster:
             raise TimeoutError(f"{error}\n{output}") from None
         return output
 
-    def _run_helm(self, *args: str | Path) -> None:
+    def helm(self, *args: str | Path) -> None:
+        """Run Helm in the release's namespace. Raises CommandFailed."""
         kubeconfig = self.cluster.kubeconfig()
         self.network.run(self._helm, *args, "--namespace", "kube-system", "--kubeconfig", kubeconfig)
 

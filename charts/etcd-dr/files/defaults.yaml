@@ -1,0 +1,211 @@
+# Generated from values.yaml by `python -m tools.chart_files`. Do not edit.
+image:
+  registry: ''
+  repository: etcd-dr
+  tag: ''
+  digest: ''
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+commonLabels: {}
+config: {}
+etcdCertificates:
+  secretName: ''
+  hostPath: ''
+storeCredentials:
+  secretName: ''
+  stores: {}
+storeCredentials.stores: {}
+signing:
+  create: false
+  secretName: ''
+  nodes: []
+signing.nodes: []
+talos:
+  serviceAccount: false
+  roles:
+  - os:etcd:backup
+talos.roles: []
+env: []
+envFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+scratch:
+  sizeLimit: 8Gi
+  medium: ''
+crds:
+  enabled: true
+rbac:
+  create: true
+  aggregate: true
+statefulSets:
+  secrets: []
+  configMaps: []
+  readVolumes: false
+statefulSets.secrets: []
+statefulSets.configMaps: []
+recovery:
+  enabled: false
+  bind: false
+  approvers: []
+  identitySecretName: ''
+  volume:
+    size: 20Gi
+    storageClassName: ''
+    accessMode: ReadWriteOnce
+    existingClaim: ''
+recovery.approvers: []
+recovery.volume:
+  size: 20Gi
+  storageClassName: ''
+  accessMode: ReadWriteOnce
+  existingClaim: ''
+serviceAccount:
+  create: true
+  name: ''
+  annotations: {}
+serviceAccount.annotations: {}
+strategy: {}
+podDisruptionBudget:
+  enabled: true
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+topologySpreadConstraints: []
+podSecurityContext: {}
+securityContext: {}
+service:
+  port: 9379
+  ipFamilyPolicy: ''
+  annotations: {}
+service.annotations: {}
+page:
+  port: 9380
+  secretName: ''
+  ingress:
+    enabled: false
+    className: ''
+    host: ''
+    annotations: {}
+    tlsSecretName: ''
+page.ingress:
+  enabled: false
+  className: ''
+  host: ''
+  annotations: {}
+  tlsSecretName: ''
+page.ingress.annotations: {}
+networkPolicy:
+  enabled: true
+  metricsFrom: []
+  pageFrom: []
+  egress: []
+networkPolicy.metricsFrom: []
+networkPolicy.pageFrom: []
+networkPolicy.egress: []
+metrics:
+  serviceMonitor:
+    enabled: false
+    namespace: ''
+    interval: 30s
+    scrapeTimeout: 10s
+    labels: {}
+    relabelings: []
+    metricRelabelings: []
+    honorLabels: true
+  podMonitor:
+    enabled: false
+    namespace: ''
+    interval: 30s
+    scrapeTimeout: 10s
+    labels: {}
+    relabelings: []
+    metricRelabelings: []
+    honorLabels: true
+  prometheusRule:
+    enabled: false
+    namespace: ''
+    labels: {}
+    additionalRuleLabels: {}
+    disabled: {}
+    runbookUrl: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks
+    staleIntervals: 1.5
+    firstSnapshotMinutes: 30
+    minRestorePoints: 2
+    sizeAnomalyShare: 0.5
+    sizeAnomalyMinKeys: 1000
+    storeWarningMinutes: 15
+    storeCriticalMinutes: 120
+    revisionLag: 10000
+    databaseFullShare: 0.8
+    certificateWarningDays: 30
+    certificateCriticalDays: 7
+    drillDays: 8
+    recoveryFailedMinutes: 5
+    recoveryStuckMinutes: 30
+    watchStaleMinutes: 10
+metrics.serviceMonitor:
+  enabled: false
+  namespace: ''
+  interval: 30s
+  scrapeTimeout: 10s
+  labels: {}
+  relabelings: []
+  metricRelabelings: []
+  honorLabels: true
+metrics.serviceMonitor.labels: {}
+metrics.serviceMonitor.relabelings: []
+metrics.serviceMonitor.metricRelabelings: []
+metrics.podMonitor:
+  enabled: false
+  namespace: ''
+  interval: 30s
+  scrapeTimeout: 10s
+  labels: {}
+  relabelings: []
+  metricRelabelings: []
+  honorLabels: true
+metrics.podMonitor.labels: {}
+metrics.podMonitor.relabelings: []
+metrics.podMonitor.metricRelabelings: []
+metrics.prometheusRule:
+  enabled: false
+  namespace: ''
+  labels: {}
+  additionalRuleLabels: {}
+  disabled: {}
+  runbookUrl: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks
+  staleIntervals: 1.5
+  firstSnapshotMinutes: 30
+  minRestorePoints: 2
+  sizeAnomalyShare: 0.5
+  sizeAnomalyMinKeys: 1000
+  storeWarningMinutes: 15
+  storeCriticalMinutes: 120
+  revisionLag: 10000
+  databaseFullShare: 0.8
+  certificateWarningDays: 30
+  certificateCriticalDays: 7
+  drillDays: 8
+  recoveryFailedMinutes: 5
+  recoveryStuckMinutes: 30
+  watchStaleMinutes: 10
+metrics.prometheusRule.labels: {}
+metrics.prometheusRule.additionalRuleLabels: {}
+metrics.prometheusRule.disabled: {}
+grafana:
+  dashboards:
+    enabled: false
+    namespace: ''
+    labels:
+      grafana_dashboard: '1'
+    annotations: {}
+grafana.dashboards:
+  enabled: false
+  namespace: ''
+  labels:
+    grafana_dashboard: '1'
+  annotations: {}
+grafana.dashboards.labels: {}
+grafana.dashboards.annotations: {}
