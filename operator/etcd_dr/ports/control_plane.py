@@ -37,8 +37,6 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.ports.kubernetes import ApiAccess
 from etcd_dr.ports.object_store import Download
-from etcd_dr.ports.talos import TalosFleet as TalosFleet  # noqa: PLC0414
-from etcd_dr.ports.talos import TalosNode as TalosNode  # noqa: PLC0414
 
 Write = Callable[[bytes], object]
 
