@@ -194,6 +194,7 @@ nav:
   - Development:
       - development/README.md
       - architecture.md
+      - development/add-a-feature.md
       - development/internals.md
       - decisions.md
       - development/releasing.md

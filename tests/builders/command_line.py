@@ -21,7 +21,7 @@ import click
 from etcd_dr.cli.command import ProgramCall
 from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.process import Process
-from etcd_dr.cli.program import execute, run
+from etcd_dr.cli.program import parse_and_run, run
 
 
 class FakeStream(io.StringIO):
@@ -102,9 +102,8 @@ class ParsedCommandLine:
 
 
 def parse_command_line(*args: str) -> ParsedCommandLine:
-    """Parse the arguments as the program does, but do not run the command."""
+    """Parse the arguments as the program does, but do not run the command. Usage errors are raised."""
     call = ProgramCall(Process({}, FakeStream(), FakeStream(), FakeStream(), ()), args)
     with patch.object(click.Context, "invoke"):
-        status = execute(call)
-    assert status == 0, call.process.stderr.getvalue()
+        parse_and_run(call)
     return ParsedCommandLine(call.command.name, call.context.params, call.options)

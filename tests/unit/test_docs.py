@@ -17,12 +17,10 @@ import pytest
 import yaml
 from pydantic import ValidationError
 
-from builders.command_line import FakeStream
+from builders.command_line import parse_command_line
 from etcd_dr.adapters.manual import Manual
-from etcd_dr.cli import program
 from etcd_dr.cli.command import load_command
 from etcd_dr.cli.command_table import COMMANDS, subcommands_of
-from etcd_dr.cli.process import Process
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.model import Config
 from etcd_dr.domain.health.findings.evaluation import finding_codes
@@ -164,9 +162,8 @@ def _parse_error(arguments: list[str]) -> str:
     words = ["1" if re.fullmatch(r"[A-Z][A-Z-]*|…", word) else word for word in arguments]
     if "--help" in words:
         return ""
-    call = program.ProgramCall(Process({}, FakeStream(), FakeStream(), FakeStream(), ()), words)
     try:
-        program.parse(call)
+        parse_command_line(*words)
     except click.UsageError as error:
         return error.format_message()
     except UsageError as error:

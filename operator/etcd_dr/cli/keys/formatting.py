@@ -33,7 +33,7 @@ def source_document(past: PastRange) -> KeySourceDocument:
 
 def keys_command(verb: str, key_range: KeyRange, source: KeySourceOptions, *flags: str) -> ShellCommand:
     arguments = key_range.format_args() + source.format_args()
-    return ShellCommand(" ".join(["etcd-dr keys", verb, arguments, *flags]))
+    return ShellCommand(" ".join(["etcd-dr", f"keys {verb}", arguments, *flags]))
 
 
 def with_query(source: KeySourceOptions, query: PastQuery) -> KeySourceOptions:
