@@ -23,11 +23,11 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # `--dist loadfile` runs the tests of a file on one worker, so that they can share a cluster.
 # `--no-loadscope-reorder` keeps the order from tests/scheduling.py instead of starting with the largest files.
-PYTEST := $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
+PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
 TOOLS := $(BIN)/python -m tools
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all robustness mutate check docs format tools tools-quick tools-ci tools-all envtest kubeadm chart pages bench release lock stubs clean
+.PHONY: help demo test-unit test test-all robustness mutate check docs format tools tools-quick tools-ci tools-all envtest kubeadm chart pages bench release lock stubs clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -41,6 +41,12 @@ SUITE ?= quick
 pytest-args-quick := -m "not slow and not matrix"
 pytest-args-ci := -m "not matrix"
 pytest-args-all := --hypothesis-profile=thorough
+
+# The tests of the adapters are omitted, because they use real sockets, shells and timeouts. The other tests do not wait,
+# so additional workers would only add startup time.
+test-unit: JOBS = $(shell nproc 2>/dev/null || echo 1)
+test-unit: $(VENV_STAMP) tools ## Run the unit tests of everything except the adapters (under a minute)
+	$(PYTEST) -q $(pytest-args-quick) tests/unit --ignore tests/unit/adapters $(PYTEST_ARGS)
 
 test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests against real etcd and S3 (about 10 minutes)
 	$(PYTEST) $(pytest-args-$(SUITE)) $(PYTEST_ARGS)
@@ -56,7 +62,7 @@ ROBUSTNESS_ARGS ?=
 robustness: $(VENV_STAMP) tools ## Recover real etcd from random disasters, with SEED=n ROUNDS=n (see tests/robustness/README.md)
 	@PYTHONPATH=tests:. $(BIN)/python -m robustness --seed $(SEED) --rounds $(ROUNDS) --jobs $(JOBS) $(if $(ROUND),--round $(ROUND)) $(ROBUSTNESS_ARGS)
 
-MUTATE_TESTS ?= tests/unit tests/scenarios tests/contract
+MUTATE_TESTS ?= tests/unit tests/scenarios tests/contract tests/model/test_journal_sequences.py tests/model/test_lock_interleavings.py
 MUTATE_ARGS ?=
 
 mutate: $(VENV_STAMP) tools ## Check that the tests catch faults in retention and recovery (see tests/mutation/README.md)

@@ -355,7 +355,7 @@ def test_loss_is_estimated_from_the_snapshot_age_if_the_last_write_is_unknown() 
     loss = restore_loss(failed_cluster(member()), snapshot_at("11:00"), LaterWrites(), write_rate=2)
 
     assert loss.revisions is None
-    assert loss.text.startswith("up to 60 min")
+    assert loss.text.startswith("up to 1 h")
     assert "last write is unknown" in loss.text
     assert "estimated loss is 7,200 revisions" in loss.text
 

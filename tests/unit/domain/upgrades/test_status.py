@@ -428,6 +428,6 @@ def test_snapshot_path_reports_the_data_loss_and_rounds_the_restore_time_up() ->
 
     path = Rollback(UpgradeStage.IN_PROGRESS, ONE_UPGRADED).paths(rollback_snapshot)[SNAPSHOT]
 
-    assert "4h" in path.data_loss
+    assert "the last 5 h " in path.data_loss
     assert "100 revisions" in path.data_loss
     assert sum(step.endswith(f" --at {next_second} --roll-back") for step in path.steps) == 2
