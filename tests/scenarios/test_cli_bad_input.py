@@ -151,7 +151,7 @@ CASES = [
     ("health --config misspelled.yaml", 3, "is not a known key"),
     ("health --nonsense", 3, "no such option"),
     ("health --endpoints http://127.0.0.1:1 --watch --interval soon", 3, "invalid duration"),
-    ("health --endpoints http://127.0.0.1:1 --watch --interval 0s", 3, "longer than 0s"),
+    ("health --endpoints http://127.0.0.1:1 --watch --interval 0s", 3, "longer than 0 s"),
     # other commands
     ("docs no-such-page", 64, "etcd-dr docs"),
     ("operator", 78, "no configuration file was found"),
