@@ -15,7 +15,7 @@ from etcd_dr.cli.command import NAGIOS_UNKNOWN, Command
 from etcd_dr.cli.health_output import complete_finding_hints, finding_block
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, hint_block, table
-from etcd_dr.cli.parameters import PATH_TEXT, PositiveDuration
+from etcd_dr.cli.parameters import PATH_TEXT, PositiveDuration, target_version_option
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.progress import NoProgress
 from etcd_dr.cli.snapshots.copying import copy_between_stores, raise_if_copying_was_cancelled
@@ -23,7 +23,6 @@ from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice, read_trusted_catalog, resolve_snapshot
 from etcd_dr.cli.stop_hints import LIST_SNAPSHOTS_HINT
 from etcd_dr.cli.upgrades.inspection import open_and_inspect
-from etcd_dr.cli.upgrades.parameters import target_version_option
 from etcd_dr.config.target import Target
 from etcd_dr.documents.upgrades import UpgradeCheckDocument
 from etcd_dr.domain.findings import Severity

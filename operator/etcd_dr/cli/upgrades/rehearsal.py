@@ -15,11 +15,10 @@ import click
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Page, hint_block, table
-from etcd_dr.cli.parameters import PATH_TEXT, PositiveDuration
+from etcd_dr.cli.parameters import PATH_TEXT, PositiveDuration, target_version_option
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.drill import CHECK_RESULT_CELLS
 from etcd_dr.cli.upgrades.inspection import open_and_inspect
-from etcd_dr.cli.upgrades.parameters import target_version_option
 from etcd_dr.documents.rehearsal import UpgradeRehearsalDocument
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.releases import parse_upgrade_target
