@@ -48,7 +48,7 @@ case $1 in
   test) for _ in $(seq 100); do kubectl get --raw /apis/etcd-dr.io/v1alpha1 > /dev/null 2>&1 && exit; sleep 0.1; done ;;
 esac"""
 _WATCH_OUTPUT = """\
-CRITICAL: the newest good backup is 2.2 days old, and 2 newer files are unusable
+CRITICAL: the newest good backup is 2 d 5 h old, and 2 newer files are unusable
 TAKEN (UTC)       AGE  REVISION  KEYS  DATABASE  VERIFIED  FILE
 2026-12-22 20:13   4h                            EMPTY     wed.db
 2026-12-21 20:13  28h                            DAMAGED   tue.db

@@ -9,12 +9,13 @@ from pathlib import Path
 from real.doc_blocks import code_blocks
 
 _PAGES = Path(__file__).parents[2] / "docs" / "getting-started"
+_DURATION = re.compile(r"\b[\d.]+ (d|h|min|s)( \d+ (h|min|s))?\b")
 _VARIABLE_PART = re.compile(r"\bage1\w+|\b[0-9a-f]{12,}\b|\d\w*([.:-]\w+)*( [kMG]?B\b)?")
 
 
 def normalize(output: str) -> str:
-    """Return the output on one line, with keys, IDs, numbers and times masked, because they differ between runs."""
-    return " ".join(_VARIABLE_PART.sub("0", output).split())
+    """Return the output on one line, with keys, IDs, numbers, times and durations masked."""
+    return " ".join(_VARIABLE_PART.sub("0", _DURATION.sub("0", output)).split())
 
 
 def missing_lines(documented: str, actual: str) -> list[str]:
