@@ -45,7 +45,7 @@ pytest-args-all := --hypothesis-profile=thorough
 # The tests of the adapters are omitted, because they use real sockets, shells and timeouts. The other tests do not wait,
 # so additional workers would only add startup time.
 test-unit: JOBS = $(shell nproc 2>/dev/null || echo 1)
-test-unit: $(VENV_STAMP) tools ## Run the unit tests of everything except the adapters (under a minute)
+test-unit: $(VENV_STAMP) tools ## Run the unit tests of everything except the adapters (about a minute)
 	$(PYTEST) -q $(pytest-args-quick) tests/unit --ignore tests/unit/adapters $(PYTEST_ARGS)
 
 test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests against real etcd and S3 (about 10 minutes)

@@ -86,18 +86,20 @@ without_store_option = click.option(
     help="Continue even if the store is not writable. The recovery runs without a lock and saves no journal or "
     "snapshots to the store.",
 )
+_METHOD = click.Choice(("nothing", "reserve", "start", "repair", "replace", "rebuild", "restore"))
+
 plan_options = collect_options(
     "plan_flags",
     RecoveryPlanOptions,
     click.option(
         "--method",
-        "--way",
         "way",
-        type=click.Choice(("nothing", "reserve", "start", "repair", "replace", "rebuild", "restore")),
+        type=_METHOD,
         metavar="METHOD",
         show_default="the least destructive method",
         help="Recovery method: reserve, start, repair, replace, rebuild or restore.",
     ),
+    click.option("--way", type=_METHOD, metavar="METHOD", help="Alias for --method."),
     click.option("--member", metavar="MEMBER", help="Member to replace, or surviving member to rebuild from."),
     click.option(
         "--volume",
