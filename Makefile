@@ -79,6 +79,7 @@ check: $(VENV_STAMP) docs ## Check style, types, import contracts and documentat
 
 docs: $(VENV_STAMP) ## Build the documentation site in site/ (to preview it, run .venv/bin/zensical serve)
 	$(BIN)/zensical build --clean --strict
+	$(BIN)/python -m tools.check_site
 
 format: $(VENV_STAMP) ## Format the code and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix .

@@ -1,8 +1,8 @@
 # Configuration of the documentation site. `make docs` builds it with Zensical, the successor of Material for MkDocs.
+# The site must work without network access, which tools/check_site.py enforces. Do not set `repo_url`, because the theme
+# would request the repository's statistics from GitHub.
 site_name: etcd-dr
 site_description: Verified backups and guided disaster recovery for etcd
-repo_url: https://github.com/etcd-dr/etcd-dr
-edit_uri: edit/main/docs/
 
 theme:
   font: false # Do not load fonts from another site.
@@ -21,6 +21,10 @@ theme:
 
 extra_css: [site.css]
 
+extra:
+  social:
+    - {icon: fontawesome/brands/github, link: "https://github.com/etcd-dr/etcd-dr", name: etcd-dr on GitHub}
+
 markdown_extensions:
   - tables
   - toc:
@@ -28,11 +32,7 @@ markdown_extensions:
       # Create the same anchors as GitHub, so that a link works in both places.
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
   - pymdownx.highlight
-  - pymdownx.superfences:
-      custom_fences:
-        - name: mermaid
-          class: mermaid
-          format: !!python/name:pymdownx.superfences.fence_code_format
+  - pymdownx.superfences
 
 # List each page in its folder's README.md too, in the same order. `etcd-dr docs` prints its contents from those files.
 nav:
