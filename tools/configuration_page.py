@@ -36,8 +36,8 @@ refer to Kubernetes objects, because the Kubernetes API may be down during a rec
 - **Unknown and duplicate keys** are rejected, because a typo could silently disable backups. Up to 50 errors are
   reported together. Error messages include the path of the key, but never include secret values.
 - **Durations** require a unit: `30s`, `5m`, `1h30m`, `7d`, `2w`, `90 min`, `PT6H`. Months and years are not supported.
-  Settings that are usually specified in days (`keep_within`, `changes.keep`) reject `6m`, because it could mean months
-  or minutes. Use `180d` or `6min` instead.
+  Settings that are usually specified in days (`keep_within`, `change_log.retention`) reject `6m`, because it could mean
+  months or minutes. Use `180d` or `6min` instead.
 - **Numbers** must be plain numeric values. `yes` is not accepted as 1, and `010` is rejected because YAML
   reads it as the octal notation for 8.
 - **Strings** that look like a number or a boolean must be quoted: `name: "123"`.

@@ -150,9 +150,9 @@ def shortest_gap(fields: str) -> timedelta:
     return min((later - earlier for earlier, later in pairwise(slots)), default=timedelta.max)
 
 
-class CompanionsSection(Section):
-    """Companion files are control-plane files that a recovery needs in addition to the database. They are encrypted in
-    the same way as the snapshot and stored as a separate object."""
+class ControlPlaneFilesSection(Section):
+    """Control-plane files that a recovery needs in addition to the database. They are encrypted in the same way as the
+    snapshot and stored as a separate object."""
 
     files: tuple[str, ...] = ()
     """Absolute paths of files and directories on the machine that runs the command. Supports the patterns `*`, `?`,
@@ -170,7 +170,7 @@ class CompanionsSection(Section):
     max_files: int = Field(default=1000, ge=1, le=2000)
     """Maximum number of files for one snapshot."""
     allow_unencrypted: bool = False
-    """Allow companion files, which contain private keys, to be stored unencrypted if encryption is disabled."""
+    """Allow the files, which contain private keys, to be stored unencrypted if encryption is disabled."""
 
     encryption_config: FilePath | None = None
     """Path of the API server's EncryptionConfiguration, if you keep it elsewhere. It is tested against the Secrets in
@@ -190,7 +190,8 @@ class CompanionsSection(Section):
         for path in paths:
             if set("*?[") & set(path) or path.endswith("/"):
                 raise ValueError(
-                    f"{path!r} must be a single file; patterns and directories are supported only in companions.files"
+                    f"{path!r} must be a single file; patterns and directories are supported only in "
+                    "control_plane_files.files"
                 )
         return paths
 
@@ -233,13 +234,17 @@ class ObjectivesSection(Section):
     rto: PositiveDuration | None = None
     """Maximum acceptable restore time, as measured by drills. A slower drill reports the violation. If unset, the RTO
     is not evaluated."""
-    rpo_share: float = Field(default=0.99, gt=0, le=1)
+    rpo_target_ratio: float = Field(default=0.99, gt=0, le=1)
     """Fraction of the time during which the RPO must be met. The remainder is the error budget."""
     window: PositiveDuration = timedelta(days=30)
-    """Period over which `rpo_share` is measured."""
+    """Period over which `rpo_target_ratio` is measured."""
+
+    @property
+    def rpo_share(self) -> float:  # Temporary.
+        return self.rpo_target_ratio
 
 
-class UpkeepSection(Section):
+class MaintenanceSection(Section):
     """Maintenance that keeps the members' databases small (see docs/how-to/defragment.md)."""
 
     defragment: Literal["never", "when-needed"] = "never"
@@ -247,13 +252,13 @@ class UpkeepSection(Section):
     while the cluster can tolerate an unavailable member."""
 
 
-class TripwireSection(Section):
+class MassDeletionSection(Section):
     """Mass-deletion detection. If many keys are deleted, the operator pins the last good snapshot and takes a new one
     (see docs/how-to/detect-mass-deletion.md)."""
 
     enabled: bool = True
     """Monitor the number of live keys."""
-    fall_percent: float = Field(default=30.0, gt=0, le=100)
+    threshold_percent: float = Field(default=30.0, gt=0, le=100)
     """Percentage of all keys that must be deleted to trigger the detection."""
     min_keys: int = Field(default=500, ge=1)
     """Minimum number of keys that must be deleted to trigger the detection."""
@@ -266,7 +271,7 @@ class TripwireSection(Section):
     ignore_prefixes: tuple[Annotated[str, Field(min_length=1)], ...] = ("/registry/events/",)
     """Prefixes of short-lived keys to exclude from the count. Kubernetes events are always excluded, regardless of
     their prefix."""
-    hold: PositiveDuration = timedelta(days=7)
+    alert_duration: PositiveDuration = timedelta(days=7)
     """How long a mass deletion is reported, unless the snapshot is unpinned earlier. The pin does not expire."""
 
     @model_validator(mode="after")
@@ -281,6 +286,14 @@ class TripwireSection(Section):
                 f"({format_config_duration(self.interval)}) because mass-deletion detection needs two samples"
             )
         return self
+
+    @property
+    def fall_percent(self) -> float:  # Temporary.
+        return self.threshold_percent
+
+    @property
+    def hold(self) -> timedelta:  # Temporary.
+        return self.alert_duration
 
 
 class ScheduleSection(Section):
@@ -323,9 +336,13 @@ class SnapshotSection(Section):
     hash_max_bytes: int = Field(default=4 << 30, ge=0)
     """Database size above which HashKV is queried on only one follower and never on the leader. Above this size,
     snapshots of a single-member cluster do not reach `consistent`."""
-    names_in_clear: bool = False
+    plaintext_names: bool = False
     """Also list the largest namespaces and key prefixes in the manifests of encrypted snapshots and external backups.
     Manifests are never encrypted."""
+
+    @property
+    def names_in_clear(self) -> bool:  # Temporary.
+        return self.plaintext_names
 
 
 class RetentionSection(Section):
@@ -434,7 +451,7 @@ class VerifySection(Section):
     """Fraction of all snapshots to verify in one run, starting with the least recently verified."""
 
 
-class WatchSection(Section):
+class ExternalBackupsSection(Section):
     """External backups that another tool writes. etcd-dr finds, verifies and monitors them in place, with read-only
     access (see docs/how-to/monitor-external-backups.md)."""
 
@@ -444,14 +461,18 @@ class WatchSection(Section):
     """Schedule for drills of the newest backup, such as weekly. Shorthand for the cluster's `drill.cron`."""
     interval: PositiveDuration = timedelta(minutes=5)
     """Time between checks for new files."""
-    newest: int = Field(default=100, ge=1, le=10_000)
+    limit: int = Field(default=100, ge=1, le=10_000)
     """Number of most recent files to read. Each file is read once. Older files are only counted."""
     token_file: FilePath | None = None
     """File with the k3s or RKE2 server token, which is required to restore their snapshots. etcd-dr checks that the
     token matches."""
 
+    @property
+    def newest(self) -> int:  # Temporary.
+        return self.limit
 
-class ChangesSection(Section):
+
+class ChangeLogSection(Section):
     """Change log for point-in-time recovery. Records every change between snapshots (see
     docs/how-to/record-changes.md)."""
 
@@ -459,7 +480,7 @@ class ChangesSection(Section):
     """Enable continuous recording in the operator."""
     interval: PositiveDuration = timedelta(seconds=10)
     """Time between uploads to the store. This is the maximum data loss if all members are lost."""
-    keep: LongDuration = timedelta(days=7)
+    retention: LongDuration = timedelta(days=7)
     """Length of the point-in-time recovery window."""
     max_waiting_bytes: int = Field(default=1 << 30, ge=16 << 20)
     """Maximum size of the changes buffered in `scratch_dir` while the store is unreachable (at most 64 MiB with
@@ -484,21 +505,25 @@ class ChangesSection(Section):
             )
         return interval
 
-    @field_validator("keep")
+    @field_validator("retention")
     @classmethod
-    def _check_retention(cls, keep: timedelta) -> timedelta:
+    def _check_retention(cls, retention: timedelta) -> timedelta:
         """Reject a change log retention period that is shorter than the minimum.
 
         A user might specify `0s` to mean "keep forever", but that value would delete all recorded changes.
         """
-        if keep < _MIN_CHANGE_RETENTION:
+        if retention < _MIN_CHANGE_RETENTION:
             raise CorrectableValue(
-                f"{format_long_duration(keep)} is shorter than the minimum retention of "
+                f"{format_long_duration(retention)} is shorter than the minimum retention of "
                 f"{format_long_duration(_MIN_CHANGE_RETENTION)}; older changes are deleted, so use a large value such "
                 "as "
                 "3650d for long-term retention"
             )
-        return keep
+        return retention
+
+    @property
+    def keep(self) -> timedelta:  # Temporary.
+        return self.retention
 
 
 class ClusterSection(Section):
@@ -507,20 +532,20 @@ class ClusterSection(Section):
     name: ClusterName
     """Name of the cluster and of its folder in the store. 1 to 63 characters from a-z, 0-9, '.', '_' and '-'."""
     etcd: EtcdSection | None = None
-    """Required unless `talos` or `watch` is set, in which case it is used to query the members' HashKV. On the `pods`
-    platform, omitted settings are read from the StatefulSet and its Secrets."""
+    """Required unless `talos` or `external_backups` is set, in which case it is used to query the members' HashKV. On
+    the `pods` platform, omitted settings are read from the StatefulSet and its Secrets."""
     talos: TalosSection | None = None
     """Take snapshots through the Talos machine API."""
     store: str = ""
-    """Name of an entry in `stores`. Required unless `watch` is set, in which case it defaults to the only other
-    store."""
+    """Name of an entry in `stores`. Required unless `external_backups` is set, in which case it defaults to the only
+    other store."""
     copies: tuple[CopySection, ...] = ()
     """Additional stores. Each store is sufficient for a recovery."""
-    watch: WatchSection | None = None
+    external_backups: ExternalBackupsSection | None = None
     """Verify the snapshots of another tool in place. etcd-dr then takes no snapshots of this cluster."""
     schedule: ScheduleSection | None = None
-    """If unset, snapshots are taken only on demand. With `watch`, this is the other tool's schedule, which is otherwise
-    inferred from its files."""
+    """If unset, snapshots are taken only on demand. With `external_backups`, this is the other tool's schedule, which
+    is otherwise inferred from its files."""
     snapshot: SnapshotSection = SnapshotSection.model_construct()
     retention: RetentionSection = RetentionSection.model_construct()
     health: HealthSection = HealthSection.model_construct()
@@ -529,11 +554,11 @@ class ClusterSection(Section):
     control_plane: ControlPlaneSection | None = None
     """The nodes that run etcd. Used for recovery."""
     objectives: ObjectivesSection = ObjectivesSection.model_construct()
-    tripwire: TripwireSection = TripwireSection.model_construct()
+    mass_deletion: MassDeletionSection = MassDeletionSection.model_construct()
     drill: DrillSection = DrillSection.model_construct()
-    companions: CompanionsSection = CompanionsSection.model_construct()
-    changes: ChangesSection = ChangesSection.model_construct()
-    upkeep: UpkeepSection = UpkeepSection.model_construct()
+    control_plane_files: ControlPlaneFilesSection = ControlPlaneFilesSection.model_construct()
+    change_log: ChangeLogSection = ChangeLogSection.model_construct()
+    maintenance: MaintenanceSection = MaintenanceSection.model_construct()
     labels: dict[str, Text] = Field(default_factory=dict)
     """Labels to add to every snapshot manifest."""
 
@@ -547,30 +572,30 @@ class ClusterSection(Section):
             raise ValueError("talos cannot be combined with the pods platform; remove control_plane or talos")
         if self.etcd is not None and not (self.etcd.endpoints or self.etcd.kubeadm) and self.pods is None:
             raise ValueError("etcd.endpoints is required; specify the client URLs of the members")
-        if self.watch is None:
+        if self.external_backups is None:
             if self.etcd is None and self.talos is None and self.pods is None:
                 raise ValueError(
                     "no connection to the cluster is configured; add an `etcd` section, a `talos` section or both"
                 )
             if not self.store:
                 raise ValueError("a store is required; set `store` to the name of an entry in `stores`")
-        elif self.watch.drill is not None and self.drill.cron is not None:
-            raise ValueError("watch.drill and drill.cron are mutually exclusive; remove one of them")
+        elif self.external_backups.drill is not None and self.drill.cron is not None:
+            raise ValueError("external_backups.drill and drill.cron are mutually exclusive; remove one of them")
         self.retention.check_against(self.schedule)
-        if self.upkeep.defragment != "never" and self.etcd is None and self.talos is None:
+        if self.maintenance.defragment != "never" and self.etcd is None and self.talos is None:
             raise ValueError(
-                "maintenance (upkeep) requires a connection to the members; specify etcd or talos, or remove upkeep"
+                "defragmentation requires a connection to the members; specify etcd or talos, or remove maintenance"
             )
-        if self.changes.enabled:
+        if self.change_log.enabled:
             self._check_change_log()
-        if self.companions.node_files and self.control_plane is None:
-            raise ValueError("companions.node_files requires node access; configure control_plane")
+        if self.control_plane_files.node_files and self.control_plane is None:
+            raise ValueError("control_plane_files.node_files requires node access; configure control_plane")
         return self
 
     @model_validator(mode="after")
     def _check_copies(self) -> Self:
-        if self.copies and self.watch is not None:
-            raise ValueError("external backups cannot be copied to other stores; remove `copies` or `watch`")
+        if self.copies and self.external_backups is not None:
+            raise ValueError("external backups cannot be copied to other stores; remove `copies` or `external_backups`")
         names = {self.store}
         for copy in self.copies:
             if copy.store in names:
@@ -581,13 +606,40 @@ class ClusterSection(Section):
         return self
 
     def _check_change_log(self) -> None:
-        if self.watch is not None:
+        if self.external_backups is not None:
             raise ValueError(
                 "the change log cannot be used with external backups because it requires snapshots taken by "
-                "etcd-dr; remove `changes` or `watch`"
+                "etcd-dr; remove `change_log` or `external_backups`"
             )
         if self.etcd is None and self.pods is None:
             raise ValueError(
                 "the change log cannot be recorded through the Talos machine API; set etcd.endpoints and a client "
-                "certificate, or remove `changes`"
+                "certificate, or remove `change_log`"
             )
+
+    @property
+    def changes(self) -> ChangeLogSection:  # Temporary.
+        return self.change_log
+
+    @property
+    def companions(self) -> ControlPlaneFilesSection:  # Temporary.
+        return self.control_plane_files
+
+    @property
+    def tripwire(self) -> MassDeletionSection:  # Temporary.
+        return self.mass_deletion
+
+    @property
+    def upkeep(self) -> MaintenanceSection:  # Temporary.
+        return self.maintenance
+
+    @property
+    def watch(self) -> ExternalBackupsSection | None:  # Temporary.
+        return self.external_backups
+
+
+CompanionsSection = ControlPlaneFilesSection  # Temporary.
+UpkeepSection = MaintenanceSection  # Temporary.
+TripwireSection = MassDeletionSection  # Temporary.
+WatchSection = ExternalBackupsSection  # Temporary.
+ChangesSection = ChangeLogSection  # Temporary.

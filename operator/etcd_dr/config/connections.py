@@ -137,8 +137,8 @@ class TalosSection(Section):
     compare_copies: bool = False
     """Take a second snapshot from another node for the `consistent` verification level, if `etcd` is not configured."""
     machine_configs: bool | None = None
-    """Store each node's machine configuration as a companion file. Requires os:admin. By default, `snapshot save` does
-    so if it has that role and encryption is enabled, and the operator does not."""
+    """Store each node's machine configuration as a control-plane file. Requires os:admin. By default, `snapshot save`
+    does so if it has that role and encryption is enabled, and the operator does not."""
 
     _split = field_validator("nodes", mode="before")(_split_list)
 
@@ -252,9 +252,9 @@ class PodsSection(Section):
     """Context in the kubeconfig. Defaults to the current context."""
     image: str | None = None
     """The etcd-dr image, as the cluster pulls it. If set, a Job downloads large snapshots directly from the store."""
-    job_from_bytes: int = Field(default=64 << 20, ge=0)
+    job_threshold_bytes: int = Field(default=64 << 20, ge=0)
     """Minimum database size for which a Job downloads the snapshot. Smaller snapshots are streamed through `exec`."""
-    keeper_image: str | None = None
+    utility_image: str | None = None
     """Image for the utility pods that mount the PVCs. Must include sh, coreutils and tar. Defaults to `image`, then
     debian:12-slim."""
 
@@ -267,6 +267,14 @@ class PodsSection(Section):
                 "statefulsets -A`"
             )
         return text
+
+    @property
+    def job_from_bytes(self) -> int:  # Temporary.
+        return self.job_threshold_bytes
+
+    @property
+    def keeper_image(self) -> str | None:  # Temporary.
+        return self.utility_image
 
 
 class EtcdInPods(EtcdSection):

@@ -11,12 +11,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Hashable, Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from datetime import timedelta
 from functools import cache
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Annotated, ClassVar, Self, Union, cast, get_args, get_origin
+from typing import Annotated, Any, ClassVar, Self, Union, cast, get_args, get_origin
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from pydantic import (
@@ -28,11 +29,13 @@ from pydantic import (
     ValidationError,
     ValidationInfo,
     field_validator,
+    model_validator,
 )
 
 from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.domain.validation_messages import describe_validation_errors
+from etcd_dr.renamed import SETTINGS
 
 _VARIABLE_OR_URL = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})|^[a-z]+://")
 CONFIG_DIRECTORY = "directory"
@@ -172,6 +175,21 @@ class Section(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
 
+    @model_validator(mode="before")
+    @classmethod
+    def _accept_former_arguments(cls, values: object) -> object:  # Temporary.
+        names = {old: new for keys in SETTINGS.values() for old, new in keys.items() if hasattr(cls, old)}
+        return {names.get(key, key): value for key, value in values.items()} if isinstance(values, dict) else values
+
+    @classmethod
+    def section_at(cls, keys: Sequence[str]) -> type[Section] | None:
+        """Return the class of a nested section, or None if the keys do not lead to a section."""
+        if not keys:
+            return cls
+        field = cls.model_fields.get(keys[0])
+        section = next(_sections_in(field.annotation), None) if field is not None else None
+        return section.section_at(keys[1:]) if section is not None else None
+
     @field_validator("*", mode="before")
     @classmethod
     def _normalize_value(cls, value: object, info: ValidationInfo) -> object:
@@ -202,18 +220,34 @@ def _is_section(kind: object) -> bool:
     return isinstance(kind, type) and issubclass(kind, Section)
 
 
-def _to_named_entries(value: Mapping[object, object], annotation: object) -> object:
-    """Convert a mapping keyed by name, such as `clusters: {prod: {...}}`, to a tuple of named entries.
+def _sections_in(annotation: object) -> Iterator[type[Section]]:
+    if _is_section(annotation):
+        yield cast("type[Section]", annotation)
+    for inner in get_args(annotation):
+        yield from _sections_in(inner)
+
+
+def is_keyed_by_name(value: Mapping[Any, object], keys: AbstractSet[str]) -> bool:
+    """Return whether a mapping in place of a list contains entries by name, instead of the `keys` of one entry.
 
     If a key could be either the name of an entry or the name of a field, its meaning is inferred from the keys nested
     under it. For example, `stores: {s3: {bucket: ...}}` is one unnamed store, while `clusters: {etcd: {store: ...}}` is
     a cluster named etcd.
     """
-    section = next(filter(_is_section, get_args(annotation)), None)
-    keys = set(cast("type[Section]", section).model_fields) if section is not None else set()
+    if "name" in value:
+        return False
+    return keys.isdisjoint(value) or all(
+        isinstance(entry, Mapping) and entry.keys() <= keys for entry in value.values()
+    )
+
+
+def _to_named_entries(value: Mapping[object, object], annotation: object) -> object:
+    """Convert a mapping keyed by name, such as `clusters: {prod: {...}}`, to a tuple of named entries."""
+    section = next(_sections_in(annotation), None)
+    keys = set(section.model_fields) if section is not None else set()
     if "name" not in keys:
         return (value,) if keys & value.keys() else value
-    if keys & value.keys() and not all(isinstance(entry, Mapping) and entry.keys() <= keys for entry in value.values()):
+    if not is_keyed_by_name(value, keys):
         return (value,)
     if not all(isinstance(entry, Mapping) for entry in value.values()):
         return value

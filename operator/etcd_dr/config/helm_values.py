@@ -140,7 +140,7 @@ def _enable_kubeadm(clusters: object) -> None:
     cluster = next(iter(clusters), None) if isinstance(clusters, list) else clusters
     if not isinstance(cluster, dict):
         return
-    for name in ("etcd", "companions"):
+    for name in ("etcd", "control_plane_files"):
         if cluster.get(name) is None:
             cluster[name] = {}
         if isinstance(cluster[name], dict):

@@ -50,7 +50,7 @@ from etcd_dr.config.store_location import location_of
 from etcd_dr.config.stores.argument import resolve_store
 from etcd_dr.config.stores.section import COMMAND_LINE_STORE_NAME, StoreSection
 from etcd_dr.config.target import ClusterStore, SrvDiscovery, Target
-from etcd_dr.config.variables import PODS_VARIABLES
+from etcd_dr.config.variables import FORMER_PODS_VARIABLES, PODS_VARIABLES, same_setting_error
 from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.nodes.discovery import node_name
 from etcd_dr.domain.signatures import Signer
@@ -138,8 +138,13 @@ def resolve_all(config: Config) -> tuple[Target, ...]:
 
 
 def _read_pods_variables(environment: Mapping[str, str]) -> dict[str, str]:
-    values = {key: environment.get(variable, "").strip(STRAY_CHARACTERS) for key, variable in PODS_VARIABLES.items()}
-    return {key: value for key, value in values.items() if value}
+    values = {}
+    for key, variable in (*PODS_VARIABLES.items(), *FORMER_PODS_VARIABLES.items()):
+        if value := environment.get(variable, "").strip(STRAY_CHARACTERS):
+            if key in values:
+                raise same_setting_error(variable, PODS_VARIABLES[key])
+            values[key] = value
+    return values
 
 
 def _select_cluster(config: Config, name: str | None, *, may_be_unknown: bool) -> Target:
@@ -192,12 +197,12 @@ def _build_cluster_target(config: Config, cluster: ClusterSection) -> Target:
     )
     copies = (ClusterStore(config.store(copy.store), copy.retention or cluster.retention) for copy in cluster.copies)
     target = _attach_statefulset(target.replace(copies=tuple(copies)))
-    if cluster.watch is None:
+    if cluster.external_backups is None:
         return target
     drill = cluster.drill
-    if cluster.watch.drill is not None:
-        drill = drill.model_copy(update={"cron": cluster.watch.drill})
-    return target.replace(watched_store=config.store(cluster.watch.store), drill=drill)
+    if cluster.external_backups.drill is not None:
+        drill = drill.model_copy(update={"cron": cluster.external_backups.drill})
+    return target.replace(watched_store=config.store(cluster.external_backups.store), drill=drill)
 
 
 def _build_base_target(config: Config, *, name: str | None, store: StoreSection | None) -> Target:
@@ -211,7 +216,9 @@ def _shared_fields(section: Config | ClusterSection) -> dict[str, Any]:
     To make a new configuration section available to commands, add a field with the same name to `Target`.
     """
     names = {field.name for field in fields(Target)} - {"name", "store", "copies"}
-    return {name: getattr(section, name) for name in type(section).model_fields if name in names}
+    return {
+        name: getattr(section, name) for name in names if hasattr(section, name) and name != "chart_secrets"
+    }  # Temporary.
 
 
 def _with_pods(target: Target, pods: Layer, options: SpecifiedOptions) -> Target:

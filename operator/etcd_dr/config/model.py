@@ -55,7 +55,7 @@ class LeaseSection(Section):
     """Time between attempts to list the Leases and renew those that this replica holds."""
     request_timeout: PositiveDuration = timedelta(seconds=4)
     """Maximum time without a response during one API request."""
-    claim_life: PositiveDuration = timedelta(minutes=15)
+    claim_ttl: PositiveDuration = timedelta(minutes=15)
     """How long a scheduled run stays reserved for the replica that claimed it if no Lease applies. Must be longer than
     a snapshot takes."""
 
@@ -79,6 +79,10 @@ class LeaseSection(Section):
             )
         return self
 
+    @property
+    def claim_life(self) -> timedelta:  # Temporary.
+        return self.claim_ttl
+
 
 class KubernetesSection(Section):
     """Allows the operator to use the Kubernetes API (see docs/how-to/use-custom-resources.md). Backups and monitoring
@@ -95,13 +99,17 @@ class KubernetesSection(Section):
     recoveries: bool = False
     """Process EtcdRecovery resources, and run the plans that a user approves. Applies only to etcd in a StatefulSet.
     Requires `state_dir`."""
-    records: int = Field(default=25, ge=0, le=500)
+    snapshot_history_limit: int = Field(default=25, ge=0, le=500)
     """Number of most recent snapshots per cluster to publish as EtcdSnapshot resources. 0 disables publishing."""
     ttl: PositiveDuration = timedelta(days=1)
     """How long to keep a finished request that does not set its own TTL. The snapshot remains in the store."""
     resync: PositiveDuration = timedelta(minutes=10)
     """Time between full listings of the resources, in addition to the watch."""
     leases: LeaseSection = LeaseSection.model_construct()
+
+    @property
+    def records(self) -> int:  # Temporary.
+        return self.snapshot_history_limit
 
 
 class NotificationSection(Section):
@@ -129,7 +137,7 @@ class NotificationSection(Section):
     """Clusters to send notifications for. Defaults to all clusters."""
     send_resolved: bool = True
     """Also send a notification when a problem is resolved."""
-    settle: Duration = timedelta(minutes=1)
+    pending_period: Duration = timedelta(minutes=1)
     """How long a problem must persist before it is reported, and be absent before it is resolved."""
     repeat: Duration = timedelta(hours=4)
     """Time after which an ongoing problem is reported again. 0s disables repeats."""
@@ -160,6 +168,10 @@ class NotificationSection(Section):
         if self.routing_key_file is not None and not is_pagerduty:
             raise ValueError(f"receiver {self.name!r}: routing_key_file requires format: pagerduty")
         return self
+
+    @property
+    def settle(self) -> timedelta:  # Temporary.
+        return self.pending_period
 
 
 def _normalize_network(text: str) -> str:
@@ -193,7 +205,7 @@ class ProxySection(Section):
         return text
 
 
-class PageSection(Section):
+class StatusPageSection(Section):
     """The read-only status page. It has its own port, so that access can be restricted separately from metrics."""
 
     enabled: bool = False
@@ -319,8 +331,12 @@ class OperatorSection(Section):
     """Age after which interrupted uploads are deleted."""
     snapshot_workers: int = Field(default=2, ge=1, le=32)
     """Maximum number of concurrent snapshots. Each uses about 100 MB of memory and a scratch copy of the database."""
-    catalogue_interval: PositiveDuration = timedelta(minutes=5)
+    catalog_interval: PositiveDuration = timedelta(minutes=5)
     """Time between listings of a cluster's snapshots in the store."""
+
+    @property
+    def catalogue_interval(self) -> timedelta:  # Temporary.
+        return self.catalog_interval
 
 
 class LogSection(Section):
@@ -353,7 +369,7 @@ class Config(Section):
     """Maximum database size with `scratch: false`."""
     tools: ToolsSection = ToolsSection.model_construct()
     operator: OperatorSection = OperatorSection.model_construct()
-    page: PageSection = PageSection.model_construct()
+    status_page: StatusPageSection = StatusPageSection.model_construct()
     notifications: tuple[NotificationSection, ...] = ()
     """Webhook receivers, as an alternative to Alertmanager."""
     log: LogSection = LogSection.model_construct()
@@ -379,26 +395,27 @@ class Config(Section):
         store_names = {store.name for store in self.stores}
         listed = ", ".join(sorted(store_names)) or "none"
         for cluster in self.clusters:
-            for name in filter(None, (cluster.store, cluster.watch.store if cluster.watch is not None else "")):
+            external_store = cluster.external_backups.store if cluster.external_backups is not None else None
+            for name in filter(None, (cluster.store, external_store)):
                 if name not in store_names:
                     message = f"cluster {cluster.name!r}: store {name!r} is not defined in stores (defined: {listed})"
-                    if cluster.watch is not None:
+                    if cluster.external_backups is not None:
                         message += (
                             "; add the location of the external backups to stores "
                             "(see `etcd-dr docs monitor-external-backups`)"
                         )
                     raise ValueError(message)
-            if cluster.watch is not None and cluster.watch.store == cluster.store:
+            if external_store == cluster.store:
                 raise ValueError(
-                    f"cluster {cluster.name!r}: `store` must differ from `watch.store` because verification results "
-                    "cannot be written to the read-only external backup store"
+                    f"cluster {cluster.name!r}: `store` must differ from `external_backups.store` because verification "
+                    "results cannot be written to the read-only external backup store"
                 )
             self.store_of(cluster)
-            companions = cluster.companions
-            if companions.is_enabled and not (self.encryption.enabled or companions.allow_unencrypted):
+            files = cluster.control_plane_files
+            if files.is_enabled and not (self.encryption.enabled or files.allow_unencrypted):
                 raise ValueError(
-                    f"cluster {cluster.name!r}: companion files contain private keys, but encryption is disabled; to "
-                    "store them unencrypted, set companions.allow_unencrypted: true"
+                    f"cluster {cluster.name!r}: control-plane files contain private keys, but encryption is disabled; "
+                    "to store them unencrypted, set control_plane_files.allow_unencrypted: true"
                 )
         return self
 
@@ -438,7 +455,7 @@ class Config(Section):
         """
         if cluster.store:
             return self.store(cluster.store)
-        external_store = cluster.watch.store if cluster.watch is not None else ""
+        external_store = cluster.external_backups.store if cluster.external_backups is not None else ""
         candidates = [store for store in self.stores if store.name != external_store]
         if len(candidates) == 1:
             return candidates[0]
@@ -462,8 +479,15 @@ class Config(Section):
         """
         return next(store for store in self.stores if store.name == name)
 
+    @property
+    def page(self) -> StatusPageSection:  # Temporary.
+        return self.status_page
+
 
 def _reject_duplicates(kind: str, names: list[str]) -> None:
     duplicates = sorted({name for name in names if names.count(name) > 1})
     if duplicates:
         raise ValueError(f"duplicate {kind} name: {', '.join(duplicates)}")
+
+
+PageSection = StatusPageSection  # Temporary.

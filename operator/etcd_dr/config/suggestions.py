@@ -11,21 +11,23 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Hashable, Sequence
 from difflib import get_close_matches
 from pathlib import Path
 from types import NoneType
-from typing import Any, cast, get_args
+from typing import cast, get_args
 
 import yaml
 from pydantic import BaseModel, ValidationError
 
-from etcd_dr.config.fields import CONFIG_DIRECTORY, CorrectableValue, EnvironmentString, accepted_types
+from etcd_dr.config.fields import CONFIG_DIRECTORY, CorrectableValue, accepted_types
+from etcd_dr.config.former_keys import accepted_keys, is_keyed_by_entry_name
 from etcd_dr.config.helm_release import format_helm_value
 from etcd_dr.config.model import Config
 from etcd_dr.config.stores.argument import parse_store_url
 from etcd_dr.config.stores.bucket import BucketSection
 from etcd_dr.config.stores.section import StoreSection
+from etcd_dr.config.yaml_reader import Key
 from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.validation_messages import MISSING, NOT_A_MAPPING, UNKNOWN_KEY, describe_validation_errors
 
@@ -91,58 +93,73 @@ def _format_error(
     key_path: str, message: str, document: object, *, missing: Sequence[str], is_empty: bool, as_helm_value: bool
 ) -> str:
     parts = key_path.split(".") if key_path else []
-    display_parts = []
-    for part in parts:
-        document = _get_child(document, part)
-        if isinstance(document, EnvironmentString):
-            document = str(document)  # PyYAML cannot dump a subclass of str.
-        name = document.get("name") if part.isdigit() and isinstance(document, dict) else None
-        display_parts.append(name if isinstance(name, str) and is_cluster_name(name) else part)
+    value, written_parts, display_parts = _locate(document, parts)
     if message == UNKNOWN_KEY and (suggestion := _suggest_key(parts, missing)):
         message += f" ({suggestion})"
     elif message == NOT_A_MAPPING and parts:
-        section, is_optional = _section_at(parts)
-        line = f"use {parts[-1]}: {{NAME: VALUE}}"
-        message += (
-            f"; {line if section is None else _suggest_section(section, parts[-1], document, is_optional=is_optional)}"
-        )
+        keys = _without_indexes(parts)
+        key = written_parts[-1]
+        if (section := Config.section_at(keys)) is None:
+            message += f"; use {key}: {{NAME: VALUE}}"
+        else:
+            message += f"; {_suggest_section(section, key, value, is_optional=_is_optional(keys))}"
     elif is_empty:
         message += ", but is empty"
-    location = format_helm_value(key_path) if as_helm_value else ".".join(display_parts)
+    location = format_helm_value(".".join(written_parts)) if as_helm_value else ".".join(display_parts)
     return f"{location}: {message}" if location else message
 
 
-def _get_child(document: object, part: str) -> object:
-    if isinstance(document, list) and part.isdigit() and int(part) < len(document):
-        return document[int(part)]
-    if part == "0" and not isinstance(document, list) and not (isinstance(document, dict) and part in document):
-        return document  # A single entry was written in place of a list.
-    return document.get(part) if isinstance(document, dict) else None
+def _locate(document: object, parts: Sequence[str]) -> tuple[object, list[str], list[str]]:
+    """Return the value at a path, the path with the keys as the user wrote them, and that path with entry names."""
+    value = document
+    spellings: dict[str, str] = {}
+    entry_names = {}
+    for position, part in enumerate(parts):
+        if isinstance(value, list) and len(value) == 1 and not part.isdigit():
+            value = value[0]  # A list with one entry was written in place of a section.
+        if isinstance(value, dict) and part in value:
+            key = Key.of(next(key for key in value if key == part))
+            spellings |= {name: name.written for name in (*key.parents, key)}
+            value = value[part]
+        else:
+            value = _get_entry(value, part, section=parts[:position])
+        name = value.get("name") if part.isdigit() and isinstance(value, dict) else None
+        if isinstance(name, str) and is_cluster_name(name):
+            entry_names[position] = name
+    written_parts = [spellings.get(part, part) for part in parts]
+    return value, written_parts, [entry_names.get(position, part) for position, part in enumerate(written_parts)]
+
+
+def _get_entry(entries: object, index: str, *, section: Sequence[str]) -> object:
+    if not index.isdigit():
+        return None
+    if isinstance(entries, dict) and is_keyed_by_entry_name(entries, section):
+        entries = [{"name": name, **entry} for name, entry in entries.items() if isinstance(entry, dict)]
+    if not isinstance(entries, list):
+        entries = [entries]  # A single entry was written in place of a list.
+    return entries[int(index)] if int(index) < len(entries) else None
+
+
+def _without_indexes(parts: Sequence[str]) -> list[str]:
+    return [part for part in parts if not part.isdigit()]
 
 
 def _suggest_key(parts: Sequence[str], missing: Sequence[str]) -> str:
-    section, _ = _section_at(parts[:-1])
-    if section is None:
-        return ""
+    """Suggest a correction for an unknown key. A key that resembles a former name leads to the current name."""
+    parents = _without_indexes(parts[:-1])
+    keys = accepted_keys(parents)
     key = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", parts[-1]).replace("-", "_").lower()
-    fields = section.model_fields
-    if matches := [name for name in fields if name == key or key in _KEY_SYNONYMS.get(name, "").split()]:
-        return f"did you mean {matches[0]}?"
-    parents = [part for part in parts[:-1] if not part.isdigit()]
-    outer, _ = _section_at(parents[:-1])
-    if parents and outer is not None and key in outer.model_fields:
+    if matches := [name for name in keys if name == key or key in _KEY_SYNONYMS.get(name, "").split()]:
+        return f"did you mean {keys[matches[0]]}?"
+    if parents and key in accepted_keys(parents[:-1]):
         return f"move this key up to the same level as {parents[-1]}"
 
-    subsections = []
-    for name in fields:
-        inner, _ = _section_at([*parts[:-1], name])
-        if inner is not None and key in inner.model_fields:
-            subsections.append(name)
-    if len(subsections) == 1:
-        return f"did you mean {subsections[0]}.{key}?"
+    nested_keys = [f"{name}.{inner}" for name in keys if (inner := accepted_keys([*parents, name]).get(key))]
+    if len(nested_keys) == 1:
+        return f"did you mean {nested_keys[0]}?"
 
-    if similar_keys := get_close_matches(key, fields, 1):
-        return f"did you mean {similar_keys[0]}?"
+    if similar_keys := get_close_matches(key, keys, 1):
+        return f"did you mean {keys[similar_keys[0]]}?"
     for key_path in missing:
         parent_path, _, missing_key = key_path.rpartition(".")
         if parent_path == ".".join(parts[:-1]):
@@ -150,30 +167,9 @@ def _suggest_key(parts: Sequence[str], missing: Sequence[str]) -> str:
     return ""
 
 
-def _section_at(path: Sequence[str]) -> tuple[type[BaseModel] | None, bool]:
-    """Return the model class of the section at a key path, and whether that section is optional.
-
-    Returns (None, False) if the path does not refer to a section.
-    """
-    section: type[BaseModel] = Config
-    is_optional = False
-    for part in path:
-        if part.isdigit():
-            continue
-        field = section.model_fields.get(part)
-        subsection = next(_sections_in(field.annotation), None) if field is not None else None
-        if field is None or subsection is None:
-            return None, False
-        section = subsection
-        is_optional = NoneType in get_args(field.annotation)
-    return section, is_optional
-
-
-def _sections_in(annotation: Any) -> Iterator[type[BaseModel]]:
-    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
-        yield annotation
-    for inner in get_args(annotation):
-        yield from _sections_in(inner)
+def _is_optional(keys: Sequence[str]) -> bool:
+    parent = Config.section_at(keys[:-1])
+    return parent is not None and NoneType in get_args(parent.model_fields[keys[-1]].annotation)
 
 
 def _suggest_section(section: type[BaseModel], key: str, value: object, *, is_optional: bool) -> str:
@@ -256,8 +252,17 @@ def _format_section(section: type[BaseModel], name: str, value: object, *, is_co
     return text if is_complete else f"{text[:-1]}, …}}"
 
 
+class _SettingsDumper(yaml.SafeDumper):
+    """Also dumps the subclasses of `str` that a configuration document contains."""
+
+
+_SettingsDumper.add_multi_representer(str, lambda dumper, text: dumper.represent_str(str(text)))
+
+
 def _dump_inline(value: object) -> str:
-    text = yaml.safe_dump(value, default_flow_style=True, width=10_000, allow_unicode=True, sort_keys=False)
+    text = yaml.dump(
+        value, Dumper=_SettingsDumper, default_flow_style=True, width=10_000, allow_unicode=True, sort_keys=False
+    )
     return text.removesuffix("...\n").strip()
 
 

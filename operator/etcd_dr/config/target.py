@@ -17,17 +17,17 @@ from typing import Any, NamedTuple, Self, TypeVar
 from pydantic import BaseModel
 
 from etcd_dr.config.cluster import (
-    ChangesSection,
-    CompanionsSection,
+    ChangeLogSection,
+    ControlPlaneFilesSection,
     DrillSection,
+    ExternalBackupsSection,
     HealthSection,
+    MaintenanceSection,
+    MassDeletionSection,
     ObjectivesSection,
     RetentionSection,
     ScheduleSection,
     SnapshotSection,
-    TripwireSection,
-    UpkeepSection,
-    WatchSection,
 )
 from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, NodeSection, SshSection, TalosSection
 from etcd_dr.config.helm_values import ChartSecrets
@@ -92,7 +92,7 @@ class Target:
     """The stores that hold copies of `store`. It is empty if the user selected a single store with `--store`."""
     unselected_stores: tuple[ClusterStore, ...] = ()
     """The cluster's other stores, if `--store` selected one of several. Pins and recovery locks still apply to them."""
-    watch: WatchSection | None = None
+    watch: ExternalBackupsSection | None = None
     """The settings for external backups. If they are set, etcd-dr takes no snapshots of this cluster."""
     watched_store: StoreSection | None = None
     """The store that contains the external backups. Their verification results are written to `store`."""
@@ -108,12 +108,12 @@ class Target:
     retention: RetentionSection = field(default_factory=RetentionSection.model_construct)
     health: HealthSection = field(default_factory=HealthSection.model_construct)
     objectives: ObjectivesSection = field(default_factory=ObjectivesSection.model_construct)
-    tripwire: TripwireSection = field(default_factory=TripwireSection.model_construct)
+    tripwire: MassDeletionSection = field(default_factory=MassDeletionSection.model_construct)
     drill: DrillSection = field(default_factory=DrillSection.model_construct)
     tools: ToolsSection = field(default_factory=ToolsSection.model_construct)
-    companions: CompanionsSection = field(default_factory=CompanionsSection.model_construct)
-    changes: ChangesSection = field(default_factory=ChangesSection.model_construct)
-    upkeep: UpkeepSection = field(default_factory=UpkeepSection.model_construct)
+    companions: ControlPlaneFilesSection = field(default_factory=ControlPlaneFilesSection.model_construct)
+    changes: ChangeLogSection = field(default_factory=ChangeLogSection.model_construct)
+    upkeep: MaintenanceSection = field(default_factory=MaintenanceSection.model_construct)
     labels: Mapping[str, str] = field(default_factory=dict)
     control_plane: ControlPlaneSection | None = None
     ssh: SshSection | None = None

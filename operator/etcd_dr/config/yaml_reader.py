@@ -12,7 +12,8 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from collections.abc import Hashable, Sequence
+from typing import Any, Self
 
 import yaml
 
@@ -37,7 +38,36 @@ class MisleadingYaml(yaml.YAMLError, ValueError):
     """The text is valid YAML, but probably does not mean what its author intended."""
 
 
+class Key(str):
+    """The key of a setting, with the details that an error message needs to refer to it."""
+
+    written: str
+    """The name that the user wrote, which can be a former name of the key."""
+    line: int
+    parents: Sequence[Key]
+    """The keys that precede this key in the name of an environment variable."""
+
+    def __new__(cls, name: str, *, written: str = "", line: int = 0, parents: Sequence[Key] = ()) -> Self:
+        key = super().__new__(cls, name)
+        key.written = written or str(name)
+        key.line = line
+        key.parents = parents
+        return key
+
+    @staticmethod
+    def of(name: str) -> Key:
+        return name if isinstance(name, Key) else Key(name)
+
+    def renamed_to(self, name: str) -> Key:
+        return Key(name, written=self.written, line=self.line, parents=self.parents)
+
+
 class _StrictLoader(LimitedLoader):
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Hashable, Any]:  # noqa: FBT001 - PyYAML's signature
+        mapping = super().construct_mapping(node, deep=deep)
+        lines = {self.construct_object(key_node): key_node.start_mark.line + 1 for key_node, _ in node.value}
+        return {Key(key, line=lines[key]) if isinstance(key, str) else key: value for key, value in mapping.items()}
+
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
         # Check the keys as written. Later, merge keys add entries that the mapping is allowed to override.
         node = super().compose_mapping_node(anchor)
@@ -81,7 +111,7 @@ def _clean_text(text: str) -> str:
 
 
 def read_yaml(text: str) -> object:
-    """Parse a single YAML document, or raise ValueError with a one-line message."""
+    """Parse a single YAML document, or raise ValueError with a one-line message. Each string key is a `Key`."""
     text = _clean_text(text)
     try:
         return _read_document(text)

@@ -238,7 +238,8 @@ def read_change_log_status(
 
 
 def objectives_of(target: Target) -> Objectives:
-    return Objectives(**dict(target.objectives))
+    section = target.objectives
+    return Objectives(rpo=section.rpo, rto=section.rto, rpo_share=section.rpo_target_ratio, window=section.window)
 
 
 def removal_policy(target: Target) -> RetentionPolicy:
