@@ -63,7 +63,7 @@ with the certificate file on the member's host, and specify it as the CA:
 
 ```
 openssl s_client -connect 10.0.0.1:2379 </dev/null | openssl x509 > member.crt
-etcd-dr health --endpoints https://10.0.0.1:2379 --cacert member.crt
+etcd-dr status health --endpoints https://10.0.0.1:2379 --cacert member.crt
 ```
 
 ## Naming a snapshot
@@ -108,7 +108,7 @@ _OPTION = re.compile(r"(?<![\w-])--?[a-z][\w-]*(?: (?:json\b|[A-Z]{2}[A-Z,/]*|\d
 _GUIDES = {
     "snapshot": "how-to/take-a-snapshot",
     "snapshot sign": "how-to/sign-snapshots",
-    "snapshot fetch": "how-to/download-a-snapshot",
+    "snapshot download": "how-to/download-a-snapshot",
     "snapshot import": "how-to/import-snapshots",
     "snapshot pin": "how-to/set-retention",
     "snapshot unpin": "how-to/set-retention",
@@ -116,26 +116,26 @@ _GUIDES = {
     "snapshot delete": "how-to/set-retention",
     "snapshot undelete": "how-to/undelete-snapshots",
     "members defragment": "how-to/defragment",
-    "recover hold": "how-to/recover-etcd-in-pods",
-    "recover release": "how-to/recover-etcd-in-pods",
+    "recover block-pods": "how-to/recover-etcd-in-pods",
+    "recover unblock-pods": "how-to/recover-etcd-in-pods",
     "recover resume": "how-to/resume-a-recovery",
     "recover abort": "how-to/resume-a-recovery",
     "recover": "how-to/recover-quorum",
     "objects": "how-to/restore-objects",
     "keys": "how-to/restore-keys",
     "upgrade": "how-to/upgrade-etcd",
-    "request": "how-to/use-custom-resources",
-    "notify": "how-to/send-notifications",
-    "health": "how-to/check-health",
-    "doctor": "how-to/run-doctor",
-    "readiness": "concepts/recovery-readiness",
+    "operator request": "how-to/use-custom-resources",
+    "operator notify": "how-to/send-notifications",
+    "status": "how-to/check-health",
+    "doctor": "how-to/check-health",
+    "status readiness": "concepts/recovery-readiness",
     "restore": "how-to/restore-a-cluster",
     "drill": "how-to/run-drills",
-    "kit": "how-to/create-a-break-glass-kit",
-    "objectives": "how-to/set-objectives",
-    "watch": "how-to/monitor-external-backups",
-    "report": "how-to/create-a-report",
-    "keygen": "how-to/encrypt-snapshots",
+    "recover kit": "how-to/create-a-break-glass-kit",
+    "status objectives": "how-to/set-objectives",
+    "snapshot verify-external": "how-to/monitor-external-backups",
+    "status report": "how-to/create-a-report",
+    "config keygen": "how-to/encrypt-snapshots",
     "operator": "how-to/schedule-backups",
 }
 """Maps each command to its guide in the manual. A subcommand without an entry uses its parent's guide."""
@@ -153,8 +153,8 @@ def render_page() -> str:
 
 def _sections() -> Iterator[str]:
     for command in map(load_command, RUNNABLE_COMMANDS):
-        group = command.name.partition(" ")[0]
-        guide = _GUIDES.get(command.name) or _GUIDES.get(group, "")
+        names = [command.name.rsplit(" ", depth)[0] for depth in range(3)]
+        guide = next((_GUIDES[name] for name in names if name in _GUIDES), "")
         yield "\n\n".join(_section(command, guide)) + "\n"
 
 

@@ -27,7 +27,7 @@ READINESS_PAGE = REFERENCE / "readiness-reasons.md"
 RELEASES_PAGE = REFERENCE / "etcd-releases.md"
 _INTRODUCTION = """# Findings
 
-This page lists the codes of all findings reported by `etcd-dr health`, `etcd-dr doctor` and the operator. Codes are
+This page lists the codes of all findings reported by `etcd-dr status health`, `etcd-dr doctor` and the operator. Codes are
 stable, so you can use them in notifications, metrics and JSON output. Each reported finding includes its evidence and a
 hint. `etcd-dr doctor --explain CODE` prints the description of a code and the check that detects it.
 
@@ -41,14 +41,14 @@ listed first.
 
 _READINESS = """# Readiness reasons
 
-This page lists the codes of the reasons that `etcd-dr readiness` and the operator give for a readiness result.
+This page lists the codes of the reasons that `etcd-dr status readiness` and the operator give for a readiness result.
 [Recovery readiness](concepts/recovery-readiness.md#reason-codes) explains how the reasons determine the result.
 
 <!-- Generated from the rules by `python -m tools.findings_page`. -->
 
 ## Findings shared with health checks
 
-The following [findings](reference/findings.md) of `etcd-dr health` are also readiness reasons:
+The following [findings](reference/findings.md) of `etcd-dr status health` are also readiness reasons:
 
 {shared}
 

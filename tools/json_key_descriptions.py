@@ -142,16 +142,16 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "imported.is_new": "false if the store already contained the same database",
         "refused": "objects under `--object PREFIX/` that could not be imported, with `file`, `code` and `message`",
     },
-    "snapshot fetch": {
+    "snapshot download": {
         "file": "null without `--to`; the same applies to `size_bytes` and `digest`",
-        "companions": "the files written by `--companions`",
+        "companions": "the files written by `--control-plane-files`",
         "restore_command": "the command that restores a single-member cluster, or null if no file was written",
         "member_commands": "the command to run on each node to restore a multi-member cluster, by member name",
         "moment": (
             "the point in time that was built from the snapshot and the change log, or null for an unmodified snapshot"
         ),
         "moment.at": "the time of the last applied change",
-        "raised_by": "the revision bump that `--raised` applied to the file",
+        "raised_by": "the revision bump that `--with-revision-bump` applied to the file",
     },
     "snapshot copy": {
         "destination.copied": "the IDs of the copied snapshots, or of the snapshots that a dry run would copy",
@@ -174,8 +174,8 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
     },
     "config check": {"asked_store": "with `--store`: `url`, `seen`, `advice`"},
     "config show": {"settings.from": "the source of the setting: an environment variable, the file or the default"},
-    "config unit": {"unit": "the complete systemd unit as a string"},
-    "keygen": {
+    "config systemd-unit": {"unit": "the complete systemd unit as a string"},
+    "config keygen": {
         "recipient": (
             "the public key, if `--to` is specified. Without `--to`, the key pair is printed. With `--signing`, the "
             "fields are `file`, `public_key_file` and `signer`"
@@ -339,7 +339,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "members.verdict": MemberVerdict,
         "candidates": "the recommended method first, then the other methods ordered by the data that they keep",
         "candidates.needs": (
-            "the flags that you must specify to use the method. `--method` appears as its alias `--way`"
+            "the flags that you must specify to use the method. Each appears under its [former name](renamed.md)"
         ),
         "candidates.because": "why the flags are required",
         "candidates.command": "the command that creates the plan for this method",
@@ -412,21 +412,21 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "recoveries.lock": "the holder of the cluster's lock, for this or another recovery",
         "recoveries.steps.standing": "done, open (started but not finished), failed, undone or to-do",
     },
-    "kit create": {
+    "recover kit create": {
         "needed": "files that the configuration refers to and that are not included in the kit",
         "recipients": "the public keys to which the latest verified snapshot is encrypted",
         "snapshot_id": "the latest verified snapshot, or null if no snapshot is verified yet",
         "needed_keys": "the keys that are required to decrypt the other snapshots",
         "signers": "the signers that the kit trusts",
     },
-    "kit check": {"result": (CheckResult, "the worst result of the checks")},
-    "request snapshot": {
+    "recover kit check": {"result": (CheckResult, "the worst result of the checks")},
+    "operator request snapshot": {
         "phase": (RequestPhase, "the phase at the time the command exits"),
         "snapshot": "null for a drill, and with `--no-wait`",
         "drill": "null for a snapshot, and with `--no-wait`",
     },
-    "notify test": {"receivers": "in the order of the configuration; the output never includes their URLs"},
-    "health": {
+    "operator notify test": {"receivers": "in the order of the configuration; the output never includes their URLs"},
+    "status health": {
         "version": "with `--watch`, each change prints one document on a single line",
         "severity": Severity,
         "quorum.verdict": (QuorumVerdict, "see [health](concepts/health-checks.md#quorum-status)"),
@@ -434,7 +434,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "the last [defragmentation](how-to/defragment.md) of each member; `after_bytes` is null if it failed"
         ),
     },
-    "recover release": {"started": "the pods that were blocked by the scheduling gate"},
+    "recover unblock-pods": {"started": "the pods that were blocked by the scheduling gate"},
     "members defragment": {
         "plan": "the plan before the first member was defragmented; `skipped` gives the reason for skipping a member",
         "obstacle": (
@@ -475,14 +475,14 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "last-moment means that all members run the new release, but the cluster version is still the old one",
         ),
         "returned_members": "for each member, the removed members that have reappeared in its member list",
-        "ways": "for `upgrade back`, the rollback paths with the best available path first; empty for `upgrade status`",
+        "ways": "for `upgrade rollback-plan`, the rollback paths with the best available path first; empty for `upgrade status`",
         "ways.name": RollbackPathName,
     },
-    "upgrade rehearse": {
+    "upgrade test": {
         "passed": "null if it could not be determined",
         "does_not_prove": "the limitations of a rehearsal from a snapshot, or null",
     },
-    "watch": {
+    "snapshot verify-external": {
         "interval_seconds": "the interval between external backups, or null if there are too few files to determine it",
         "files": "the files that were read, newest first",
         "files.fault": "the type of problem with the file; `reason` has the details",
@@ -494,7 +494,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "restored_in_seconds": "null without `--drill`, or if the drill could not run",
         "drill_problem": "why the drill could not run",
     },
-    "readiness": {
+    "status readiness": {
         "recoverable": (ReadinessVerdict, "[why](concepts/recovery-readiness.md)"),
         "as_of": "when the store was last read",
         "loss_at_worst_seconds": (
@@ -507,18 +507,18 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "estimate.nodes_seconds": "the estimated time of the steps on the nodes, which a drill does not measure",
         "reasons.weight": ReasonWeight,
     },
-    "objectives": {
+    "status objectives": {
         "status": (
             ObjectiveStatus,
             "the worse of the RPO and RTO statuses (see [objectives](how-to/set-objectives.md))",
         ),
-        "rto.basis": (RtoBasis, "same as in `readiness`"),
+        "rto.basis": (RtoBasis, "same as in `status readiness`"),
         "rto.growth": "the growth of the database since the drill",
         "history": "null if no RPO is configured; shares are fractions of 1",
         "history.budget_left": "negative if the error budget is exceeded",
         "drills": "same as in `drill list`, newest first",
     },
-    "report": {
+    "status report": {
         "signer": "null if the reports are not signed",
         "reports.answer": ReportVerdict,
         "refused": "clusters without a report, each with its error",

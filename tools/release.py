@@ -51,7 +51,7 @@ _MANIFEST = """\
 # Replace each CHANGE-ME below:
 # - The access key and secret key of the store.
 # - The bucket and its region. For a store other than AWS, also add `endpoint: https://...`.
-# - The recipient (public key) that `etcd-dr keygen` prints. Keep the private key outside the cluster.
+# - The recipient (public key) that `etcd-dr config keygen` prints. Keep the private key outside the cluster.
 #
 # Then run:
 #

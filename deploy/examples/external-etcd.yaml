@@ -4,7 +4,7 @@
 # Object Lock prevents the deletion of snapshots, and signatures detect forged snapshots (see docs/concepts/security-model.md). To
 # install, run:
 #
-#   etcd-dr keygen --signing --to signing.key
+#   etcd-dr config keygen --signing --to signing.key
 #   kubectl create namespace etcd-dr
 #   kubectl -n etcd-dr create secret generic etcd-dr-signing --from-file=signing.key
 #   helm install etcd-dr charts/etcd-dr -n etcd-dr -f deploy/examples/external-etcd.yaml

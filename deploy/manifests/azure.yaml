@@ -365,7 +365,7 @@ spec:
       name: Size
       type: string
     - jsonPath: .status.proven
-      name: Proven
+      name: Verified
       type: string
     - jsonPath: .status.store
       name: Store
@@ -374,7 +374,7 @@ spec:
       name: Taken
       type: date
     - jsonPath: .status.caution
-      name: Caution
+      name: Warning
       type: string
     - jsonPath: .status.snapshotID
       name: Snapshot

@@ -364,7 +364,7 @@ spec:
       name: Size
       type: string
     - jsonPath: .status.proven
-      name: Proven
+      name: Verified
       type: string
     - jsonPath: .status.store
       name: Store
@@ -373,7 +373,7 @@ spec:
       name: Taken
       type: date
     - jsonPath: .status.caution
-      name: Caution
+      name: Warning
       type: string
     - jsonPath: .status.snapshotID
       name: Snapshot

@@ -368,7 +368,7 @@ spec:
       name: Size
       type: string
     - jsonPath: .status.proven
-      name: Proven
+      name: Verified
       type: string
     - jsonPath: .status.store
       name: Store
@@ -377,7 +377,7 @@ spec:
       name: Taken
       type: date
     - jsonPath: .status.caution
-      name: Caution
+      name: Warning
       type: string
     - jsonPath: .status.snapshotID
       name: Snapshot
@@ -999,7 +999,7 @@ spec:
             description: A large share of the keys in cluster {{ $labels.cluster }} has been
               deleted. The last good snapshot is pinned, and a new snapshot of the remaining
               data was taken. To see what was deleted and the command that restores it, open
-              the status page or run `etcd-dr health --cluster {{ $labels.cluster }}`. Do not
+              the status page or run `etcd-dr status health --cluster {{ $labels.cluster }}`. Do not
               roll back the cluster until you have read the runbook.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/mass-deletion.md
             summary: Mass deletion of keys detected in etcd cluster {{ $labels.cluster }}.
@@ -1026,7 +1026,7 @@ spec:
             description: The newest snapshot of cluster {{ $labels.cluster }} lacks files that
               a new control plane needs, such as the CA keys or the encryption configuration,
               or the files do not match its data. To see the cause and the fix, open the status
-              page or run `etcd-dr readiness --cluster {{ $labels.cluster }}`.
+              page or run `etcd-dr status readiness --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Backup of etcd cluster {{ $labels.cluster }} does not survive the loss
               of all machines.
@@ -1039,7 +1039,7 @@ spec:
           alert: EtcdDRNotRecoverable
           annotations:
             description: Store {{ $labels.store }} has no verified snapshot from which to recover
-              cluster {{ $labels.cluster }}. For details, run `etcd-dr readiness`.
+              cluster {{ $labels.cluster }}. For details, run `etcd-dr status readiness`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: etcd cluster {{ $labels.cluster }} is not currently recoverable.
           expr: min by (cluster, store) (etcd_dr_recoverable{answer="no"}) == 1 unless on (cluster,
@@ -1317,7 +1317,7 @@ spec:
           annotations:
             description: A health check of cluster {{ $labels.cluster }} found a problem that
               is causing a failure now or will cause one within days. For evidence and the next
-              step, run `etcd-dr health`.
+              step, run `etcd-dr status health`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
             summary: etcd cluster {{ $labels.cluster }} has the critical finding {{ $labels.code
               }}{{ with $labels.member }} on member {{ . }}{{ end }}.
@@ -1330,7 +1330,7 @@ spec:
           alert: EtcdDRFindingWarning
           annotations:
             description: A health check of cluster {{ $labels.cluster }} found a problem that
-              needs attention soon. For evidence and the next step, run `etcd-dr health`.
+              needs attention soon. For evidence and the next step, run `etcd-dr status health`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
             summary: etcd cluster {{ $labels.cluster }} has the warning {{ $labels.code }}{{
               with $labels.member }} on member {{ . }}{{ end }}.

@@ -359,7 +359,7 @@ spec:
       name: Quorum
       type: string
     - jsonPath: .status.plan.way
-      name: Way
+      name: Method
       type: string
     - jsonPath: .status.progress
       name: Steps
@@ -794,7 +794,7 @@ spec:
       name: Size
       type: string
     - jsonPath: .status.proven
-      name: Proven
+      name: Verified
       type: string
     - jsonPath: .status.store
       name: Store
@@ -803,7 +803,7 @@ spec:
       name: Taken
       type: date
     - jsonPath: .status.caution
-      name: Caution
+      name: Warning
       type: string
     - jsonPath: .status.snapshotID
       name: Snapshot

@@ -33,7 +33,7 @@ STATUSES: Mapping[int, tuple[str, str]] = {
     64: ("The command line is invalid.", "See `etcd-dr COMMAND --help`."),
     65: ("The data is damaged or has an unknown format.", "Choose another snapshot from `etcd-dr snapshot list`."),
     66: ("A specified file or snapshot does not exist.", ""),
-    69: ("A member, store or program is unavailable.", "Retry. If the error persists, run `etcd-dr health`."),
+    69: ("A member, store or program is unavailable.", "Retry. If the error persists, run `etcd-dr status health`."),
     70: ("An unexpected error occurred.", "Run the command again with `--log-level debug`, and report a bug."),
     73: ("The destination file or object already exists.", ""),
     74: ("An I/O error occurred, such as a full or failing disk.", ""),
@@ -151,7 +151,7 @@ class RevisionAmbiguous(SnapshotAmbiguous):
         """
         super().__init__(message, subject=subject)
         self._ways = ways
-        self.repeat("etcd-dr snapshot fetch --to FILE")
+        self.repeat("etcd-dr snapshot download --to FILE")
 
     def repeat(self, command: str) -> None:
         """Set a hint that shows how to run `command` for each matching restore point.

@@ -129,7 +129,7 @@ def measure_single_puts(cluster: LocalCluster, values: dict[bytes, bytes]) -> fl
 def measure_restore(cluster: LocalCluster, values: dict[bytes, bytes], source: str) -> Measurement:
     cli = CommandLine(cluster.directory)
     identity = cluster.directory / "etcd-dr.key"
-    recipient = cli("keygen", "--to", identity).out.strip()
+    recipient = cli("config", "keygen", "--to", identity).out.strip()
     flags = ("--store", cli.store, "--recipient", recipient, "--identity", str(identity))
     load_keys(cluster, values)
     if source == "snapshot":

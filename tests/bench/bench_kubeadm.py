@@ -72,7 +72,7 @@ def measure_restore(protected_cluster: ProtectedCluster) -> dict[str, Any]:
     lose_data(*cluster.machines.values())
     cluster.boot()
     cluster.wait_for_api("cp1")
-    output = protected_cluster.recover("--roll-back")
+    output = protected_cluster.recover("--allow-data-loss")
     document: dict[str, Any] = json.JSONDecoder().raw_decode(output)[0]
     report: dict[str, Any] = document["report"]
     return report

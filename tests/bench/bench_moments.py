@@ -95,7 +95,7 @@ def main() -> int:
 
 
 def measure(directory: Path, *arguments: str | Path) -> Run:
-    """Run `etcd-dr snapshot fetch`."""
+    """Run `etcd-dr snapshot download`."""
     target = directory / "fetched.db"
     target.unlink(missing_ok=True)
     program = Path(sys.executable).with_name("etcd-dr")
@@ -117,7 +117,7 @@ def measure(directory: Path, *arguments: str | Path) -> Run:
     with PrivateMemory(process.pid) as memory:
         _, stderr = process.communicate()
     if process.returncode:
-        raise SystemExit(f"etcd-dr snapshot fetch failed with status {process.returncode}: {stderr.decode()}")
+        raise SystemExit(f"etcd-dr snapshot download failed with status {process.returncode}: {stderr.decode()}")
     run = Run(time.perf_counter() - started, child_cpu_seconds() - cpu_before, memory.peak_bytes, target.stat().st_size)
     target.unlink()
     return run

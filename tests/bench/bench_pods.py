@@ -68,16 +68,16 @@ class LargeStatefulSet(EtcdStatefulSet):
         The manual method finishes when the pods are ready. The other methods also verify the cluster.
         """
         if method == "hand":
-            self.run_checked("snapshot", "fetch", "--to", "db")
+            self.run_checked("snapshot", "download", "--to", "db")
             copy_seconds = max(ThreadPoolExecutor().map(self.restore_manually, self.pods))
             self.scale(3)
             self.wait_until_ready()
             return copy_seconds
         # "bench" is the member that created the snapshot.
-        flags = ("--snapshot=latest", "--roll-back", "--foreign-snapshot", "--lost=bench")
+        flags = ("--snapshot=latest", "--allow-data-loss", "--allow-cluster-mismatch", "--assume-lost=bench")
         (self.directory / "plan.json").write_text(self.run_checked("recover", "plan", *flags, "-o", "json"))
         # Skip the final snapshot.
-        self.run_checked("recover", "run", "--plan", "plan.json", "--yes", "--without-store")
+        self.run_checked("recover", "run", "--plan", "plan.json", "--yes", "--no-store-writes")
         entries = [json.loads(path.read_text()) for path in sorted(self.directory.glob("state/**/[0-9]*.json"))]
         print(*(f"{entry['step']} {entry['seconds']:.0f} s" for entry in entries if entry.get("seconds")), sep=", ")
         transfers = [entry for entry in entries if "through" in entry.get("facts", {})]

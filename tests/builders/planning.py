@@ -171,11 +171,11 @@ class PlanningHarness(FakeEnvironment):
         )
 
     def declare_lost(self, *names: str) -> None:
-        """Specify `--lost` for these members."""
+        """Specify `--assume-lost` for these members."""
         self._declarations |= dict.fromkeys(names, UserDeclaration.LOST)
 
     def declare_intact(self, *names: str) -> None:
-        """Specify `--intact` for these members."""
+        """Specify `--assume-intact` for these members."""
         self._declarations |= dict.fromkeys(names, UserDeclaration.INTACT)
 
     # Topology

@@ -50,7 +50,7 @@ from fakes.request_api import FakeRequestApi
 from real.chart_namespace import apply_chart_resources
 
 SNAPSHOT = snapshot("2026-08-20 03:00")
-FAILURE = Failure("etcd.no_usable_member", "no member responds", "Check the members: etcd-dr health")
+FAILURE = Failure("etcd.no_usable_member", "no member responds", "Check the members: etcd-dr status health")
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ def make_condition(
     member: str | None = "m2",
     summary: str = "is unreachable",
 ) -> Finding:
-    return Finding(code, severity, summary, "Run: etcd-dr health", member=member)
+    return Finding(code, severity, summary, "Run: etcd-dr status health", member=member)
 
 
 def make_notification(

@@ -41,7 +41,9 @@ def _check_offers(world: World, lost: frozenset[str]) -> tuple[ModelHarness, Pla
     harness = ModelHarness(world, lost=lost)
     result = harness.assess()
     for options, plan in _offered_plans(result, world):
-        context = f"{plan.chosen.summary!r} with --lost {sorted(lost)}, spares {sorted(world.spares)} and {options}"
+        context = (
+            f"{plan.chosen.summary!r} with --assume-lost {sorted(lost)}, spares {sorted(world.spares)} and {options}"
+        )
         outcome = run(plan, world, harness.backups)
         _check_one_cluster(world, outcome, lost, context)
         _check_loss(world, outcome, plan, context)
@@ -163,7 +165,9 @@ def _choose(result: PlanningResult) -> Candidate | None:
     if result.recommended is not None:
         return None if result.recommended.way is RecoveryMethod.NOTHING else result.recommended
     for candidate in result.candidates:
-        needs_declaration = any(flag.startswith(("--lost", "--intact", "--foreign")) for flag in candidate.needs)
+        needs_declaration = any(
+            flag.startswith(("--assume-lost", "--assume-intact", "--foreign")) for flag in candidate.needs
+        )
         is_rollback = result.assessment.has_quorum and not result.assessment.data_warning
         creates_cluster = candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
         if candidate.command and not (

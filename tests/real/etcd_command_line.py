@@ -42,7 +42,7 @@ def command_line(cluster: LocalCluster, directory: Path) -> CommandLine:
 
 
 def poll_health(cli: CommandLine, *arguments: str) -> CommandResult:
-    """Poll `etcd-dr health` until it succeeds. On a timeout, return the last result."""
+    """Poll `etcd-dr status health` until it succeeds. On a timeout, return the last result."""
     return poll_until(lambda: cli("health", *arguments), lambda result: result.status == 0)
 
 

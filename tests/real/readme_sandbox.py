@@ -1,7 +1,7 @@
 """A sandbox that runs the README's commands as written, with their paths and addresses, without changing the host.
 
     with Sandbox(directory, programs={"sudo": ...}) as sandbox:
-        sandbox.succeed("etcd-dr watch /var/backups/etcd")
+        sandbox.succeed("etcd-dr snapshot verify-external /var/backups/etcd")
         sandbox.file("/etc/etcd-dr/etcd-dr.yaml").read_text()
 
 /etc, /opt, /run, /usr/local and /var are overlay mounts, and root has a new home directory. Closing the sandbox

@@ -334,7 +334,7 @@ def test_notes_warn_if_an_upgrade_stops_the_only_pod(chart: Chart) -> None:
         pytest.param(
             "kubeadm", ["--store s3://company-backups/etcd?region=eu-central-1 --cluster prod --identity"], id="kubeadm"
         ),
-        pytest.param("talos", ["--talosconfig talosconfig --nodes 10.0.0.2,"], id="Talos"),
+        pytest.param("talos", ["--talosconfig talosconfig --talos-nodes 10.0.0.2,"], id="Talos"),
         pytest.param("pods", ["--statefulset apisix/etcd"], id="pods"),
         pytest.param(
             "external-etcd",
@@ -359,7 +359,7 @@ def test_restore_command_in_the_notes_opens_the_snapshots_of_the_release(
         monkeypatch.setenv(name, value)
     cli = CommandLine(tmp_path, {**credentials, "XDG_STATE_HOME": str(tmp_path)})
     values = yaml.safe_load(KUBEADM.read_text())
-    values["config"]["encryption"]["recipients"] = [cli("keygen", "--to", "etcd-dr.key").out.strip()]
+    values["config"]["encryption"]["recipients"] = [cli("config", "keygen", "--to", "etcd-dr.key").out.strip()]
     values["config"]["stores"][0]["prefix"] = "etcd backups/a&b"
     values["config"]["stores"][0]["s3"] |= {"bucket": s3_bucket, "endpoint": s3_server.endpoint}
     values["config"]["clusters"][0]["etcd"]["endpoints"] = ["https://127.0.0.1:1"]
@@ -370,7 +370,7 @@ def test_restore_command_in_the_notes_opens_the_snapshots_of_the_release(
     [command] = restore_commands(release_notes(chart, tmp_path / "values.yaml"))
 
     result = cli(*command, "--dry-run", "-o", "json")
-    kit = cli("kit", "create", "kit", "--config", "values.yaml")
+    kit = cli("recover", "kit", "create", "kit", "--config", "values.yaml")
 
     results = {check["name"]: check["result"] for check in result.document["checks"]}
     assert (results["store"], results["journal"], results["key"]) == ("passed",) * 3, result.out

@@ -63,7 +63,7 @@ def test_signing_keys_survive_upgrades_and_reinstallation(any_version_cluster: H
     any_version_cluster.helm("install", *release)
 
     assert parse_signing_key(base64.b64decode(original_key), subject="").public_key.startswith("ssh-ed25519 ")
-    assert "etcd-dr keygen -y /dev/stdin" in notes
+    assert "etcd-dr config keygen -y /dev/stdin" in notes
     assert upgraded_keys.keys() == {"signing.key", "cp1", "cp2"}
     assert len(set(upgraded_keys.values())) == 3
     assert upgraded_keys["signing.key"] == original_key

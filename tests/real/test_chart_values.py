@@ -444,5 +444,5 @@ def test_cannot_generate_a_signing_key_without_cluster_access(chart: Chart) -> N
     """Argo CD would generate a new key on every render, so the error shows how to create the key manually."""
     error = chart.render_error(TALOS, {"signing.create": True})
 
-    assert "etcd-dr keygen --signing --to signing.key" in error
+    assert "etcd-dr config keygen --signing --to signing.key" in error
     assert "kubectl -n etcd-dr create secret generic release-etcd-dr-signing --from-file=signing.key" in error

@@ -53,11 +53,11 @@ def choose_recommended_method(child: TerminalSession) -> str:
     [
         ("run", "standard input is not a terminal"),
         ("run --yes", "requires --plan"),
-        ("run --snapshot ab12 --roll-back", "recover plan --snapshot ab12 --roll-back -o json > plan.json"),
+        ("run --snapshot ab12 --allow-data-loss", "recover plan --snapshot ab12 --allow-data-loss -o json > plan.json"),
         ("run --plan missing.json --yes", "cannot read the plan file"),
-        ("run --way start --snapshot latest", "cannot be combined with a snapshot"),
-        ("run --lost m1 --intact m1", "both lost and intact"),
-        ("plan --lost nobody", "nobody"),
+        ("run --method start --snapshot latest", "cannot be combined with a snapshot"),
+        ("run --assume-lost m1 --assume-intact m1", "both lost and intact"),
+        ("plan --assume-lost nobody", "nobody"),
         ("resume", "no recoveries found"),
         ("abort 20260820T030000Z-0123456789ab --yes", "recovery not found"),
     ],
@@ -114,7 +114,7 @@ def test_rollback_of_a_serving_cluster_requires_consent_and_the_plan_digest(sing
     child.expect(r"(\d) +restore a snapshot")
     child.answer("Choose a method", child.match.group(1))
     child.expect("Confirmation required")
-    child.answer("Continue with --roll-back", "yes")
+    child.answer("Continue with --allow-data-loss", "yes")
     child.confirmation()
     child.sendline("prod 00000000")
     child.expect(r"Type 'prod [0-9a-f]+' to continue")
@@ -185,7 +185,7 @@ def test_recovery_waits_for_manual_steps_if_no_nodes_are_configured(nodes: Local
     del nodes.document["clusters"][0]["control_plane"]
     nodes.write()
 
-    child = nodes.spawn("recover", "run", "--intact", "m2", "--intact", "m3")
+    child = nodes.spawn("recover", "run", "--assume-intact", "m2", "--assume-intact", "m3")
     child.sendline(choose_recommended_method(child))
     child.expect(r"on m2:\s+Start etcd:\s+systemctl start [^)]*\(done, q to quit\): ")
     nodes.cluster.member("m2").start()
@@ -316,7 +316,7 @@ def test_missing_recipient_is_reported_during_planning(single_node: LocalNodes) 
 def test_plan_warns_if_its_snapshots_would_use_a_rotated_key(single_node: LocalNodes, tmp_path: Path) -> None:
     old_key = tmp_path / "old.key"
     new_key = tmp_path / "new.key"
-    recipients = {key: single_node.cli("keygen", "--to", key).out.strip() for key in (old_key, new_key)}
+    recipients = {key: single_node.cli("config", "keygen", "--to", key).out.strip() for key in (old_key, new_key)}
     single_node.document["encryption"] = {"recipients": [recipients[new_key]]}
     single_node.write()
     single_node.fill_and_save()
@@ -340,7 +340,7 @@ def test_wrong_key_is_reported_before_any_node_is_changed(fresh_cluster: FreshCl
     nodes = LocalNodes(fresh_cluster(size=1), tmp_path)
     correct_key = tmp_path / "right.key"
     wrong_key = tmp_path / "wrong.key"
-    recipient, _ = (nodes.cli("keygen", "--to", key).out.split()[0] for key in (correct_key, wrong_key))
+    recipient, _ = (nodes.cli("config", "keygen", "--to", key).out.split()[0] for key in (correct_key, wrong_key))
     missing_file = tmp_path / "ca.key"
     changed_file = tmp_path / "sa.key"
     nodes.document["clusters"][0]["companions"] = {"node_files": [str(missing_file), str(changed_file)]}
@@ -415,7 +415,7 @@ def test_snapshot_from_another_minor_version_requires_a_flag(single_node: LocalN
 
     assert error["code"] == "recovery.nothing_possible"
     [restore] = [method for method in error["ways"] if method["command"]]
-    assert "--other-minor" in restore["command"]
+    assert "--allow-version-mismatch" in restore["command"]
     assert f"the snapshot is from etcd {current.version.rpartition('.')[0]}" in restore["because"]
     assert restore["because"].partition(";")[0] in error["next_step"]
-    assert single_node.plan("--other-minor", "--no-bump")
+    assert single_node.plan("--allow-version-mismatch", "--no-bump")

@@ -49,17 +49,17 @@ def test_cluster_with_quorum_is_restored_only_with_roll_back(make_nodes: Callabl
     nodes = make_nodes(1)
 
     dry_run = nodes.cli("restore", "--dry-run")
-    without_terminal = nodes.cli("restore", "--roll-back")
+    without_terminal = nodes.cli("restore", "--allow-data-loss")
     without_flag = nodes.cli("restore", "--yes")
 
     assert dry_run.status == 0, dry_run.out + dry_run.err
     assert without_terminal.status == 64
     assert without_flag.status == 69
-    assert "--roll-back" in without_flag.err
+    assert "--allow-data-loss" in without_flag.err
     assert has_key(nodes.cluster, b"/late")
     assert nodes.cli("recover", "status", "-o", "json").document["recoveries"] == []
 
-    result = nodes.cli("restore", "--yes", "--roll-back", "-o", "json")
+    result = nodes.cli("restore", "--yes", "--allow-data-loss", "-o", "json")
 
     assert result.status == 0, result.err
     assert result.document["way"] == "restore"
@@ -89,7 +89,7 @@ def test_restore_without_store_does_not_claim_to_take_a_snapshot(make_nodes: Cal
     nodes = make_nodes(1)
     nodes.wipe("m1")
 
-    result = nodes.cli("restore", "--yes", "--without-store")
+    result = nodes.cli("restore", "--yes", "--no-store-writes")
 
     assert result.status == 0, result.err
     assert "take and verify a snapshot: skipped" in result.err
@@ -135,7 +135,7 @@ def test_restore_does_not_start_while_a_member_runs_on_an_inaccessible_node(
     plane.hosts["m2"].power_off()
 
     dry_run = nodes.cli("restore", "--dry-run")
-    result = nodes.cli("restore", "--yes", "--roll-back")
+    result = nodes.cli("restore", "--yes", "--allow-data-loss")
 
     assert dry_run.status == 2, dry_run.out + result.err
     assert result.status == 69, dry_run.out + result.err
@@ -176,7 +176,7 @@ def test_static_pod_is_restored_over_ssh_with_only_the_store_and_the_key(
     # These manifests do not mount the certificates, so they cannot be detected.
     environment |= {"ETCDCTL_CACERT": str(tls.ca), "ETCDCTL_CERT": str(tls.certificate), "ETCDCTL_KEY": str(tls.key)}
     cli = CommandLine(tmp_path, environment)
-    recipient = cli("keygen", "--to", key).out.strip()
+    recipient = cli("config", "keygen", "--to", key).out.strip()
     with cluster.gateway() as gateway:
         gateway.put_with_retries(b"/kept", b"before")
     plane.hosts["m1"].power_off()
@@ -187,8 +187,8 @@ def test_static_pod_is_restored_over_ssh_with_only_the_store_and_the_key(
         assert saved.status == 0, saved.err
         with cluster.gateway() as gateway:
             gateway.put_with_retries(b"/late", b"written")
-        without_key = cli("restore", "--yes", "--roll-back", *flags)
-        result = cli("restore", "--yes", "--roll-back", "--identity", key, *flags)
+        without_key = cli("restore", "--yes", "--allow-data-loss", *flags)
+        result = cli("restore", "--yes", "--allow-data-loss", "--identity", key, *flags)
 
     assert without_key.status != 0
     assert "--identity" in without_key.err
@@ -211,7 +211,7 @@ def test_talos_cluster_is_restored_with_a_talosconfig(
 
     def restore(*arguments, role):
         talosconfig = site.simulator.talosconfig("restore", roles=(role,))
-        flags = ["--talosconfig", talosconfig, "--nodes", site.simulator.addresses[0], "--no-encryption"]
+        flags = ["--talosconfig", talosconfig, "--talos-nodes", site.simulator.addresses[0], "--no-encryption"]
         return cli("restore", "--store", cli.store, *flags, *arguments)
 
     as_reader = restore("--dry-run", role=READER)
@@ -229,12 +229,14 @@ def test_kit_check_does_not_promise_a_recovery_unless_it_checked_the_nodes(
     make_nodes: Callable[[int], LocalNodes], tmp_path: Path
 ) -> None:
     nodes = make_nodes(1)
-    assert nodes.cli("kit", "create", tmp_path / "with-nodes").status == 0
+    assert nodes.cli("recover", "kit", "create", tmp_path / "with-nodes").status == 0
     del nodes.document["clusters"][0]["control_plane"]
     nodes.write()
-    assert nodes.cli("kit", "create", tmp_path / "without-nodes").status == 0
+    assert nodes.cli("recover", "kit", "create", tmp_path / "without-nodes").status == 0
 
-    checked, unchecked = (nodes.cli("kit", "check", tmp_path / kit) for kit in ("with-nodes", "without-nodes"))
+    checked, unchecked = (
+        nodes.cli("recover", "kit", "check", tmp_path / kit) for kit in ("with-nodes", "without-nodes")
+    )
 
     assert "for a recovery" in checked.out, checked.out
     assert unchecked.status == 1, unchecked.out

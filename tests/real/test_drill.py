@@ -197,8 +197,8 @@ def test_old_key_is_reported_until_no_snapshot_needs_it(cluster: LocalCluster, t
     After a drill with the new key, retention can remove the last snapshot that needs the old key.
     """
     cli = CommandLine(tmp_path)
-    old, new = (cli("keygen", "--to", tmp_path / f"{name}.key").out.strip() for name in ("old", "new"))
-    cli("keygen", "--signing", "--to", tmp_path / "signing")
+    old, new = (cli("config", "keygen", "--to", tmp_path / f"{name}.key").out.strip() for name in ("old", "new"))
+    cli("config", "keygen", "--signing", "--to", tmp_path / "signing")
     configure(cluster, tmp_path, key="old.key", recipient=old)
     assert cli("snapshot", "save").status == 0
     assert cli("drill", "run").status == 0
@@ -207,8 +207,11 @@ def test_old_key_is_reported_until_no_snapshot_needs_it(cluster: LocalCluster, t
     before = cli("readiness", "-o", "json").document
     assert cli("snapshot", "save").status == 0
     after_save = cli("readiness", "-o", "json").document
-    kit = cli("kit", "create", tmp_path / "kit")
-    checks = {check["name"]: check for check in cli("kit", "check", tmp_path / "kit", "-o", "json").document["checks"]}
+    kit = cli("recover", "kit", "create", tmp_path / "kit")
+    checks = {
+        check["name"]: check
+        for check in cli("recover", "kit", "check", tmp_path / "kit", "-o", "json").document["checks"]
+    }
     assert cli("snapshot", "prune", "--yes").status == 0
     listing_before_drill = cli("snapshot", "list")
     assert cli("drill", "run").status == 0

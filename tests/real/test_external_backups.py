@@ -59,7 +59,7 @@ def test_backups_are_verified_drilled_and_fetched_with_read_only_access(
 
         watch_result = cli("watch", "--drill", "-o", "json")
         listed = cli("snapshot", "list", "-o", "json")
-        fetched = cli("snapshot", "fetch", "--to", tmp_path / "fetched.db")
+        fetched = cli("snapshot", "download", "--to", tmp_path / "fetched.db")
         after = list(admin.list(""))
 
     assert watch_result.status == 0, watch_result.err + watch_result.out
@@ -139,7 +139,7 @@ def test_fetched_file_with_a_revision_bump_invalidates_old_watches(
     (tmp_path / "etcd-dr.yaml").write_text(dump_yaml(watched))
 
     watch_result = cli("watch")
-    fetched = cli("snapshot", "fetch", "--raised", "--to", file)
+    fetched = cli("snapshot", "download", "--with-revision-bump", "--to", file)
     assert fetched.status == 0, fetched.err + watch_result.out
     member.stop()
     member.wipe()

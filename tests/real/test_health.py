@@ -253,7 +253,7 @@ def get_finding(result: CommandResult, code: str = "member.unreachable") -> dict
 
 @pytest.fixture
 def long_log_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Prevent `health` from skipping the logs on a busy machine. These limits are not configurable."""
+    """Prevent `status health` from skipping the logs on a busy machine. These limits are not configurable."""
     monkeypatch.setattr("etcd_dr.cli.health._LOG_TIMEOUT_SECONDS", 60.0)
     monkeypatch.setattr("etcd_dr.cli.health._LOG_DEADLINE_SECONDS", 120.0)
 

@@ -147,7 +147,7 @@ def test_commands_report_that_all_snapshots_are_hidden(bucket: Bucket, shared_cl
     readiness = bucket.json("readiness")
     assert readiness["recoverable"] == "no"
     assert readiness["reasons"][0]["code"] == "snapshot.hidden"
-    fetch = ("snapshot", "fetch", "--to", bucket.directory / "fetched.db")
+    fetch = ("snapshot", "download", "--to", bucket.directory / "fetched.db")
     for command in (("snapshot", "list"), ("health",), ("readiness",), fetch, ("snapshot", "show", snapshot_ids[0])):
         text = output(bucket.cli(*command))
         assert "etcd-dr snapshot undelete" in text, command
@@ -167,7 +167,7 @@ def test_older_snapshot_is_not_used_without_a_warning(bucket: Bucket, shared_clu
     assert readiness["snapshot_id"] == older
     assert by_code(readiness["reasons"])["snapshot.hidden"]["weight"] == "reservation"
     assert by_code(bucket.json("health")["findings"])["snapshot.hidden"]["severity"] == "critical"
-    assert newest in output(bucket.cli("snapshot", "fetch", "--to", bucket.directory / "fetched.db"))
+    assert newest in output(bucket.cli("snapshot", "download", "--to", bucket.directory / "fetched.db"))
     assert bucket.cli("snapshot", "undelete").status == 0
     assert bucket.json("readiness")["snapshot_id"] == newest
 
@@ -311,7 +311,7 @@ def test_intact_bucket_costs_at_most_one_version_listing(bucket: Bucket, is_lock
 def test_hidden_companion_files_are_reported_and_restored(bucket: Bucket, shared_cluster: LocalCluster) -> None:
     bucket.create_with_object_lock()
     (bucket.directory / "ca.crt").write_text("certificate")
-    recipient = bucket.cli("keygen", "--to", bucket.directory / "age.key").out.strip()
+    recipient = bucket.cli("config", "keygen", "--to", bucket.directory / "age.key").out.strip()
     nodes = LocalNodes(shared_cluster, bucket.directory, encryption={"recipients": [recipient]})
     nodes.document["stores"] = [{"name": "here", "prefix": "etcd", "s3": {"bucket": bucket.name, **bucket.settings}}]
     nodes.document["clusters"][0]["companions"] = {"files": [str(bucket.directory / "ca.crt")]}

@@ -506,7 +506,7 @@ def test_the_printed_command_reverts_a_restore_in_an_encrypted_store_with_signer
 ) -> None:
     cli = cli_without_store
     identity = tmp_path / "identity"
-    recipient = cli("keygen", "--to", identity, "-o", "json").document["recipient"]
+    recipient = cli("config", "keygen", "--to", identity, "-o", "json").document["recipient"]
     signer = SigningUser(tmp_path, "alice")
     store = ["--store", cli.store, "--recipient", recipient, "--signer", signer.public_key_line]
     if signs:

@@ -29,7 +29,7 @@ def test_three_nodes_without_data_are_restored_from_the_snapshot(three_nodes: Pr
     lose_data(*cluster.machines.values())
     cluster.boot()
     cluster.wait_for_api("cp1")
-    three_nodes.recover("--roll-back")
+    three_nodes.recover("--allow-data-loss")
 
     assert cluster.get_json("configmap", "restored")["data"] == {"word": "before"}
     three_nodes.wait_until_healthy()
@@ -44,7 +44,7 @@ def test_rebuilds_from_the_only_member_with_data_after_a_power_failure(three_nod
     lose_data(cluster.machines["cp1"], cluster.machines["cp2"])
     cluster.boot()
     cluster.wait_for_api("cp1")
-    three_nodes.recover("--way", "rebuild", "--member", "cp3")
+    three_nodes.recover("--method", "rebuild", "--member", "cp3")
 
     assert cluster.get_json("configmap", "survived")["data"] == {"word": "last"}
     three_nodes.wait_until_healthy()

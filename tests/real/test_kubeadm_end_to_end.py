@@ -35,7 +35,7 @@ def test_point_in_time_recovery_restores_deleted_namespaces(protected_cluster: C
     cluster.kubectl("delete", "namespace", *_NAMESPACES[:4], seconds=300)
     cluster.kubectl("create", "configmap", "later", "-n", _NAMESPACES[7])
 
-    output = protected.recover("--at", f"{deleted_at - timedelta(seconds=1):%Y-%m-%dT%H:%M:%SZ}", "--roll-back")
+    output = protected.recover("--at", f"{deleted_at - timedelta(seconds=1):%Y-%m-%dT%H:%M:%SZ}", "--allow-data-loss")
 
     assert '"state": "finished"' in output
     chosen = protected.plan["chosen"]
@@ -65,7 +65,7 @@ def test_cluster_and_operator_work_after_a_lost_disk_is_restored(
     machine.boot()
     # On kubeadm's first node, etcd bootstraps an empty cluster with the old IDs, and the API server writes to it.
     cluster.wait_for_api("cp1")
-    protected.recover("--roll-back")
+    protected.recover("--allow-data-loss")
 
     assert cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
     protected.wait_until_healthy()

@@ -131,7 +131,7 @@ def test_files_are_found_verified_and_stored_while_the_api_is_down(
     root.succeed(f"{KUBECTL} wait --for=delete pod -l app.kubernetes.io/component=operator --timeout=5m")
 
     # The CLI finds the same files on the node and over ssh.
-    recipient = root.succeed("etcd-dr keygen --public-of etcd-dr.key").stdout.strip()
+    recipient = root.succeed("etcd-dr config keygen --show-public-key etcd-dr.key").stdout.strip()
     run_json(root, f"snapshot save --recipient {recipient}")
     assert stored_modes(root) == from_operator
     workstation = site.workstation_user()

@@ -63,7 +63,7 @@ def test_rebuilds_from_the_survivor_after_two_of_three_machines_are_destroyed(
     cluster.kubectl("create", "configmap", "survived", "--from-literal=word=last")
     cluster.destroy("cp2", "cp3")
 
-    report = recover(root, "--lost cp2 --lost cp3")
+    report = recover(root, "--assume-lost cp2 --assume-lost cp3")
 
     assert report["way"] == "rebuild"
     assert report["kubernetes"]["pod_ran_on"] == "cp1"
@@ -98,7 +98,7 @@ def test_restores_to_a_new_machine_that_is_configured_with_the_old_node_name(
     (root.home / "etcd-dr.key").write_text(key)
     configure(root, {"cp1": cluster.machines["cp2"]})
 
-    report = recover(root, "--roll-back --foreign-snapshot")
+    report = recover(root, "--allow-data-loss --allow-cluster-mismatch")
 
     assert report["way"] == "restore"
     assert report["kubernetes"]["pod_ran_on"] == "cp2"

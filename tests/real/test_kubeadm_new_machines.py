@@ -170,7 +170,7 @@ def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site:
         machine.boot()
     user.succeed("rm -r .local/state/etcd-dr")
 
-    output = succeed(user, "recover resume --take-over")
+    output = succeed(user, "recover resume --force-unlock")
 
     assert "The new machines receive the cluster's private keys." in output
     site.assert_same_cluster(SAME_NAMES)

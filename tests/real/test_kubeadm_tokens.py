@@ -59,7 +59,7 @@ class RebuiltNode:
         wait_for(
             "the robot's token", lambda: "token" in cluster.get_json("secret", "robot").get("data", {}), seconds=60
         )
-        recipient = self.run("keygen", "--to", "age.key").split()[0]
+        recipient = self.run("config", "keygen", "--to", "age.key").split()[0]
         (self.directory / "etcd-dr.yaml").write_text(json.dumps(self._config(recipient)))
 
     def _config(self, recipient: str) -> dict[str, Any]:
@@ -111,7 +111,7 @@ class RebuiltNode:
 
     def plan(self, *args: str) -> dict[str, Any]:
         """Plan to restore the snapshot, and return the plan."""
-        output = self.run("recover", "plan", "--roll-back", "-o", "json", *args)
+        output = self.run("recover", "plan", "--allow-data-loss", "-o", "json", *args)
         (self.directory / "plan.json").write_text(output)
         plan: dict[str, Any] = json.loads(output)
         return plan
@@ -152,7 +152,7 @@ def test_old_token_works_in_a_pod_after_the_service_account_key_is_restored(
     node.reinstall()
 
     [difference] = node.plan()["surroundings"]
-    node.plan("--put-back", "all")
+    node.plan("--restore-file", "all")
     node.run("recover", "run", "--plan", "plan.json", "--yes")
 
     assert difference["code"] == "tokens.refused"

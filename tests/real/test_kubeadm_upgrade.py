@@ -25,7 +25,7 @@ def test_kubeadm_upgrade_matches_the_check_and_leaves_rollback_paths(
     protected = protected_cluster(1, cron="@yearly")
     cluster = protected.cluster
 
-    before = run_upgrade_command(protected, "check", "--to", "3.6", "--keep")
+    before = run_upgrade_command(protected, "check", "--to", "3.6", "--pin-snapshot")
 
     assert before["not_looked_at"] == []
     # A single node has no fault tolerance, and etcd's upgrade guide requires 3.5.32 or later before 3.6.

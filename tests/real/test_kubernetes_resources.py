@@ -106,6 +106,6 @@ def test_only_the_operator_sets_the_status_that_kubectl_shows(chart: ChartNamesp
     chart.account.merge(chart.path("etcdsnapshots", "now") + "/status", {"status": status})
 
     header, line = chart.kubectl("get", "esnap").splitlines()
-    assert " ".join(header.split()) == "NAME CLUSTER PHASE REVISION SIZE PROVEN STORE TAKEN CAUTION AGE"
+    assert " ".join(header.split()) == "NAME CLUSTER PHASE REVISION SIZE VERIFIED STORE TAKEN WARNING AGE"
     assert line.split()[:8] == ["now", "prod", "Completed", "4711", "12.5", "MiB", "consistent", "main"]
     assert status["snapshotID"] in chart.kubectl("get", "etcd-dr", "-o", "wide")

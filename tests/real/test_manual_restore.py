@@ -47,7 +47,7 @@ def test_recognizes_a_restored_cluster_but_not_another_with_the_same_id(
     [member] = cluster.members
     put(cluster, *(f"/ours/{number}" for number in range(20)))
     assert cli("snapshot", "save").status == 0
-    assert cli("snapshot", "fetch", "--to", str(snapshot)).status == 0
+    assert cli("snapshot", "download", "--to", str(snapshot)).status == 0
 
     restore_with_etcdutl(cluster, snapshot)
     put(cluster, "/ours/0", "/ours/since")
@@ -82,7 +82,7 @@ def test_ambiguous_revision_is_rejected_with_a_command_for_each_history(
     cli = command_line(cluster, tmp_path)
     put(cluster, *(f"/common/{number}" for number in range(10)))
     assert cli("snapshot", "save").status == 0
-    assert cli("snapshot", "fetch", "--to", str(snapshot)).status == 0
+    assert cli("snapshot", "download", "--to", str(snapshot)).status == 0
     put(cluster, *(f"/abandoned/{number}" for number in range(10)))
     revision = cli("snapshot", "save", "-o", "json").document["snapshot"]["revision"]
     abandoned_at = int(time.time())
@@ -92,7 +92,7 @@ def test_ambiguous_revision_is_rejected_with_a_command_for_each_history(
     cluster.members[0].wait_until(lambda: time.time() >= abandoned_at + 1, deadline_seconds=60)
     assert cli("snapshot", "save").status == 0
 
-    rejected = cli("snapshot", "fetch", "--at-revision", str(revision), "--to", str(fetched), "--overwrite")
+    rejected = cli("snapshot", "download", "--at-revision", str(revision), "--to", str(fetched), "--overwrite")
 
     assert rejected.status == 66
     assert not fetched.exists()
@@ -116,8 +116,8 @@ def test_printed_commands_restore_a_cluster_without_configured_nodes(
     for member in cluster.members:
         member.wipe()
 
-    rejected = cli("recover", "plan", "--lost", ",".join(member.name for member in cluster.members))
-    [command] = re.findall(r"etcd-dr (snapshot fetch \S+) --to", rejected.err)
+    rejected = cli("recover", "plan", "--assume-lost", ",".join(member.name for member in cluster.members))
+    [command] = re.findall(r"etcd-dr (snapshot download \S+) --to", rejected.err)
     fetched = cli(*shlex.split(command), "--to", str(tmp_path / "x.db"), "-o", "json")
     for member in cluster.members:
         restore = fetched.document["member_commands"][member.name].replace("NEW-DIRECTORY", str(member.data_dir))

@@ -24,8 +24,8 @@ def test_alert_command_restores_the_keys_after_compaction_and_retention(
         cluster, tmp_path, retention={"keep_last": 1}, tripwire={"interval": "1s", "min_keys": 50}
     )
     identity = tmp_path / "etcd-dr.key"
-    assert command("keygen", "--to", identity).status == 0
-    config["encryption"] = {"recipients": [command("keygen", "--public-of", identity).out.strip()]}
+    assert command("config", "keygen", "--to", identity).status == 0
+    config["encryption"] = {"recipients": [command("config", "keygen", "--show-public-key", identity).out.strip()]}
     config["clusters"][0]["etcd"] |= {**LONG_ETCD_TIMEOUTS, "dial_timeout": "60s"}
     config["clusters"][0]["health"] |= LONG_HEALTH_TIMEOUTS
     puts = [{"key": to_base64(b"/apisix/routes/%d" % number), "value": to_base64(b"original")} for number in range(100)]

@@ -37,7 +37,7 @@ def copy_of(old: LocalNodes, cluster: LocalCluster) -> LocalNodes:
     file = old.directory.with_name("prod.db")
     new.document["clusters"][0]["name"] = "copy"
     new.write()
-    assert old.cli("snapshot", "fetch", "latest", "--to", file).status == 0
+    assert old.cli("snapshot", "download", "latest", "--to", file).status == 0
     assert new.cli("snapshot", "import", file).status == 0
     return new
 
@@ -49,14 +49,14 @@ def last_value(nodes: LocalNodes) -> str:
 def test_new_machines_restore_from_the_store_of_a_lost_cluster(
     old: LocalNodes, fresh_cluster: FreshCluster, tmp_path: Path
 ) -> None:
-    """Discarding the new, empty cluster requires --roll-back."""
+    """Discarding the new, empty cluster requires --allow-data-loss."""
     new = nodes_at(tmp_path / "new", fresh_cluster(size=1))
     old.wipe("m1")
     new.document["stores"] = old.document["stores"]
     new.write()
 
     assert new.cli("recover", "plan").status != 0
-    new.recover("--way", "restore", "--roll-back")
+    new.recover("--method", "restore", "--allow-data-loss")
 
     assert last_value(new) == "v" * 100 + "\n"
 
@@ -67,7 +67,7 @@ def test_copy_has_the_data_and_writes_nothing_to_the_original_store(
     before = sorted((old.directory / "store").rglob("*"))
     new = copy_of(old, fresh_cluster(size=1))
 
-    new.recover("--snapshot", "latest", "--roll-back")
+    new.recover("--snapshot", "latest", "--allow-data-loss")
 
     assert last_value(new) == "v" * 100 + "\n"
     assert sorted((old.directory / "store").rglob("*")) == before
@@ -94,7 +94,7 @@ def test_clone_on_empty_machines_warns_about_the_original_members(old: LocalNode
 def test_printed_command_restores_a_cluster_that_was_bootstrapped_empty(
     fresh_cluster: FreshCluster, tmp_path: Path, has_same_id: bool
 ) -> None:
-    """`health` reports the data loss, and snapshots of the empty cluster are not selected."""
+    """`status health` reports the data loss, and snapshots of the empty cluster are not selected."""
     cluster = fresh_cluster(size=1)
     nodes = LocalNodes(cluster, tmp_path)
     [member] = cluster.members
@@ -109,10 +109,10 @@ def test_printed_command_restores_a_cluster_that_was_bootstrapped_empty(
 
     health = nodes.cli("health", "-o", "json")
     assessed = nodes.cli("recover", "assess", "-o", "json").document
-    planned = nodes.cli("recover", "plan", "--roll-back")
+    planned = nodes.cli("recover", "plan", "--allow-data-loss")
     saved = nodes.cli("snapshot", "save")
     chosen = nodes.cli("snapshot", "show", "latest-verified", "-o", "json").document["id"]
-    printed = re.search(r"run:\n +etcd-dr recover run (.*--roll-back.*)", planned.out)
+    printed = re.search(r"run:\n +etcd-dr recover run (.*--allow-data-loss.*)", planned.out)
 
     assert "data.older_than_snapshot" in {finding["code"] for finding in health.document["findings"]}
     assert not any(candidate["is_recommended"] for candidate in assessed["candidates"])

@@ -168,11 +168,11 @@ def test_reverts_objects_by_name_label_and_namespace(changed_shop: ShopNamespace
     by_label = ("restore", "-l", "app=web", "--kind", "configmaps", "--yes")
     assert field_by_object(changed_shop.run_json(*by_label)["plan"], "action") == [("ConfigMap/web", "changed")]
     assert changed_shop.currencies() == ["USD", "USD"]
-    assert changed_shop.run(*by_label, "--put-back").status == 0
+    assert changed_shop.run(*by_label, "--overwrite").status == 0
     assert changed_shop.currencies() == ["EUR", "USD"]
     assert changed_shop.get("configmaps/web")["data"] == {"currency": "EUR"}
 
-    results = changed_shop.run_json("restore", "--put-back", "--yes")["results"]
+    results = changed_shop.run_json("restore", "--overwrite", "--yes")["results"]
     assert field_by_object(results, "outcome") == [("ConfigMap/other", "put-back"), ("Secret/payment", "put-back")]
     assert changed_shop.currencies() == ["EUR", "EUR"]
 

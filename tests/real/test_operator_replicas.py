@@ -297,7 +297,7 @@ def check_records_are_recreated(replicas: Replicas, operator: OperatorUnderTest)
 
 
 def check_kubectl_plugin(replicas: Replicas) -> None:
-    """Check that `kubectl etcd-dr request` uses kubectl's credentials and reports the outcome in its exit status."""
+    """Check that `kubectl etcd-dr operator request` uses kubectl's credentials and reports the outcome in its exit status."""
     chart = replicas.chart
     home = str(replicas.directory)
     (replicas.directory / "kubectl-etcd_dr").symlink_to(Path(sys.executable).with_name("etcd-dr"))
@@ -316,13 +316,13 @@ def check_kubectl_plugin(replicas: Replicas) -> None:
     assert drill.returncode == 0, drill.stderr
     assert rejected.returncode == 1
     assert table.returncode == 0
-    assert list(differences(examples()["request snapshot"], json.loads(snapshot.stdout))) == []
-    assert list(differences(examples()["request drill"], json.loads(drill.stdout))) == []
+    assert list(differences(examples()["operator request snapshot"], json.loads(snapshot.stdout))) == []
+    assert list(differences(examples()["operator request drill"], json.loads(drill.stdout))) == []
     assert json.loads(snapshot.stdout)["snapshot"]["proven"] == "consistent"
     assert json.loads(rejected.stderr.splitlines()[-1])["error"]["code"] == "kubernetes.request_failed"
     assert "EtcdDrill rehearsal" in drill.stderr
     assert "EtcdSnapshot" in table.stdout
-    assert "kubectl etcd-dr request snapshot" in plugin("snapshot", "--help").stdout
+    assert "kubectl etcd-dr operator request snapshot" in plugin("snapshot", "--help").stdout
     drill_status = replicas.wait_for_request("rehearsal", plural="etcddrills")["status"]
     rejected_status = replicas.wait_for_request("elsewhere")["status"]
     assert drill_status["result"] == "passed"

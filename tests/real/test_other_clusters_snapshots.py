@@ -1,4 +1,4 @@
-"""`readiness`, `restore --dry-run` and `kit check` detect the snapshots of another cluster."""
+"""`status readiness`, `restore --dry-run` and `recover kit check` detect the snapshots of another cluster."""
 
 import json
 import shutil
@@ -48,7 +48,7 @@ def test_snapshots_of_a_cluster_on_other_machines_are_not_accepted(make_nodes: C
     nodes = make_nodes("this")
     write(nodes, b"/own", count=60)
     shutil.copytree(other.cli.store, nodes.cli.store, dirs_exist_ok=True)
-    assert nodes.cli("kit", "create", nodes.directory / "kit").status == 0
+    assert nodes.cli("recover", "kit", "create", nodes.directory / "kit").status == 0
 
     readiness = nodes.cli("readiness", "-o", "json")
 
@@ -58,7 +58,7 @@ def test_snapshots_of_a_cluster_on_other_machines_are_not_accepted(make_nodes: C
     assert cluster_reasons(nodes) == ["cluster.mismatch"]
     assert cluster_check(nodes, "restore", "--dry-run") == "failed"
     assert cluster_check(nodes, "kit", "check", nodes.directory / "kit") == "failed"
-    assert cluster_check(nodes, "restore", "--dry-run", "--foreign-snapshot") == "left-out"
+    assert cluster_check(nodes, "restore", "--dry-run", "--allow-cluster-mismatch") == "left-out"
     nodes.stop("m1")
     assert cluster_reasons(nodes) == ["cluster.not_compared"]
     assert cluster_check(nodes, "restore", "--dry-run") == "failed"
@@ -100,6 +100,6 @@ def test_own_snapshot_is_accepted_after_any_kind_of_write(make_nodes: Callable[[
         gateway.call_with_retries("/v3/kv/compaction", {"revision": revision})
         assert cluster_reasons(nodes) == []
 
-    assert nodes.cli("restore", "--yes", "--roll-back", "--no-bump").status == 0
+    assert nodes.cli("restore", "--yes", "--allow-data-loss", "--no-bump").status == 0
     assert nodes.cli("snapshot", "delete", "latest", "--force", "--yes").status == 0
     assert cluster_reasons(nodes) == []

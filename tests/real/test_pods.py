@@ -262,10 +262,10 @@ def test_empty_member_that_rejoined_with_its_old_id_has_all_data_after_a_restart
     scenario.assert_recovered()
 
     # Stop the member with the scheduling gate. A release would restart it, and therefore requires confirmation.
-    assert scenario.run_json("recover", "hold") == {"cluster": "shop", "is_held": True, "was_held": False}
+    assert scenario.run_json("recover", "block-pods") == {"cluster": "shop", "is_held": True, "was_held": False}
     etcd.kubectl("delete", "pod", "etcd-0")
     etcd.kubectl("wait", "--for=create", "pod/etcd-0", "--timeout=5m")
-    release = etcd.run("recover", "release")
+    release = etcd.run("recover", "unblock-pods")
     assert release.returncode == 64, release.stderr
     assert "etcd-0" in release.stderr
 
@@ -285,7 +285,7 @@ def test_rebuilds_from_the_survivor_after_two_pods_bootstrap_an_empty_cluster(
     scenario.wait_for_log("etcd-2", "elected leader")
 
     assert scenario.recommended_methods() == []
-    outcome = scenario.recover("--way", "rebuild", "--member", "etcd-2")
+    outcome = scenario.recover("--method", "rebuild", "--member", "etcd-2")
 
     scenario.assert_recovered(outcome)
 
@@ -297,7 +297,7 @@ def test_restores_the_snapshot_after_all_volumes_are_deleted(pods_set: Callable[
     scenario.allow_loss_since_snapshot()
 
     assert scenario.recommended_methods() == []
-    outcome = scenario.recover("--roll-back")
+    outcome = scenario.recover("--allow-data-loss")
 
     scenario.assert_recovered(outcome)
 
@@ -308,7 +308,7 @@ def test_reattaches_the_retained_volumes_after_all_pvcs_are_deleted(pods_set: Ca
     scenario.lose_all_pvcs()
 
     assert scenario.recommended_methods() == []
-    outcome = scenario.recover("--way", "reserve", "--roll-back")
+    outcome = scenario.recover("--method", "reserve-volumes", "--allow-data-loss")
 
     scenario.assert_recovered(outcome)
 
@@ -364,7 +364,7 @@ def test_restores_without_a_configuration_or_a_recipient(
 ) -> None:
     scenario = Scenario(pods_set())
     etcd = scenario.etcd
-    recipient = etcd.run("keygen", "--to", "key").stdout.strip()
+    recipient = etcd.run("config", "keygen", "--to", "key").stdout.strip()
     etcd.config.write_text(json.dumps(etcd.configuration() | {"encryption": {"recipients": [recipient]}}))
     scenario.run_json("snapshot", "save")
     program = ["env", "-u", "ETCD_DR_CONFIG", f"ETCD_DR_PODS_KEEPER_IMAGE={UTILITY_IMAGE}", f"{sys.prefix}/bin/etcd-dr"]
@@ -374,7 +374,7 @@ def test_restores_without_a_configuration_or_a_recipient(
     scenario.lose_all_pvcs()
     scenario.allow_loss_since_snapshot()
     etcd.client.is_paused = False
-    flags = ["--roll-back"]
+    flags = ["--allow-data-loss"]
     if command == "recover run":
         plan = etcd.run("recover", "plan", *flags, "-o", "json", program=program)
         assert plan.returncode == 0, plan.stderr
@@ -404,7 +404,7 @@ def test_restore_without_permission_to_port_forward_fails_in_the_preflight(
     remove_port_forward = [{"op": "replace", "path": "/rules/2/resources", "value": ["pods/exec"]}]
     etcd.kubectl("patch", role, "--type=json", "-p", json.dumps(remove_port_forward))
     assert scenario.recommended_methods() == [RecoveryMethod.RESERVE]
-    plan = scenario.plan("--way", "restore", "--roll-back")
+    plan = scenario.plan("--method", "restore", "--allow-data-loss")
 
     result = etcd.run("recover", "run", "--plan", "plan.json", "--yes")
 
@@ -425,11 +425,11 @@ def test_deleted_pods_need_no_recovery_and_an_aborted_restore_loses_no_data(
     scenario.etcd.wait_until_ready()
     scenario.assert_recovered()
     assert scenario.recommended_methods() == [RecoveryMethod.NOTHING]
-    plan = scenario.plan("--way", "restore", "--roll-back")
+    plan = scenario.plan("--method", "restore", "--allow-data-loss")
     scenario.required_keys = list(scenario.client.acknowledged)
 
     scenario.run_until_killed(plan)
-    outcome = scenario.run_json("recover", "abort", "--take-over", "--yes")
+    outcome = scenario.run_json("recover", "abort", "--force-unlock", "--yes")
 
     scenario.assert_recovered(outcome)
 
@@ -447,8 +447,8 @@ def test_resumes_a_killed_restore_after_scaling_to_zero_deleted_the_pvcs(
     scenario.allow_loss_since_snapshot()
 
     assert scenario.recommended_methods() == []
-    scenario.run_until_killed(scenario.plan("--roll-back"))
-    outcome = scenario.run_json("recover", "resume", "--take-over")
+    scenario.run_until_killed(scenario.plan("--allow-data-loss"))
+    outcome = scenario.run_json("recover", "resume", "--force-unlock")
 
     scenario.assert_recovered(outcome)
 
@@ -657,7 +657,7 @@ def test_jobs_fetch_from_a_gcs_copy_after_the_main_store_is_lost(
         scenario.lose_all_pvcs()
         scenario.allow_loss_since_snapshot()
 
-        scenario.run_json("restore", "--roll-back", "--yes")
+        scenario.run_json("restore", "--allow-data-loss", "--yes")
 
         assert_restored_by_jobs(scenario)
 
@@ -680,7 +680,7 @@ def test_restores_from_the_url_of_a_copy_without_a_configuration(
         program = ["env", "-u", "ETCD_DR_CONFIG", *variables, f"{sys.prefix}/bin/etcd-dr"]
         flags = ["--statefulset", f"{etcd.namespace}/etcd", "--store", f"az://copies?endpoint={container['endpoint']}"]
 
-        result = etcd.run("restore", *flags, "--identity", "key", "--roll-back", "--yes", program=program)
+        result = etcd.run("restore", *flags, "--identity", "key", "--allow-data-loss", "--yes", program=program)
 
         assert result.returncode == 0, result.stderr
         scenario.assert_recovered()

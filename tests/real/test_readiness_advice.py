@@ -27,7 +27,7 @@ class Site:
         self.config = self.nodes.document
         self.cluster = self.config["clusters"][0]
         self.cluster["schedule"] = {"cron": "@hourly"}
-        self.config["encryption"] = {"recipients": [self.run("keygen", "--to", self.key).out.strip()]}
+        self.config["encryption"] = {"recipients": [self.run("config", "keygen", "--to", self.key).out.strip()]}
         self.nodes.write()
         self.nodes.fill_and_save()
 
@@ -74,7 +74,7 @@ class Site:
         return file
 
     def enable_signing(self, name: str = "signing.key") -> None:
-        signer = self.run("keygen", "--signing", "--to", self.directory / name).out.strip()
+        signer = self.run("config", "keygen", "--signing", "--to", self.directory / name).out.strip()
         self.config["trust"] = {"signing_key": str(self.directory / name), "signers": [signer]}
 
 
@@ -253,10 +253,10 @@ def test_deleting_an_invalid_marker_clears_its_warning(site: Site) -> None:
 
 def test_restore_succeeds_after_an_invalid_marker_is_deleted_in_an_outage(site: Site) -> None:
     kit = site.directory / "kit"
-    site.run("kit", "create", kit)
+    site.run("recover", "kit", "create", kit)
     overwrite(site.directory / "store/v1/prod/cluster.json", b"invalid")
     site.nodes.wipe("m1")
-    checks = site.run("kit", "check", kit, "-o", "json", status=None).document["checks"]
+    checks = site.run("recover", "kit", "check", kit, "-o", "json", status=None).document["checks"]
     [advice] = [check["next_step"] for check in checks if check["name"] == "cluster.json"]
 
     subprocess.run(shlex.split(hint_commands(advice)[1]), check=True)
@@ -267,7 +267,7 @@ def test_restore_succeeds_after_an_invalid_marker_is_deleted_in_an_outage(site: 
 
 def test_specifying_both_keys_clears_the_warnings_about_a_key_rotation(site: Site) -> None:
     new_key = site.directory / "new.key"
-    site.config["encryption"] = {"recipients": [site.run("keygen", "--to", new_key).out.strip()]}
+    site.config["encryption"] = {"recipients": [site.run("config", "keygen", "--to", new_key).out.strip()]}
 
     assert "--identity FILE" in site.warnings("--identity", site.key)["key.next_not_at_hand"]
     assert "--identity FILE" in site.warnings("--identity", new_key)["key.not_at_hand"]

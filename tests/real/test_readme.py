@@ -113,7 +113,7 @@ def test_installed_archive_checks_existing_backups(
         node.succeed(INSTALL)
         write_cron_backups(node)
 
-        result = node.run("etcd-dr watch /var/backups/etcd")
+        result = node.run("etcd-dr snapshot verify-external /var/backups/etcd")
 
         assert result.returncode == 2, result.stdout
         assert missing_lines(_WATCH_OUTPUT, result.stdout) == [], result.stdout

@@ -89,8 +89,8 @@ def killed_recoveries(driver: RecoveryDriver, *, every_entry: bool, include_fini
 
 
 def take_over(driver: RecoveryDriver, *args: str) -> None:
-    """Run a `recover` command with --take-over, and assert that it succeeds and releases the lock."""
-    result = driver.cli("recover", *args, "--take-over")
+    """Run a `recover` command with --force-unlock, and assert that it succeeds and releases the lock."""
+    result = driver.cli("recover", *args, "--force-unlock")
     assert result.status == 0, result.err
     assert read_lock(driver.snapshots.archive) is None
     driver.delete_local_state()
@@ -140,7 +140,7 @@ def test_killed_abort_is_finished_by_a_second_abort(driver: RecoveryDriver) -> N
     for abort_entry in range(run_entry, 2 * run_entry):
         plan = reset_and_plan(driver)
         assert run_until_killed(driver, "run", "--plan", "plan.json", after_entry=run_entry)
-        if not run_until_killed(driver, "abort", plan.recovery_id, "--take-over", after_entry=abort_entry):
+        if not run_until_killed(driver, "abort", plan.recovery_id, "--force-unlock", after_entry=abort_entry):
             break
 
         take_over(driver, "abort", plan.recovery_id, "--yes")

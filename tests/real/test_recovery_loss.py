@@ -48,14 +48,14 @@ def bootstrap_again(nodes: LocalNodes) -> None:
 def test_restore_of_an_emptied_cluster_points_to_the_discarded_writes(nodes: LocalNodes, tmp_path: Path) -> None:
     bootstrap_again(nodes)
     write(nodes, 20)
-    plan = nodes.plan("--roll-back")
+    plan = nodes.plan("--allow-data-loss")
 
     result = nodes.cli("recover", "run", "--plan", plan, "--yes")
 
     assert result.status == 0, result.err
     assert "20 revisions so far" in result.out
     assert re.search(r"rm -r -- \S+/work$", result.out, re.MULTILINE)
-    [command] = re.findall(r"etcd-dr (snapshot fetch .*) --to discarded.db", result.out)
+    [command] = re.findall(r"etcd-dr (snapshot download .*) --to discarded.db", result.out)
     assert nodes.cli(*shlex.split(command), "--to", tmp_path / "discarded.db").status == 0
     assert b"/registry/later/19" in (tmp_path / "discarded.db").read_bytes()
 
@@ -64,7 +64,7 @@ def test_emptied_cluster_that_passed_the_snapshot_revision_has_an_unknown_loss(n
     bootstrap_again(nodes)
     write(nodes, 70)
 
-    plan, result = nodes.recover("--roll-back")
+    plan, result = nodes.recover("--allow-data-loss")
 
     assert plan["chosen"]["loss"]["revisions"] is None
     assert result["report"]["real_loss_revisions"] is None
@@ -76,7 +76,7 @@ def test_report_counts_the_writes_after_the_plan_was_created(nodes: LocalNodes) 
     eventually(lambda: time.time() >= created_at + 1)
     assert nodes.cli("snapshot", "save").status == 0
     write(nodes, 5)
-    plan = nodes.plan("--roll-back")
+    plan = nodes.plan("--allow-data-loss")
     write(nodes, 7)
 
     result = nodes.cli("recover", "run", "--plan", plan, "--yes", "-o", "json").document

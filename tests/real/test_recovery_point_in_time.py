@@ -100,7 +100,7 @@ def test_change_log_recovers_the_latest_writes_and_then_reverts_a_mistake(
     write_and_record(driver, recorder, "mistake")
     child = driver.spawn("recover", "run", "--at", f"{before_mistake:%Y-%m-%dT%H:%M:%SZ}")
     child.answer("Choose a method", "")
-    child.answer("Continue with --roll-back", "yes")
+    child.answer("Continue with --allow-data-loss", "yes")
     child.expect(r"configmaps in shop: 1 will be deleted\s+\(mistake\)")
     child.sendline(child.confirmation())
 
@@ -115,7 +115,7 @@ def test_restore_command_uses_the_change_log(driver: RecoveryDriver, recorder: O
     wait_for_next_second()
     write_and_record(driver, recorder, "mistake")
 
-    to_time = driver.cli("restore", "--at", f"{before_mistake:%Y-%m-%dT%H:%M:%SZ}", "--roll-back", "--yes")
+    to_time = driver.cli("restore", "--at", f"{before_mistake:%Y-%m-%dT%H:%M:%SZ}", "--allow-data-loss", "--yes")
 
     assert to_time.status == 0, to_time.err
     assert read_value(driver, "right") == "right"
@@ -131,15 +131,15 @@ def test_restore_command_uses_the_change_log(driver: RecoveryDriver, recorder: O
 
 def assert_commands_warn(driver: RecoveryDriver, flags: list[str], warning: str, *, directory: Path) -> None:
     """Run the commands that select a restore point with --quiet. The last command restores the cluster."""
-    plan = driver.cli("recover", "plan", "--roll-back", *flags, "-q", "-o", "json")
+    plan = driver.cli("recover", "plan", "--allow-data-loss", *flags, "-q", "-o", "json")
     assert warning in plan.err
     assert warning in str(parse_plan_file(plan.out.encode(), subject="plan").chosen.reasons)
     assert warning in str(driver.cli("restore", "--dry-run", *flags, "-q", "-o", "json").document["selection_warnings"])
     for command in (
-        ["snapshot", "fetch", "--to", str(directory / "fetched.db")],
+        ["snapshot", "download", "--to", str(directory / "fetched.db")],
         ["snapshot", "verify"],
         ["drill", "run"],
-        ["restore", "--roll-back", "--yes"],
+        ["restore", "--allow-data-loss", "--yes"],
     ):
         result = driver.cli(*command, *flags, "-q", "-o", "json")
         assert result.status == 0, result.err
@@ -150,7 +150,7 @@ def assert_commands_warn(driver: RecoveryDriver, flags: list[str], warning: str,
 def test_quiet_commands_warn_about_an_abandoned_history(
     driver: RecoveryDriver, recorder: OperatorUnderTest, tmp_path: Path
 ) -> None:
-    assert driver.cli("snapshot", "fetch", "--to", tmp_path / "old.db").status == 0
+    assert driver.cli("snapshot", "download", "--to", tmp_path / "old.db").status == 0
     by_revision = ["--at-revision", str(write_and_record(driver, recorder, "a", "b", "c"))]
     recorder.stop()
     restart_from_snapshot(tmp_path / "old.db", driver.cluster)

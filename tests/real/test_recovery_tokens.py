@@ -36,7 +36,7 @@ class NodeWithTokens:
         node_file.write_text(json.dumps({**json.loads(node_file.read_text()), "writers": [writer]}))
         unit = directory / "kube-apiserver.service"
         unit.write_text(f"[Service]\nExecStart={' '.join(server.command)}\n")
-        recipient = self.nodes.cli("keygen", "--to", directory / "age.key").out.split()[0]
+        recipient = self.nodes.cli("config", "keygen", "--to", directory / "age.key").out.split()[0]
         self.nodes.document["encryption"] = {"recipients": [recipient], "identity_files": [str(directory / "age.key")]}
         companions = {"node_files": [str(unit), str(server.token_key)]}
         self.nodes.document["clusters"][0]["companions"] = companions
@@ -92,7 +92,7 @@ def test_old_token_is_accepted_only_if_the_signing_key_is_restored(node: NodeWit
 
     planned = node.recover()
     status_with_new_key = node.token_status()
-    node.recover("--snapshot", snapshot_id, "--put-back", str(key))
+    node.recover("--snapshot", snapshot_id, "--restore-file", str(key))
 
     assert [difference["code"] for difference in planned["surroundings"]] == ["tokens.refused"]
     assert status_with_new_key == 401

@@ -33,7 +33,7 @@ def test_auditor_checks_the_signature_with_the_command_on_the_page(tmp_path: Pat
     reports = tmp_path / "reports"
     database = EtcdDatabase.with_keys(30).to_bytes()
     (tmp_path / "etcd.db").write_bytes(database + hashlib.sha256(database).digest())
-    assert cli("keygen", "--signing", "--to", key).status == 0
+    assert cli("config", "keygen", "--signing", "--to", key).status == 0
     assert cli("snapshot", "import", tmp_path / "etcd.db", "--store", cli.store, "--signing-key", key).status == 0
     arguments = ("report", "--month", "2026-01", "--store", cli.store, "--signing-key", key, "--to", reports)
 

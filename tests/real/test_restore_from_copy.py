@@ -126,7 +126,7 @@ def test_rolls_back_with_a_safety_snapshot_in_the_copy_if_the_main_store_lacks_c
     nodes.write()
 
     dry_run = nodes.cli("restore", "--dry-run", "-o", "json")
-    result = nodes.cli("restore", "--yes", "--roll-back")
+    result = nodes.cli("restore", "--yes", "--allow-data-loss")
 
     [warning] = [check for check in dry_run.document["checks"] if check["result"] != "passed"]
     assert dry_run.status == 1
@@ -159,7 +159,7 @@ def test_lock_in_a_copy_blocks_restores_and_defragmentation(nodes: LocalNodes, t
     recoveries.mkdir()
     (recoveries / "lock.json").write_text(lock.model_dump_json())
 
-    restore = nodes.cli("restore", "--yes", "--roll-back", "--store", "main", "-o", "json")
+    restore = nodes.cli("restore", "--yes", "--allow-data-loss", "--store", "main", "-o", "json")
     defragment = nodes.cli("members", "defragment", "--yes")
 
     assert restore.error["code"] == "recovery.locked"

@@ -168,7 +168,7 @@ def test_restore_does_not_start_if_it_could_not_verify_the_members(systemd_site:
         machine.run("iptables", "-A", "INPUT", "-s", user.machine.address, "-p", "tcp", "--dport", "2379", "-j", "DROP")
         machine.run("sh", "-c", "echo AllowTcpForwarding no > /etc/ssh/sshd_config.d/no.conf; systemctl restart ssh")
 
-    result = user.run_in_terminal(f"{restore} --roll-back")
+    result = user.run_in_terminal(f"{restore} --allow-data-loss")
 
     assert result.status == 69, result.output
     assert result.prompts == ["addresses"], result.output
@@ -180,7 +180,7 @@ def test_restore_does_not_start_while_an_inaccessible_member_is_running(systemd_
     user, restore = restoring_user(systemd_site, on_node=False)
     systemd_site.machines[0].run("systemctl", "stop", "ssh")
 
-    result = user.run_in_terminal(f"{restore} --roll-back")
+    result = user.run_in_terminal(f"{restore} --allow-data-loss")
 
     assert result.status == 69, result.output
     assert result.prompts == ["addresses"], result.output
@@ -214,7 +214,7 @@ def test_failed_restore_is_resumed_from_another_machine(systemd_site: SystemdSit
     broken.run("umount", "/var/lib")
     systemd_site.machines[0].run("systemctl", "start", "ssh")
 
-    resume = RESTORE_ELSEWHERE.replace("etcd-dr restore", "etcd-dr recover resume --take-over")
+    resume = RESTORE_ELSEWHERE.replace("etcd-dr restore", "etcd-dr recover resume --force-unlock")
     result = workstation_user.run_in_terminal(resume)
 
     assert result.status == 0, result.output

@@ -48,7 +48,7 @@ def test_safety_snapshot_is_marked_and_at_warns_before_it_selects_it(emptied: Re
 
     warning = f"warning: snapshot {safety.id} was taken after the cluster had lost its data"
     at = safety.taken_at.isoformat()
-    planned = emptied.cli("recover", "plan", "--way", "restore", "--roll-back", "--at", at)
-    fetched = emptied.cli("snapshot", "fetch", "--at", at, "--to", tmp_path / "fetched.db", "--quiet")
+    planned = emptied.cli("recover", "plan", "--method", "restore", "--allow-data-loss", "--at", at)
+    fetched = emptied.cli("snapshot", "download", "--at", at, "--to", tmp_path / "fetched.db", "--quiet")
     assert warning in " ".join(planned.out.split())
     assert warning in " ".join(fetched.err.split())

@@ -88,7 +88,7 @@ def test_settings_of_the_running_process_are_used_after_it_is_stopped(machine: M
     machine.write_unit(machine.write_launcher())
     machine.restart()
 
-    result = machine.nodes.cli("restore", "--yes", "--roll-back")
+    result = machine.nodes.cli("restore", "--yes", "--allow-data-loss")
 
     assert not machine.decoy.exists()
     assert result.status == 0, result.err
@@ -101,7 +101,7 @@ def test_running_process_is_not_trusted_after_its_launcher_was_edited(machine: M
     machine.restart()
     os.utime(launcher, (time.time() + 60,) * 2)
 
-    result = machine.nodes.cli("restore", "--yes", "--roll-back")
+    result = machine.nodes.cli("restore", "--yes", "--allow-data-loss")
 
     assert result.status == 69, result.err
     assert launcher in result.err
@@ -140,7 +140,7 @@ def test_uncertain_directory_blocks_the_restore_until_the_advice_is_followed(mac
 def test_unit_that_was_edited_after_etcd_started_blocks_the_restore(machine: Machine, flag: str) -> None:
     machine.write_unit(shlex.join([*machine.words, f"{flag}={machine.decoy}"]))
 
-    result = machine.nodes.cli("restore", "--yes", "--roll-back")
+    result = machine.nodes.cli("restore", "--yes", "--allow-data-loss")
 
     assert result.status == 69, result.err
     assert flag in result.err

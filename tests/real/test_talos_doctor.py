@@ -40,7 +40,7 @@ def test_healthy_control_plane_has_no_false_findings_with_any_role(
     }
     assert any("services" in line for line in harness.diagnosis["not_looked_at"])
     assert "backup.none" in harness.doctor("--store", harness.cli.store)
-    assert "talos.tls" in harness.doctor("--nodes", shared_talos.addresses[0], authority=Authority.generate())
+    assert "talos.tls" in harness.doctor("--talos-nodes", shared_talos.addresses[0], authority=Authority.generate())
     assert harness.diagnosis["exit_status"] == 2
 
 
@@ -62,7 +62,9 @@ def test_reports_each_stage_of_a_worsening_outage(talos_simulator: StartSimulato
     assert harness.wait_for_finding("quorum.no_tolerance")["severity"] == "warning"
     # The powered-off node is listed once, whether it is specified or discovered.
     for nodes in (simulator.addresses, [first.address]):
-        health = harness.run_with_flags("health", "--nodes", ",".join(nodes), LONG_TIMEOUT_FLAG, role=READER).document
+        health = harness.run_with_flags(
+            "health", "--talos-nodes", ",".join(nodes), LONG_TIMEOUT_FLAG, role=READER
+        ).document
         assert sorted(member["label"] for member in health["members"]) == ["talos-1", "talos-2", "talos-3"]
 
     simulator.power_off(second)

@@ -35,7 +35,7 @@ class Site:
         self.key = self.directory / "etcd-dr.key"
         self.store = self.directory / "store"
         self.state = self.directory / "state"
-        assert self.cli("keygen", "--to", self.key).status == 0
+        assert self.cli("config", "keygen", "--to", self.key).status == 0
 
     def __call__(self, *arguments: object, stdin: str | None = None) -> CommandResult:
         tools = Path(self.simulator.settings.binaries.etcdutl or "").parent
@@ -44,7 +44,7 @@ class Site:
 
     def back_up(self, *, role: str = "os:admin") -> None:
         self.simulator.put(b"/kept", SAVED_VALUE)
-        recipient = self.cli("keygen", "--public-of", self.key).out.strip()
+        recipient = self.cli("config", "keygen", "--show-public-key", self.key).out.strip()
         talosconfig = self.simulator.talosconfig(roles=(role,))
         result = self.cli(
             "snapshot", "save", "--talosconfig", talosconfig, "--store", self.store, "--recipient", recipient
@@ -166,7 +166,7 @@ def test_rebuilds_from_the_survivor_with_a_talosconfig(start_site: StartSite) ->
     site.simulator.destroy(second, third)
     blanks = [site.simulator.add_blank_machine(second.address), site.simulator.add_blank_machine()]
 
-    result = site.restore("--talosconfig", talosconfig, *map(new_node, blanks), "--lost", "talos-3")
+    result = site.restore("--talosconfig", talosconfig, *map(new_node, blanks), "--assume-lost", "talos-3")
 
     assert result.status == 0, result.err
     assert result.document["way"] == "rebuild"
@@ -182,15 +182,15 @@ def test_machine_at_an_old_address_is_recognized_but_must_be_confirmed(start_sit
     blank = site.simulator.add_blank_machine(address)
 
     without_nodes = site.restore()
-    with_yes = site.restore("--nodes", address)
+    with_yes = site.restore("--talos-nodes", address)
     declined = site("restore", stdin="yes\nq\n")
 
-    assert f"--nodes {address}" in without_nodes.error["next_step"]
+    assert f"--talos-nodes {address}" in without_nodes.error["next_step"]
     assert f"--new-node {address}" in with_yes.error["next_step"]
     assert blank.fingerprint in declined.err
     assert blank.received == []
 
-    plan = site.save_plan("--nodes", address)
+    plan = site.save_plan("--talos-nodes", address)
     result = site.run_plan()
 
     assert {step["fingerprint"] for step in plan["steps"] if "fingerprint" in step} == {blank.fingerprint}
@@ -365,11 +365,11 @@ def test_resumes_after_being_killed_in_every_step(start_site: StartSite, monkeyp
         with pytest.raises(Killed):
             site("recover", "resume")
     shutil.rmtree(site.state)
-    unconfirmed = site("recover", "resume", "--take-over", "-o", "json")
-    result = site("recover", "resume", "--take-over", "--nodes", blank.address)
+    unconfirmed = site("recover", "resume", "--force-unlock", "-o", "json")
+    result = site("recover", "resume", "--force-unlock", "--talos-nodes", blank.address)
 
     assert killed == [step["id"] for step in plan["steps"]]
-    assert f"--nodes {blank.address}" in unconfirmed.error["next_step"]
+    assert f"--talos-nodes {blank.address}" in unconfirmed.error["next_step"]
     assert result.status == 0, result.err
     assert len(blank.received) == 3  # Two dry runs, and one that applied the configuration.
     site.assert_serves(b"/kept", members=1)

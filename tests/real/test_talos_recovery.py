@@ -58,24 +58,24 @@ def test_restores_a_single_node_from_a_snapshot(talos_simulator: StartSimulator,
 def test_restores_three_nodes_from_a_snapshot(
     talos_simulator: StartSimulator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A powered-off node blocks the restore. `--lost` is not suggested if a missing etcdutl would block it anyway."""
+    """A powered-off node blocks the restore. `--assume-lost` is not suggested if a missing etcdutl would block it anyway."""
     simulator = talos_simulator()
     harness = TalosHarness(simulator, tmp_path)
     harness.save_snapshot()
     simulator.power_off(simulator.machines[2])
     harness.wipe(*simulator.machines[:2])
 
-    assert "--lost talos-3" in candidates(harness)["restore"]["obstacle"]
-    assert candidates(harness, "--lost", "talos-3")["restore"]["obstacle"] == ""
+    assert "--assume-lost talos-3" in candidates(harness)["restore"]["obstacle"]
+    assert candidates(harness, "--assume-lost", "talos-3")["restore"]["obstacle"] == ""
     with monkeypatch.context() as patch:
         patch.setattr(harness, "tools", tmp_path / "store")
         for name in ("PATH", "ETCD_DR_TOOLS_DIR", "ETCD_DR_TEST_ETCD_DIRS"):
             patch.setenv(name, "")
-        for rejected in (harness("recover", "plan"), harness("recover", "plan", "--way", "restore")):
+        for rejected in (harness("recover", "plan"), harness("recover", "plan", "--method", "restore")):
             assert rejected.status != 0
             assert "cannot find etcdutl for etcd 3." in rejected.err
             assert "https://github.com/etcd-io/etcd/releases" in rejected.err
-            assert "--lost" not in rejected.err
+            assert "--assume-lost" not in rejected.err
 
     harness.wipe(simulator.machines[2])
     plan = harness.plan()
@@ -101,7 +101,7 @@ def test_restores_to_a_point_in_time_with_direct_etcd_access(talos_simulator: St
         before = write_and_record(harness, b"initial value")
         target = write_and_record(harness, SAVED_VALUE, after=before)
         write_and_record(harness, b"a mistake", after=target)
-        rejected = harness("recover", "plan", "--revision", target, "--roll-back")
+        rejected = harness("recover", "plan", "--revision", target, "--allow-data-loss")
     harness.wipe()
 
     plan = harness.plan("--revision", target)
@@ -139,7 +139,7 @@ def test_restore_rejects_a_healthy_cluster_and_can_continue_after_failures(
     harness = TalosHarness(simulator, tmp_path)
     [machine] = simulator.machines
     harness.save_snapshot()
-    rollback = harness("recover", "plan", "--way", "restore", "--roll-back")
+    rollback = harness("recover", "plan", "--method", "restore", "--allow-data-loss")
     assert rollback.status != 0
     assert "a wipe cannot be undone" in rollback.err
     assert candidates(harness)["nothing"]["is_recommended"]
@@ -176,7 +176,7 @@ def test_restore_rejects_a_healthy_cluster_and_can_continue_after_failures(
 
     machine.faults.restore_fails_with = None
     shutil.rmtree(tmp_path / "state")
-    result = harness.resume("--take-over")
+    result = harness.resume("--force-unlock")
     assert result.status == 0, result.err
     assert machine.boot_id != boot_id, "the data from the failed restore must be wiped"
     assert harness.is_recovered()
@@ -262,7 +262,7 @@ def test_replaces_a_lost_member_while_the_cluster_has_quorum(talos_simulator: St
     old_ids = {member.name: member.ID for member in simulator.members()}
     harness.wipe(lost)
 
-    plan = harness.plan("--way", "replace", "--member", lost.hostname)
+    plan = harness.plan("--method", "replace", "--member", lost.hostname)
 
     def allow_joining() -> None:
         _wait_for_step(harness, "talos-await-members")
@@ -291,7 +291,7 @@ def test_replaces_a_stuck_learner_on_request(talos_simulator: StartSimulator, tm
     simulator.lose_data(stuck)
     simulator.wait_until(lambda: "not supported for learner" in stuck.etcd_history.health.last_message)
 
-    plan = harness.plan("--way", "replace", "--member", stuck.hostname)
+    plan = harness.plan("--method", "replace", "--member", stuck.hostname)
     stuck.faults.is_never_promoted = False
     result = harness.run_plan()
 
@@ -330,7 +330,7 @@ def test_suggests_docker_restart_in_container_mode(talos_simulator: StartSimulat
 
     assert rejected.status != 0
     assert "docker restart talos-1" in rejected.err
-    assert "--lost" not in rejected.err
+    assert "--assume-lost" not in rejected.err
 
 
 def test_force_new_cluster_and_a_worker_node_block_a_recovery(talos_simulator: StartSimulator, tmp_path: Path) -> None:

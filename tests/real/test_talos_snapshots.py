@@ -158,14 +158,14 @@ def test_reports_a_talosconfig_for_another_cluster(harness: TalosHarness) -> Non
 
 
 def test_disaster_copy_requires_the_admin_role(harness: TalosHarness) -> None:
-    error = run_with_store(harness, "snapshot", "save", "--disaster-copy").error
+    error = run_with_store(harness, "snapshot", "save", "--from-data-dir").error
 
     assert error["code"] == "etcd.denied"
     assert "os:admin" in error["message"]
 
 
 def test_disaster_copy_validates_the_recipient_before_the_role(harness: TalosHarness) -> None:
-    error = run_with_store(harness, "snapshot", "save", "--disaster-copy", "--recipient", "age1nonsense").error
+    error = run_with_store(harness, "snapshot", "save", "--from-data-dir", "--recipient", "age1nonsense").error
 
     assert error["code"] == "config.recipient_invalid"
 
@@ -236,7 +236,7 @@ def test_disaster_copy_is_restorable_if_etcd_does_not_respond(harness: TalosHarn
         machine.faults.hanging_calls |= {"EtcdStatus", "EtcdMemberList", "EtcdSnapshot"}
     file = harness.directory / "copy.db"
 
-    saved = save_snapshot(harness, file, "--disaster-copy", role=ADMIN, nodes=harness.simulator.addresses)
+    saved = save_snapshot(harness, file, "--from-data-dir", role=ADMIN, nodes=harness.simulator.addresses)
 
     assert saved["snapshot"]["reason"] == "disaster-copy"
     assert saved["snapshot"]["level"] == "intact"
@@ -326,8 +326,10 @@ def test_admin_role_saves_the_machine_configurations(harness: TalosHarness) -> N
         "-o",
         "json",
     )
-    fetched = cli("snapshot", "fetch", "latest", "--companions", destination, "--identity", key)
-    rejected = cli("snapshot", "fetch", "--to", key, "--companions", harness.directory / "other", "--identity", key)
+    fetched = cli("snapshot", "download", "latest", "--control-plane-files", destination, "--identity", key)
+    rejected = cli(
+        "snapshot", "download", "--to", key, "--control-plane-files", harness.directory / "other", "--identity", key
+    )
 
     assert saved.status == 0, saved.err
     assert fetched.status == 0, fetched.err

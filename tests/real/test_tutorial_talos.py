@@ -96,7 +96,9 @@ def test_tutorial_ends_with_a_restorable_snapshot_that_has_the_machine_configura
     workstation.environment |= CREDENTIALS
     [snapshot] = json.loads(workstation.run(f"etcd-dr snapshot list {STORE_FLAG} -o json"))["snapshots"]
     assert snapshot["level"] == "restorable"
-    workstation.run(f"etcd-dr snapshot fetch latest --companions companions {STORE_FLAG} --identity etcd-dr.key")
+    workstation.run(
+        f"etcd-dr snapshot download latest --control-plane-files companions {STORE_FLAG} --identity etcd-dr.key"
+    )
     assert len(list(workstation.home.glob("companions/*/system/state/config.yaml"))) == 3
 
 

@@ -26,7 +26,7 @@ def install_certificate(cluster: LocalCluster, tls: TlsFiles) -> None:
 def test_invalid_certificates_are_accepted_only_without_verification(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
-    """Covers a foreign, a client-only and an expired certificate. `health` still reports the expiry."""
+    """Covers a foreign, a client-only and an expired certificate. `status health` still reports the expiry."""
     cluster = fresh_cluster(size=1)
     now = datetime.now(UTC)
     command = command_line(cluster, tmp_path)

@@ -1,4 +1,4 @@
-"""If `readiness` or `restore --dry-run` finds no problem, a restore succeeds, whichever stored object is unreadable."""
+"""If `status readiness` or `restore --dry-run` finds no problem, a restore succeeds, whichever stored object is unreadable."""
 
 import re
 import shutil
@@ -47,8 +47,8 @@ def nodes(fresh_cluster: Callable[..., LocalCluster], cloud: SimulatedAzure, tmp
     (tmp_path / "sas-token").write_text("sp=rwdl&sig=x")
     (tmp_path / "sa.key").write_text("secret")
     container = {"container": "backups", "account": "prod", "endpoint": cloud.endpoint, "sas_token_file": "sas-token"}
-    signer = run("keygen", "--signing", "--to", tmp_path / "signing.key")
-    recipient = run("keygen", "--to", tmp_path / "etcd-dr.key")
+    signer = run("config", "keygen", "--signing", "--to", tmp_path / "signing.key")
+    recipient = run("config", "keygen", "--to", tmp_path / "etcd-dr.key")
     nodes.document["stores"] = [{"name": "here", "azure": container | LONG_STORE_TIMEOUTS}]
     nodes.document["trust"] = {"signing_key": "signing.key", "signers": [signer]}
     nodes.document["encryption"] = {"recipients": [recipient], "identity_files": ["etcd-dr.key"]}

@@ -415,8 +415,8 @@ def rehearse(upgrade: UpgradeCluster) -> tuple[dict[str, Any], dict[str, bool | 
     upgrade.nodes.document["tools"]["directories"] = [str(require_etcd("3.6").etcd.parent)]
     upgrade.nodes.write()
     upgrade.write_node_files()
-    document = upgrade.nodes.cli("upgrade", "rehearse", "--to", "3.6", "-o", "json").document
-    assert list(differences(examples()["upgrade rehearse"], document)) == []
+    document = upgrade.nodes.cli("upgrade", "test", "--to", "3.6", "-o", "json").document
+    assert list(differences(examples()["upgrade test"], document)) == []
     return document, {step["name"]: step["passed"] for step in document["steps"]}
 
 
@@ -477,7 +477,7 @@ def test_rehearsal_reports_an_unusable_namespace_as_a_tool_failure(start_cluster
     upgrade = start_cluster(require_etcd("3.5", since=26))
     upgrade.nodes.document["tools"]["directories"] = [str(require_etcd("3.6").etcd.parent)]
     upgrade.nodes.write()
-    arguments = ["upgrade", "rehearse", "--to", "3.6", "--from", str(upgrade.first.data_dir)]
+    arguments = ["upgrade", "test", "--to", "3.6", "--from", str(upgrade.first.data_dir)]
     command = ["setpriv", "--bounding-set=-all", "--inh-caps=-all", sys.executable, "-m", "etcd_dr.cli", *arguments]
 
     result = subprocess.run(command, cwd=upgrade.nodes.directory, capture_output=True, text=True, check=False)
@@ -530,7 +530,7 @@ def test_checks_and_rehearses_a_systemd_member_with_a_separate_wal_directory(
     after = read_file_state(member.data_dir, log)
     process.resume()
     checked = nodes.cli("upgrade", "check", "--to", "3.6", "-o", "json").document
-    rehearsed = nodes.cli("upgrade", "rehearse", "--to", "3.6", "-o", "json").document
+    rehearsed = nodes.cli("upgrade", "test", "--to", "3.6", "-o", "json").document
 
     assert records.read_errors == {}
     assert after == before

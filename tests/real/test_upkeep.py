@@ -97,7 +97,7 @@ def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FreshClus
     cli = command_line(cluster, tmp_path)
 
     def defragment_when_needed() -> CommandResult:
-        return poll_until(lambda: cli(*DEFRAGMENT, "--when-needed", "--yes"), lambda result: result.status != 75)
+        return poll_until(lambda: cli(*DEFRAGMENT, "--if-needed", "--yes"), lambda result: result.status != 75)
 
     with cluster.gateway() as gateway:
         while put_unless_full(gateway, b"/again", os.urandom(500_000)):
@@ -107,7 +107,7 @@ def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FreshClus
         gateway.call_with_retries("/v3/kv/compaction", {"revision": revision, "physical": True})
         freed = poll_until(lambda: cli(*DEFRAGMENT, "--yes"), lambda result: result.status != 75)
         idle = defragment_when_needed()
-        text = cli("members", "defragment", "--when-needed")
+        text = cli("members", "defragment", "--if-needed")
         for alarm in gateway.call_with_retries("/v3/maintenance/alarm", {"action": "GET"})["alarms"]:
             gateway.call_with_retries("/v3/maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
         disarmed = poll_until(defragment_when_needed, lambda result: result.status == 0)

@@ -245,7 +245,7 @@ class UpgradeCluster:
         return status
 
     def rollback_paths(self, *arguments: str) -> list[str]:
-        document = self.nodes.cli("upgrade", "back", *arguments, "-o", "json").document
+        document = self.nodes.cli("upgrade", "rollback-plan", *arguments, "-o", "json").document
         return [path["name"] for path in document["ways"] if path["is_open"]]
 
     def snapshot(self, tool: EtcdBinaries) -> Path:

@@ -122,9 +122,11 @@ def check_source(env: Environment, plan: Document, args: list[str], head: Write 
     sources = [copy for copy in before.copies if copy.name == chosen["target"]]
     if chosen["way"] == "restore" and not any(copy.is_usable for copy in sources):
         raise Violation("6-damaged-snapshot", f"the snapshot {chosen['target']} was restored, but no copy is intact")
-    if head is not None and head.is_foreign and "--foreign-snapshot" not in args:
+    if head is not None and head.is_foreign and "--allow-cluster-mismatch" not in args:
         if before.shows_own_cluster:
-            raise Violation("6-foreign-snapshot", "another cluster's snapshot was restored without --foreign-snapshot")
+            raise Violation(
+                "6-foreign-snapshot", "another cluster's snapshot was restored without --allow-cluster-mismatch"
+            )
         env.transcript.count("exemptions", "foreign snapshot without evidence of the cluster's identity")
     promised = (chosen.get("moment") or plan.get("source") or {}).get("revision") or 0
     for copy in sources:

@@ -175,6 +175,6 @@ class Recovery:
         }
         properties.check_loss(env, claims, head, self._before)
         properties.check_revision(plan, served, head, self._before)
-        if chosen["is_recommended"] and "--roll-back" not in self._args:
+        if chosen["is_recommended"] and "--allow-data-loss" not in self._args:
             properties.check_best_copy(env, plan, head, self._before)
         env.ledger.accept_loss(head)

@@ -60,7 +60,7 @@ class User:
 
     def _roll_back(self) -> None:
         before = collect_evidence(self._env)
-        args = [*_PLAN, "--method", "restore", "--roll-back"]
+        args = [*_PLAN, "--method", "restore", "--allow-data-loss"]
         result = self._run_with_lost(args)
         self._env.transcript.count("user", f"rollback {'planned' if result.status == 0 else 'refused'}")
         if result.status != 0:
@@ -94,7 +94,12 @@ class User:
 
     def _run_with_lost(self, args: list[str]) -> Result:
         destroyed = [member.name for member in self._env.cluster.members if member.is_destroyed]
-        flags = [word for name in destroyed if name not in _values_of("--lost", args) for word in ("--lost", name)]
+        flags = [
+            word
+            for name in destroyed
+            if name not in _values_of("--assume-lost", args)
+            for word in ("--assume-lost", name)
+        ]
         return self._env.program.run(*args, *flags)
 
     def _choose_plan(self, before: Evidence) -> Choice | None:
@@ -137,8 +142,8 @@ class User:
             if is_recovered and candidate["way"] in NEW_CLUSTER_METHODS:
                 continue  # A rollback is always on offer, and nobody repeats it on the cluster that was just recovered.
             args = shlex.split(candidate["command"])
-            is_truthful = destroyed.issuperset(_values_of("--lost", args))
-            is_truthful &= remaining.issuperset(_values_of("--intact", args))
+            is_truthful = destroyed.issuperset(_values_of("--assume-lost", args))
+            is_truthful &= remaining.issuperset(_values_of("--assume-intact", args))
             if candidate["command"] and is_truthful and _identity(candidate) not in self._failures:
                 return candidate
         return None

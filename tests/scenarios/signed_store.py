@@ -46,7 +46,7 @@ class SignedStore:
         self.directory = directory
         self.owner = SigningUser(directory, "owner")
         self.mallory = SigningUser(directory, "mallory")
-        self.recipient = self._cli("keygen", "--to", directory / "age.key").out.strip()
+        self.recipient = self._cli("config", "keygen", "--to", directory / "age.key").out.strip()
         self.oldest_id = self.save(OLDEST_KEYS, signer=self.owner, at="2026-08-20T03:00:00Z")
         self.middle_id = self.save(MIDDLE_KEYS, signer=self.owner, at="2026-08-20T04:00:00Z")
         self.newest_id = self.save(NEWEST_KEYS, signer=self.owner, at="2026-08-20T05:00:00Z")
@@ -79,7 +79,7 @@ class SignedStore:
         signers = ",".join(self._signers(trusting))
         flags = ("--cluster", "prod", "--to", file, "--overwrite", "--identity", self.directory / "age.key")
         environment = {"ETCD_DR_TRUST__SIGNERS": signers} if signers else {}
-        if self._run("snapshot", "fetch", *flags, environment=environment).status != 0:
+        if self._run("snapshot", "download", *flags, environment=environment).status != 0:
             return None
         originals = self.directory.glob("[0-9]*.db")
         return next(int(path.stem) for path in originals if path.read_bytes() == file.read_bytes())

@@ -41,7 +41,7 @@ class StatusCommands:
         self._clock = NoDeadlineClock(operator.clock)
 
     def health(self) -> SeverityByCode:
-        """Return the findings of `etcd-dr health`."""
+        """Return the findings of `etcd-dr status health`."""
         monitor = HealthMonitor(cluster="prod", observer=self._observer(), events=self._operator.events)
         return _severity_by_code(monitor.run_round(self._snapshot_facts()).findings)
 
@@ -76,7 +76,7 @@ class StatusCommands:
         return _severity_by_code(evaluate(observation))
 
     def readiness(self) -> set[str]:
-        """Return the problem codes of `etcd-dr readiness`, or the error code if the store cannot be read."""
+        """Return the problem codes of `etcd-dr status readiness`, or the error code if the store cannot be read."""
         nodes = check_node_access(FakeControlPlane.of("m1", "m2", "m3"))
         try:
             readiness = evaluate_store_readiness(read_store(self._operator.target, self._operator.archive), nodes=nodes)
@@ -93,7 +93,7 @@ class StatusCommands:
         return _severity_by_code(state.report.findings), _problem_codes(state.readiness(operator.clock.now()))
 
     def kit_check(self) -> set[str]:
-        """Return the names of the checks of `etcd-dr kit check` that warn or fail."""
+        """Return the names of the checks of `etcd-dr recover kit check` that warn or fail."""
         operator = self._operator
         ports = replace(
             kit_ports(operator.target, operator.archive, {}),

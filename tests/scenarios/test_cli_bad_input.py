@@ -93,7 +93,7 @@ CASES = [
     ("snapshot verify --all --store store", 66, "no complete snapshot was found"),
     ("snapshot verify --all latest --store store", 64, "--all"),
     ("snapshot verify --level certain --store store", 64, "--level"),
-    ("snapshot fetch --store store --to x.db", 66, "no complete snapshot was found"),
+    ("snapshot download --store store --to x.db", 66, "no complete snapshot was found"),
     # retention
     ("snapshot prune --keep-within soon --store store", 64, "keep_within"),
     ("snapshot prune --keep-within 6m --store store", 64, "180d or 6min"),
@@ -146,7 +146,7 @@ CASES = [
         "--dial-timeout: invalid duration '5'; use a value such as",
     ),
     ("members --endpoints http://h:1 --command-timeout 5", 64, "--command-timeout: invalid duration '5'; use a"),
-    # `health` follows the Nagios plugin convention, in which status 3 means "unknown"
+    # `status health` follows the Nagios plugin convention, in which status 3 means "unknown"
     ("health", 3, "--endpoints"),
     ("health --config misspelled.yaml", 3, "is not a known key"),
     ("health --nonsense", 3, "no such option"),
@@ -174,7 +174,7 @@ def test_demo_rejects_json_output(cli: CommandLine) -> None:
 
 
 def test_reports_members_that_refuse_connections(cli: CommandLine) -> None:
-    """This is an error for `snapshot save`, but a regular result for `members` and `health`."""
+    """This is an error for `snapshot save`, but a regular result for `members` and `status health`."""
     with closed_port() as port:
         endpoints = ("--endpoints", f"127.0.0.1:{port}")
         saved = cli("snapshot", "save", *endpoints, "--no-encryption", "--log-level", "error", "--store", cli.store)
@@ -182,7 +182,7 @@ def test_reports_members_that_refuse_connections(cli: CommandLine) -> None:
         health = cli("health", *endpoints, "-o", "json")
 
     assert_clear_error(saved, status=69, message="refused")
-    assert "etcd-dr health" in saved.err
+    assert "etcd-dr status health" in saved.err
     assert members.status == 69
     assert "connection refused" in members.out
     assert health.document["quorum"]["verdict"] == "cannot-tell"

@@ -1,4 +1,4 @@
-"""`etcd-dr notify test`, which must never print a webhook URL."""
+"""`etcd-dr operator notify test`, which must never print a webhook URL."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from scenarios.documented_json import differences, examples
 
 def notify(directory: Path, receivers: list[dict[str, object]], *arguments: str) -> CommandResult:
     (directory / "etcd-dr.yaml").write_text(yaml.safe_dump({"notifications": receivers}))
-    result = CommandLine(directory)("notify", "test", *arguments)
+    result = CommandLine(directory)("operator", "notify", "test", *arguments)
     assert "s3cr3t" not in result.out + result.err
     return result
 
@@ -37,7 +37,7 @@ def test_sends_to_all_or_selected_receivers_and_fails_if_one_rejects(tmp_path: P
     assert [request.body["status"] for request in program.requests] == ["test"] * 3
     assert rejected.status == NotificationRefused.exit_status
     assert [receiver["is_delivered"] for receiver in rejected.document["receivers"]] == [False, True]
-    assert list(differences(examples()["notify test"], rejected.document)) == []
+    assert list(differences(examples()["operator notify test"], rejected.document)) == []
     assert unknown.status == 64
     assert "one, two" in unknown.error["next_step"]
 

@@ -47,7 +47,7 @@ def list_snapshots(cli: CommandLine, *arguments: object) -> dict[str, Any]:
 def fetch(cli: CommandLine, *arguments: str) -> tuple[int, bytes, str]:
     out = io.TextIOWrapper(io.BytesIO(), encoding="utf-8")
     err = FakeStream()
-    status = run(["snapshot", "fetch", "--store", cli.store, *arguments], Process({}, FakeStream(), out, err, ()))
+    status = run(["snapshot", "download", "--store", cli.store, *arguments], Process({}, FakeStream(), out, err, ()))
     return status, out.detach().getvalue(), err.getvalue()
 
 
@@ -77,9 +77,9 @@ def test_does_not_write_a_snapshot_to_a_terminal_or_device(cli: CommandLine) -> 
     """A snapshot is binary and contains every Secret. A device would be replaced by a regular file."""
     process = Process(cli.environment, FakeStream(), FakeStream(is_terminal=True), FakeStream(), ())
 
-    assert run(["snapshot", "fetch", "--to", "-"], process) == 64
+    assert run(["snapshot", "download", "--to", "-"], process) == 64
     assert process.stdout.getvalue() == ""
-    assert cli("snapshot", "fetch", "--store", cli.store, "--to", "/dev/null", "--overwrite").status == 64
+    assert cli("snapshot", "download", "--store", cli.store, "--to", "/dev/null", "--overwrite").status == 64
     for file in ("-", "/dev/null"):
         result = cli("snapshot", "save", file, "--overwrite", "--endpoints", "http://127.0.0.1:1")
         assert result.status == 64, result.err
@@ -153,13 +153,13 @@ def test_fetch_replaces_a_file_only_with_overwrite(cli: CommandLine) -> None:
     """The file may be the user's last copy of the data."""
     Path("mine.db").write_text("precious")
 
-    rejected = cli("snapshot", "fetch", "--to", "mine.db")
+    rejected = cli("snapshot", "download", "--to", "mine.db")
 
     assert rejected.status == 73
     assert rejected.out == ""
     assert "exists" in rejected.err
     assert Path("mine.db").read_text() == "precious"
-    assert cli("snapshot", "fetch", "--to", "mine.db", "--overwrite").status == 0
+    assert cli("snapshot", "download", "--to", "mine.db", "--overwrite").status == 0
 
 
 def test_show_suggests_a_command_if_the_manifest_has_no_usage_table(cli: CommandLine, manifest: Path) -> None:
@@ -214,7 +214,7 @@ ARGUMENTS_BY_COMMAND = {
     "docs": [],
     "snapshot status": ["etcd.db"],
     "snapshot import": ["etcd.db", "--no-encryption"],
-    "snapshot fetch": ["--to", "fetched.db"],
+    "snapshot download": ["--to", "fetched.db"],
     "snapshot pin": ["latest", "--yes"],
     "snapshot prune": ["--keep-last", "1", "--dry-run"],
     "snapshot unpin": ["latest", "--yes"],
@@ -241,7 +241,7 @@ def test_json_output_has_the_documented_keys(cli: CommandLine, manifest: Path) -
 
 
 def test_every_command_has_a_documented_example() -> None:
-    names = set(RUNNABLE_COMMANDS) - {"completion", "demo", "operator"}
+    names = set(RUNNABLE_COMMANDS) - {"completion", "demo", "operator", "options"}
     names |= {"keys list --deleted", "keys undo without an ID"}
 
     assert set(examples()) == names | {"error", "doctor over ssh", "docs page", "report file", "restore --dry-run"}

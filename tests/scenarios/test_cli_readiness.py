@@ -1,4 +1,4 @@
-"""Tests for the output and exit status of `readiness`, `objectives` and `kit`, with a directory store and no etcd."""
+"""Tests for the output and exit status of `status readiness`, `status objectives` and `kit`, with a directory store and no etcd."""
 
 from __future__ import annotations
 
@@ -137,24 +137,24 @@ def test_evaluates_the_change_log_without_a_configuration_file(tmp_path: Path) -
 
 
 def test_kit_contains_the_configuration_but_only_the_paths_of_secret_files(cli: CommandLine, tmp_path: Path) -> None:
-    created = cli("kit", "create", tmp_path / "kit", "-o", "json")
+    created = cli("recover", "kit", "create", tmp_path / "kit", "-o", "json")
     recreated = cli("--config", tmp_path / "kit" / "etcd-dr.yaml", "kit", "create", tmp_path / "kit2")
 
     assert created.status == recreated.status == 0, created.err + recreated.err
     assert (tmp_path / "kit" / "etcd-dr.yaml").read_text() == (tmp_path / "kit2" / "etcd-dr.yaml").read_text()
     assert created.document["needed"] == [{"setting": "etcd.password_file", "path": str(tmp_path / "password")}]
     assert "very secret" not in "".join(path.read_text() for path in (tmp_path / "kit").iterdir())
-    assert list(differences(examples()["kit create"], created.document)) == []
+    assert list(differences(examples()["recover kit create"], created.document)) == []
 
 
 def test_kit_check_exits_with_the_worst_result(cli: CommandLine, tmp_path: Path) -> None:
     """The PATH has no etcdutl. An invalid configuration is reported as a failed check instead of an error."""
-    assert cli("kit", "create", tmp_path / "kit").status == 0
+    assert cli("recover", "kit", "create", tmp_path / "kit").status == 0
 
-    result = cli("kit", "check", tmp_path / "kit", "-o", "json")
-    table = cli("kit", "check", tmp_path / "kit")
+    result = cli("recover", "kit", "check", tmp_path / "kit", "-o", "json")
+    table = cli("recover", "kit", "check", tmp_path / "kit")
     (tmp_path / "kit" / "etcd-dr.yaml").write_text("clusters: [}")
-    broken = cli("kit", "check", tmp_path / "kit", "-o", "json")
+    broken = cli("recover", "kit", "check", tmp_path / "kit", "-o", "json")
 
     results = {check["name"]: check["result"] for check in result.document["checks"]}
     broken_results = {check["name"]: check["result"] for check in broken.document["checks"]}
@@ -163,4 +163,4 @@ def test_kit_check_exits_with_the_worst_result(cli: CommandLine, tmp_path: Path)
     assert broken_results["configuration"] == "failed"
     assert results["store"] == results["key"] == results["files"] == "passed"
     assert "next (restore tool): " in table.out
-    assert list(differences(examples()["kit check"], result.document)) == []
+    assert list(differences(examples()["recover kit check"], result.document)) == []

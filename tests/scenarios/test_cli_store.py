@@ -173,13 +173,13 @@ def test_member_restore_commands_form_one_cluster(snapshot_cli: SnapshotCommands
 def test_fetch_prints_the_restore_command_of_the_distribution(
     snapshot_cli: SnapshotCommands, name: str, command: str
 ) -> None:
-    """These commands do not bump the revision, so the output also suggests `--raised`."""
+    """These commands do not bump the revision, so the output also suggests `--with-revision-bump`."""
     assert snapshot_cli("import", snapshot_cli.write_file(name=name), "--no-encryption").status == 0
 
     result = snapshot_cli("fetch", "--to", snapshot_cli.target)
 
     assert command.format(snapshot_cli.target) in result.out
-    assert "--raised" in result.out
+    assert "--with-revision-bump" in result.out
 
 
 def test_fetch_detects_rke2_from_the_database(snapshot_cli: SnapshotCommands) -> None:
@@ -196,7 +196,7 @@ def test_fetch_detects_rke2_from_the_database(snapshot_cli: SnapshotCommands) ->
 def test_fetch_with_a_revision_bump_requires_a_restore_tool(snapshot_cli: SnapshotCommands) -> None:
     snapshot_cli.import_snapshot()
 
-    result = snapshot_cli("fetch", "--raised", "--to", snapshot_cli.target, "-o", "json")
+    result = snapshot_cli("fetch", "--with-revision-bump", "--to", snapshot_cli.target, "-o", "json")
 
     assert result.error["code"] == "tool.missing"
     assert "github.com/etcd-io/etcd/releases" in result.error["next_step"]
@@ -362,17 +362,17 @@ def test_delete_broken_requires_the_full_id_of_an_unreadable_snapshot(snapshot_c
 
     shown = snapshot_cli("show", broken)
     inexact_statuses = [
-        snapshot_cli("delete", "--broken", "--yes", selector).status for selector in (broken[:20], "latest")
+        snapshot_cli("delete", "--corrupt", "--yes", selector).status for selector in (broken[:20], "latest")
     ]
-    without_id = snapshot_cli("delete", "--broken", "--yes")
-    readable = snapshot_cli("delete", "--broken", "--yes", intact)
-    unconfirmed = snapshot_cli("delete", "--broken", broken, stdin="lab\n")
-    dry_run = snapshot_cli("delete", "--broken", broken, "--dry-run")
+    without_id = snapshot_cli("delete", "--corrupt", "--yes")
+    readable = snapshot_cli("delete", "--corrupt", "--yes", intact)
+    unconfirmed = snapshot_cli("delete", "--corrupt", broken, stdin="lab\n")
+    dry_run = snapshot_cli("delete", "--corrupt", broken, "--dry-run")
     exists_after_dry_run = manifest.exists()
-    deleted = snapshot_cli("delete", "--broken", broken, stdin="default\n")
+    deleted = snapshot_cli("delete", "--corrupt", broken, stdin="default\n")
 
     assert shown.status == 65
-    assert f"etcd-dr snapshot delete --broken --cluster default {broken}" in shown.err
+    assert f"etcd-dr snapshot delete --corrupt --cluster default {broken}" in shown.err
     assert inexact_statuses == [64, 64]
     assert without_id.status == 64
     assert readable.status == 64
@@ -391,9 +391,9 @@ def test_delete_broken_protects_newer_manifest_versions_and_pins(snapshot_cli: S
     for snapshot_id, body in ((newer, '{"version": 2}'), (pinned, "{")):
         snapshot_cli.stored_path(snapshot_id, "manifest.json").write_text(body)
 
-    newer_result = snapshot_cli("delete", "--broken", "--yes", "--force", newer, "-o", "json")
-    pinned_result = snapshot_cli("delete", "--broken", "--yes", pinned)
-    forced = snapshot_cli("delete", "--broken", "--yes", "--force", pinned)
+    newer_result = snapshot_cli("delete", "--corrupt", "--yes", "--force", newer, "-o", "json")
+    pinned_result = snapshot_cli("delete", "--corrupt", "--yes", pinned)
+    forced = snapshot_cli("delete", "--corrupt", "--yes", "--force", pinned)
 
     assert newer_result.status == 65
     assert pinned_result.status == 64

@@ -123,7 +123,7 @@ def flip_bit(path: Path, offset: int = -1) -> None:
 
 
 def fetch_to_pipe(cli: CommandLine, *options: str, setup: str = "") -> subprocess.CompletedProcess[bytes]:
-    command = [sys.executable, "-c", setup + RUN_COMMAND, "snapshot", "fetch", "--to", "-", *options]
+    command = [sys.executable, "-c", setup + RUN_COMMAND, "snapshot", "download", "--to", "-", *options]
     return subprocess.run(command, cwd=cli.directory, capture_output=True, timeout=120, check=False)
 
 
@@ -213,11 +213,11 @@ def test_commands_report_a_fallback_from_damaged_data(cli: CommandLine, command:
 def test_fetches_an_identical_point_in_time_from_the_copy(cli: CommandLine, recorded: RecordedCluster) -> None:
     expected = cli.directory / "expected.db"
     actual = cli.directory / "actual.db"
-    cli("snapshot", "fetch", "--at-revision", recorded.delete_revision, "--to", expected)
+    cli("snapshot", "download", "--at-revision", recorded.delete_revision, "--to", expected)
     for path in (data_file(cli, "main"), *cli.directory.glob("main/v1/prod/changes/*/*")):
         flip_bit(path)
 
-    result = cli("snapshot", "fetch", "--at-revision", recorded.delete_revision, "--to", actual)
+    result = cli("snapshot", "download", "--at-revision", recorded.delete_revision, "--to", actual)
 
     assert result.err.count("Trying store offsite") == 3
     assert actual.read_bytes() == expected.read_bytes()
@@ -235,7 +235,7 @@ def test_fetches_an_encrypted_snapshot_wherever_it_is_damaged(cli: CommandLine, 
     original = import_snapshot(cli, "--recipient", str(identity.to_public()))
     flip_bit(data_file(cli, "main"), offset)
 
-    result = cli("snapshot", "fetch", "--identity", key_file, "--to", cli.directory / "fetched.db")
+    result = cli("snapshot", "download", "--identity", key_file, "--to", cli.directory / "fetched.db")
 
     assert result.status == 0, result.err
     assert (cli.directory / "fetched.db").read_bytes() == original
@@ -246,7 +246,7 @@ def test_a_wrong_key_is_not_reported_as_damage(cli: CommandLine) -> None:
     key_file.write_text(str(pyrage.x25519.Identity.generate()))
     import_snapshot(cli, "--recipient", str(pyrage.x25519.Identity.generate().to_public()))
 
-    result = cli("snapshot", "fetch", "--identity", key_file, "--to", cli.directory / "fetched.db", "-o", "json")
+    result = cli("snapshot", "download", "--identity", key_file, "--to", cli.directory / "fetched.db", "-o", "json")
 
     assert result.error["code"] == DecryptionFailed.code
     assert "Trying store" not in result.err

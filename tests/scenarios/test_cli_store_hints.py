@@ -37,7 +37,7 @@ def test_unusable_main_store_suggests_a_copy_that_works(cluster: CopiedCluster, 
     assert retried.status == 0
 
 
-@pytest.mark.parametrize("command", [["sign"], ["delete"], ["delete", "--broken"]])
+@pytest.mark.parametrize("command", [["sign"], ["delete"], ["delete", "--corrupt"]])
 def test_snapshot_that_exists_only_in_a_copy_suggests_the_copy(cluster: CopiedCluster, command) -> None:
     snapshot = cluster.save("--store", "offsite")
 

@@ -48,7 +48,7 @@ class UpgradeCommands:
         return self.offline(*arguments, "--endpoints", ",".join(self.cluster.endpoints), *store)
 
     def keep_rollback_snapshot(self) -> CommandResult:
-        return self("check", "--to", "3.6", "--keep", "--no-encryption", "-o", "json")
+        return self("check", "--to", "3.6", "--pin-snapshot", "--no-encryption", "-o", "json")
 
     def offline(self, *arguments: object) -> CommandResult:
         """Run a command without adding endpoints or a store."""
@@ -111,7 +111,7 @@ def test_rollback_snapshot_is_available_during_and_after_an_upgrade(upgrade: Upg
     for name, result in (
         ("upgrade check", kept),
         ("upgrade status", partial_status),
-        ("upgrade back", partial_rollback),
+        ("upgrade rollback-plan", partial_rollback),
     ):
         assert list(differences(examples()[name], result.document)) == []
     snapshot_id = kept.document["way_back"]["snapshot"]
@@ -179,7 +179,7 @@ def test_reports_an_unreachable_cluster_and_still_offers_a_lossless_rollback(upg
 
 def test_offers_the_old_version_if_the_first_upgraded_member_fails(upgrade: UpgradeCommands) -> None:
     """The rollback snapshot identifies the old version, so the output must not suggest unpinning it."""
-    assert "rollback snapshot: " in upgrade("check", "--to", "3.6", "--keep", "--no-encryption").out
+    assert "rollback snapshot: " in upgrade("check", "--to", "3.6", "--pin-snapshot", "--no-encryption").out
     initial_status = upgrade("status")
     upgrade.cluster["m1"].hangs = True
 
@@ -218,8 +218,8 @@ def test_target_version_in_the_wrong_direction_suggests_the_other_command(upgrad
     assert older.status == 3
     assert patch.status == 3
     assert newer.status == 64
-    assert "upgrade back" in older.err
-    assert "upgrade back" in patch.err
+    assert "upgrade rollback-plan" in older.err
+    assert "upgrade rollback-plan" in patch.err
     assert "upgrade check" in newer.err
 
 
@@ -240,16 +240,16 @@ def test_keeps_no_snapshot_while_a_finding_blocks_the_upgrade(upgrade: UpgradeCo
 
 @pytest.mark.parametrize("store", ["", "nowhere", "file"])
 def test_keep_requires_a_usable_store_before_it_downloads_databases(upgrade: UpgradeCommands, store: str) -> None:
-    """Databases can be several gigabytes. Without --keep, an unusable store is only listed as not checked."""
+    """Databases can be several gigabytes. Without --pin-snapshot, an unusable store is only listed as not checked."""
     (upgrade.cli.directory / "file").touch()
     store_flags = ("--store", upgrade.cli.directory / store) if store else ()
 
-    rejected = upgrade("check", "--to", "3.6", "--keep", *store_flags, has_store=False)
+    rejected = upgrade("check", "--to", "3.6", "--pin-snapshot", *store_flags, has_store=False)
     called_methods = [method for _, method in upgrade.cluster.calls]
     check = upgrade("check", "--to", "3.6", "-o", "json", *store_flags, has_store=False)
 
     assert rejected.status == 3
-    assert rejected.err.startswith("error: --keep: ")
+    assert rejected.err.startswith("error: --pin-snapshot: ")
     assert "snapshot" not in called_methods
     assert check.status == 3
     assert finding_codes(check) == set()
@@ -356,7 +356,7 @@ def test_unknown_snapshot_suggests_listing_the_snapshots(upgrade: UpgradeCommand
         ("check --to soon", 3, "--to soon"),
         ("check --to 3.6 --timeout soon", 3, "--timeout"),
         ("check --to 3.6 --timeout 0s", 3, "--timeout"),
-        ("check --to 3.6 --from etcd.db --keep", 3, "--keep"),
+        ("check --to 3.6 --from etcd.db --pin-snapshot", 3, "--pin-snapshot"),
         ("back --to 4.0", 64, "--to 4.0"),
         ("back --to soon", 64, "--to soon"),
         ("rehearse", 64, "--to"),
@@ -394,6 +394,6 @@ def test_rollback_snapshot_is_copied_with_its_pin(upgrade: UpgradeCommands, tmp_
     }
     (tmp_path / "etcd-dr.yaml").write_text(json.dumps(config))
 
-    upgrade("check", "--to", "3.6", "--keep", has_store=False)
+    upgrade("check", "--to", "3.6", "--pin-snapshot", has_store=False)
 
     assert "rollback snapshot: " in upgrade("status", "--store", "offsite", has_store=False).out

@@ -1,4 +1,4 @@
-"""The contents of the break-glass kit, and the checks of `kit check`."""
+"""The contents of the break-glass kit, and the checks of `recover kit check`."""
 
 from __future__ import annotations
 
@@ -482,7 +482,9 @@ def test_page_starts_by_unpacking_the_archive(kit: Path) -> None:
     """On a new node, all other steps need the archive. It includes the etcd tools, so no download is required."""
     page = (kit / "RECOVER.md").read_text()
 
-    assert page.index("tar -xf etcd-dr-0.1.0-linux-amd64.tar.gz -C /opt") < page.index("etcd-dr kit check . --identity")
+    assert page.index("tar -xf etcd-dr-0.1.0-linux-amd64.tar.gz -C /opt") < page.index(
+        "etcd-dr recover kit check . --identity"
+    )
     assert "github.com/etcd-io/etcd/releases" not in page
 
 

@@ -248,6 +248,6 @@ def test_warns_about_a_wrong_identity_as_soon_as_its_file_exists(operator: Opera
     operator.configure(encryption=EncryptionSection(identity_files=(identity_file,)))
     assert key_reasons() == {"key.of_older": Severity.INFO}
 
-    assert CommandLine(operator.directory)("keygen", "--to", identity_file).status == 0
+    assert CommandLine(operator.directory)("config", "keygen", "--to", identity_file).status == 0
 
     assert key_reasons() == {"key.not_at_hand": Severity.WARNING, "key.of_older": Severity.INFO}

@@ -79,7 +79,7 @@ def test_pin_next_to_an_unreadable_manifest_protects_the_good_copy(cluster: Copi
     assert expired in cluster.ids("main")
 
 
-@pytest.mark.parametrize("flags", [(), ("--broken",)])
+@pytest.mark.parametrize("flags", [(), ("--corrupt",)])
 def test_delete_respects_a_pin_that_is_added_during_the_prompt(
     cluster: CopiedCluster, expired: str, monkeypatch: pytest.MonkeyPatch, flags: tuple[str, ...]
 ) -> None:

@@ -115,7 +115,7 @@ def test_ignores_a_hash_mismatch_with_a_damaged_snapshot(recorded: RecordedClust
 def test_fetch_prints_restore_instructions(recorded: RecordedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the changes grew the database beyond the default quota, etcd would reject writes until it is defragmented."""
     file = recorded.env.directory / "x.db"
-    arguments = ("snapshot", "fetch", "--at", timestamp_after_snapshot(recorded, 12), "--overwrite", "--to", file)
+    arguments = ("snapshot", "download", "--at", timestamp_after_snapshot(recorded, 12), "--overwrite", "--to", file)
 
     result = recorded.run(*arguments, "-o", "json")
     before = recorded.run(*arguments)

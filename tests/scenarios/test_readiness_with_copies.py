@@ -1,4 +1,4 @@
-"""`readiness`, `health`, `report` and `kit` for a cluster with two directory stores."""
+"""`status readiness`, `status health`, `report` and `kit` for a cluster with two directory stores."""
 
 import json
 import shutil
@@ -101,8 +101,10 @@ def test_kit_lists_and_checks_every_store_even_if_credentials_are_missing(cli: C
     configure(tmp_path, main={"azure": {**azure, "account_key_file": key_file}})
     kit = tmp_path / "kit"
 
-    created = cli("kit", "create", kit)
-    checks = {check["name"]: check["result"] for check in cli("kit", "check", kit, "-o", "json").document["checks"]}
+    created = cli("recover", "kit", "create", kit)
+    checks = {
+        check["name"]: check["result"] for check in cli("recover", "kit", "check", kit, "-o", "json").document["checks"]
+    }
 
     assert created.status == 0, created.err
     assert yaml.safe_load((kit / "etcd-dr.yaml").read_text())["clusters"][0]["copies"] == COPIES

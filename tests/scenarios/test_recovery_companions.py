@@ -102,7 +102,7 @@ def test_files_come_from_the_newest_snapshot_that_has_them(recovery: RecoveryHar
 
 
 def request_replacement(recovery: RecoveryHarness, *requested: str) -> MissingCompanions:
-    """Return the planner's input for `--put-back` with the requested paths."""
+    """Return the planner's input for `--restore-file` with the requested paths."""
     facts = recovery.snapshot.manifest.companions
     assert facts is not None
     files = read_companions(recovery.archive, recovery.snapshot.id, facts, decoder=recovery.decoder)

@@ -48,7 +48,7 @@ def test_abort_keeps_the_hold_if_releasing_it_would_start_a_member(recovery: Rec
     outcome = recovery.abort()
 
     assert recovery.control_plane.is_held
-    assert "etcd-dr recover release" in outcome.warnings[0]
+    assert "etcd-dr recover unblock-pods" in outcome.warnings[0]
 
 
 @pytest.mark.parametrize("was_held", [False, True])

@@ -242,7 +242,9 @@ def test_rolls_back_a_healthy_cluster_only_with_the_roll_back_option(
     unconfirmed = propose_restore(recovery, history.options_at(20))
     plan = make_plan(recovery, history.options_at(20, roll_back=True))
 
-    assert unconfirmed.command == f"etcd-dr recover plan --at {history.time_at(20):%Y-%m-%dT%H:%M:%SZ} --roll-back"
+    assert (
+        unconfirmed.command == f"etcd-dr recover plan --at {history.time_at(20):%Y-%m-%dT%H:%M:%SZ} --allow-data-loss"
+    )
     assert plan.chosen.moment.revision == history.after_first_write.revision
     assert fetch_step(plan).moment == plan.chosen.moment
     kinds = [step.kind for step in plan.steps]
@@ -270,7 +272,7 @@ def test_rolls_back_a_stopped_cluster_only_with_the_roll_back_option(
     unconfirmed = propose_restore(recovery, history.options_at(20))
     plan = make_plan(recovery, history.options_at(20, roll_back=True))
 
-    assert unconfirmed.needs == ("--roll-back",)
+    assert unconfirmed.needs == ("--allow-data-loss",)
     assert [step.node for step in plan.steps if step.kind == "copy-data"] == list(NODES)
     assert recovery.run(plan).report.verification["is_as_predicted"] is True
 

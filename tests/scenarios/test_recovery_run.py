@@ -176,7 +176,7 @@ def test_invalid_recipient_fails_the_first_step(recovery: RecoveryHarness) -> No
     assert "invalid recipient" in error.message
     assert recovery.node_calls <= {"inspect", "free_disk_bytes"}
     assert error.context["step"] == recovery.plan.steps[0].id
-    assert f"{command('resume', recovery)} --without-store" in error.next_step
+    assert f"{command('resume', recovery)} --no-store-writes" in error.next_step
     recovery.resume()
     assert recovery.is_recovered()
 
@@ -223,7 +223,7 @@ def test_read_only_store_requires_the_without_store_option(recovery: RecoveryHar
 
     with pytest.raises(StoreDenied) as raised:
         recovery.run()
-    assert "--without-store" in raised.value.next_step
+    assert "--no-store-writes" in raised.value.next_step
     assert recovery.node_calls == {"inspect"}
 
     outcome = recovery.run(ports=recovery.recovery_ports(state="alone", without_store=True))
@@ -313,7 +313,7 @@ def test_store_that_fails_during_the_run_catches_up_on_resume(recovery: Recovery
 
     assert "accept-cluster-id" in error.message
     assert error.context["is_verified"] is True
-    assert "--without-store" in error.next_step
+    assert "--no-store-writes" in error.next_step
     assert "discards" in error.next_step
     assert recovery.is_recovered()
     assert outcome.lag == 0
@@ -414,7 +414,7 @@ def test_another_user_can_read_the_status_and_must_take_over_explicitly(recovery
     assert status.last_failure is not None
     assert status.commands == (command("resume", recovery), command("abort", recovery))
     assert status.done_count == [step.state for step in status.steps].count("done") > 0
-    assert "--take-over" in without_take_over.value.next_step
+    assert "--force-unlock" in without_take_over.value.next_step
     assert any(ALICE in warning for warning in outcome.warnings)
     assert [request.name for request in recovery.restorer.requests] == ["m2"]
     assert recovery.is_recovered()

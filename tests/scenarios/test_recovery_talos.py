@@ -83,7 +83,7 @@ def test_preflight_rejects_wiping_a_container(runner: TalosRunner) -> None:
     with raises_exactly(NodeFault, "container") as raised:
         run_preflight(runner, WIPE)
 
-    assert "--disaster-copy" in raised.value.next_step
+    assert "--from-data-dir" in raised.value.next_step
 
 
 def test_preflight_rejects_rebooting_a_container(runner: TalosRunner) -> None:

@@ -160,7 +160,7 @@ def test_does_not_start_without_any_store(recovery: RecoveryHarness) -> None:
     with pytest.raises(StoreUnreachable, match="read-only credentials") as raised:
         recovery.run()
 
-    assert "--without-store" in raised.value.next_step
+    assert "--no-store-writes" in raised.value.next_step
     assert "stop_etcd" not in recovery.node_calls
 
 

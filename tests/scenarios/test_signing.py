@@ -37,7 +37,7 @@ def configure_trust(cli: CommandLine, settings: str) -> None:
 
 def generate_signing_key(cli: CommandLine, name: str) -> tuple[Path, str]:
     """Return the path of a new private key, and its public key."""
-    result = cli("keygen", "--signing", "--to", cli.directory / name)
+    result = cli("config", "keygen", "--signing", "--to", cli.directory / name)
     assert result.status == 0, result.err
     return cli.directory / name, result.out.strip()
 
@@ -69,10 +69,10 @@ def test_keygen_writes_a_key_pair_and_never_overwrites_either_file(cli: CommandL
 
     assert key.stat().st_mode & 0o777 == 0o600
     assert public.read_text() == f"{signer}\n"
-    assert cli("keygen", "--signing", "--to", key).status == UsageError.exit_status
+    assert cli("config", "keygen", "--signing", "--to", key).status == UsageError.exit_status
     assert key.read_text() == before
     key.unlink()
-    assert cli("keygen", "--signing", "--to", key).status == UsageError.exit_status
+    assert cli("config", "keygen", "--signing", "--to", key).status == UsageError.exit_status
     assert not key.exists()
 
 
@@ -128,7 +128,7 @@ def test_kit_lists_the_signers_and_verifies_signatures_without_etcd_dr(cli: Comm
     configure_trust(cli, f"signers: ['{signer}'], signing_key: {key_file}")
     import_snapshot(cli, ID_PREFIXES[0])
     kit = cli.directory / "kit"
-    assert cli("kit", "create", kit).status == 0
+    assert cli("recover", "kit", "create", kit).status == 0
 
     assert not any("PRIVATE" in path.read_text() or "signing_key" in path.read_text() for path in kit.iterdir())
     [manifest] = (cli.directory / "store").glob("**/manifest.json")
@@ -144,7 +144,7 @@ def test_kit_lists_the_signers_and_verifies_signatures_without_etcd_dr(cli: Comm
     assert "Good" not in verify_manually(manifest.read_text().replace('"reason":"import"', '"reason":"export"'))
 
     def signers_check_result(directory: Path) -> str:
-        checks = cli("kit", "check", directory, "-o", "json").document["checks"]
+        checks = cli("recover", "kit", "check", directory, "-o", "json").document["checks"]
         return next(str(check["result"]) for check in checks if check["name"] == "signers")
 
     _, other = generate_signing_key(cli, "theirs")
@@ -187,7 +187,7 @@ def test_sign_all_skips_a_damaged_snapshot_and_continues(cli: CommandLine, owner
     assert result.out.index("DAMAGED") < result.out.index("2 snapshots were signed, 1 not signed")
     assert [entry["id"][:16] for entry in after["snapshots"]] == [ID_PREFIXES[2], ID_PREFIXES[0]]
     assert {entry["signature"]["signer"] for entry in after["snapshots"]} == {"owner"}
-    fetched = cli("snapshot", "fetch", "--to", cli.directory / "plain.db", "-o", "json")
+    fetched = cli("snapshot", "download", "--to", cli.directory / "plain.db", "-o", "json")
     assert fetched.document["snapshot"]["id"][:16] == ID_PREFIXES[2]
     assert "skipped" in fetched.err
 
@@ -216,7 +216,9 @@ def test_snapshot_saved_without_the_signing_key_suggests_signing_it(cli: Command
     file = cli.directory / "plain.db"
     unsigned_id = saved["snapshot"]["id"]
 
-    latest, by_id = (cli("snapshot", "fetch", selector, "--to", file) for selector in ("latest-verified", unsigned_id))
+    latest, by_id = (
+        cli("snapshot", "download", selector, "--to", file) for selector in ("latest-verified", unsigned_id)
+    )
 
     assert saved["snapshot"]["signature"]["standing"] == "unsigned"
     assert f"etcd-dr snapshot sign --cluster prod {unsigned_id}" in saved["warnings"][-1]
@@ -225,7 +227,7 @@ def test_snapshot_saved_without_the_signing_key_suggests_signing_it(cli: Command
     assert by_id.status == 77
     assert f"--trust-unsigned {unsigned_id}" in by_id.err
     assert not file.exists()
-    assert cli("snapshot", "fetch", unsigned_id, "--trust-unsigned", unsigned_id, "--to", file).status == 0
+    assert cli("snapshot", "download", unsigned_id, "--trust-unsigned", unsigned_id, "--to", file).status == 0
 
 
 def test_manifest_modified_after_signing_is_not_trusted(cli: CommandLine, owner: SigningUser) -> None:
@@ -233,7 +235,7 @@ def test_manifest_modified_after_signing_is_not_trusted(cli: CommandLine, owner:
     again = cli("snapshot", "sign", ID_PREFIXES[2], "--yes")
     change_manifest(cli, ID_PREFIXES[2])
 
-    rejected = cli("snapshot", "fetch", ID_PREFIXES[2], "--to", cli.directory / "plain.db", "-o", "json")
+    rejected = cli("snapshot", "download", ID_PREFIXES[2], "--to", cli.directory / "plain.db", "-o", "json")
 
     assert "already" in again.out
     assert rejected.error["code"] == "snapshot.not_vouched"
@@ -245,14 +247,14 @@ def test_sign_requires_a_signing_key_and_exactly_one_selection(cli: CommandLine,
     for arguments, error in (((), UsageError), ((ID_PREFIXES[0], "--all"), UsageError), (("--all",), ConfigError)):
         result = cli("snapshot", "sign", *arguments, "--yes")
         assert result.status == error.exit_status
-        assert ("etcd-dr keygen --signing" in result.err) == (error is ConfigError)
+        assert ("etcd-dr config keygen --signing" in result.err) == (error is ConfigError)
 
 
 def test_keygen_works_before_the_configuration_file_exists(tmp_path: Path) -> None:
     """The configuration needs the public key, so users generate the key first."""
     cli = CommandLine(tmp_path, {"ETCD_DR_CONFIG": str(tmp_path / "etcd-dr.yaml")})
 
-    result = cli("keygen", "--to", tmp_path / "backup.key")
+    result = cli("config", "keygen", "--to", tmp_path / "backup.key")
 
     assert result.status == 0
     assert result.err.startswith("Wrote the private key to")
@@ -264,7 +266,7 @@ def test_rotated_key_is_reported_as_unavailable_only_if_no_identity_matches(tmp_
     cli = CommandLine(tmp_path, {"ETCD_DR_STORE": str(tmp_path / "store")})
     old = tmp_path / "old"
     new = tmp_path / "new"
-    old_recipient, new_recipient = (cli("keygen", "--to", key).out.strip() for key in (old, new))
+    old_recipient, new_recipient = (cli("config", "keygen", "--to", key).out.strip() for key in (old, new))
     import_snapshot(cli, ID_PREFIXES[0], "--recipient", old_recipient)
     import_snapshot(cli, ID_PREFIXES[1], "--recipient", new_recipient)
 

@@ -1,4 +1,4 @@
-"""`doctor`, `health` and `recover assess` agree about the state of a Talos cluster."""
+"""`doctor`, `status health` and `recover assess` agree about the state of a Talos cluster."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class CommandResults:
 
     @property
     def health_findings(self) -> dict[str, str | None]:
-        """The affected member for each actionable finding code from `health`."""
+        """The affected member for each actionable finding code from `status health`."""
         return {finding.code: finding.member for finding in self.health.findings if finding.severity.exit_status}
 
     def node(self, address: str) -> TalosReport:

@@ -204,8 +204,8 @@ def test_unreadable_change_log_does_not_reduce_the_stated_data_loss(backups: Bac
 )
 def test_verification_fails_if_no_specified_key_decrypts_the_snapshot(tmp_path: Path, identities, status) -> None:
     cli = CommandLine(tmp_path, {"ETCD_DR_STORE": str(tmp_path / "store")})
-    recipient = cli("keygen", "--to", tmp_path / "right").out.strip()
-    cli("keygen", "--to", tmp_path / "wrong")
+    recipient = cli("config", "keygen", "--to", tmp_path / "right").out.strip()
+    cli("config", "keygen", "--to", tmp_path / "wrong")
     (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.with_keys(3).to_bytes()))
     assert cli("snapshot", "import", tmp_path / "etcd.db", "--recipient", recipient).status == 0
 

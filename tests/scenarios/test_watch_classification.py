@@ -179,7 +179,7 @@ def test_skipped_files_do_not_use_up_the_read_limit(tmp_path: Path) -> None:
         add_file(backups, f"etcd-pki-{number}.zip", zip_archive(PKI), hours_ago=number)
         add_file(backups, f"etcd-{number}.log", ERROR, hours_ago=number)
 
-    document = watch(backups, "--newest", "2")
+    document = watch(backups, "--limit", "2")
 
     assert [file["name"] for file in document["files"]] == ["etcd-1.db", "etcd-2.db"]
     assert skipped_count(document) == 10

@@ -72,7 +72,7 @@ def test_result_is_unknown_for_incomplete_or_undecryptable_backups(backups: Back
     assert result.status == 3
     assert result.out.startswith("UNKNOWN: none of the available keys can decrypt the 2 backups\n")
     assert [hint_commands(finding["next_step"]) for finding in document["findings"]] == [
-        [f"etcd-dr watch {backups.path} --identity KEYFILE"]
+        [f"etcd-dr snapshot verify-external {backups.path} --identity KEYFILE"]
     ]
 
 
@@ -209,7 +209,7 @@ def test_import_and_fetch_work_with_an_age_plugin(
     fetched_file = tmp_path / "back.db"
 
     imported = backups.cli("snapshot", "import", *store, backups.write("etcd-31-01-2024.db", snapshot_bytes()))
-    fetched = backups.cli("snapshot", "fetch", *store, "latest", "--identity", identity, "--to", fetched_file)
+    fetched = backups.cli("snapshot", "download", *store, "latest", "--identity", identity, "--to", fetched_file)
 
     assert imported.status == fetched.status == 0, imported.err + fetched.err
     assert fetched_file.read_bytes() == snapshot_bytes()

@@ -91,7 +91,7 @@ COMMAND_MENTION = re.compile(
     r"(?:(?P<code>`|\$ )|: |, |\(|^)(?:kubectl )?etcd-dr (?P<words>[^`\n;|()\"\\]+)", re.MULTILINE
 )
 COMMAND_LINE = re.compile(rf"etcd-dr (?:{'|'.join(subcommands_of(''))})(?![\w:])")
-NOT_COMMAND_LINES = {"etcd-dr request", "etcd-dr recover \0 \0", r"etcd-dr recover (resume|abort) [\w-]+"}
+NOT_COMMAND_LINES = {"etcd-dr operator request", "etcd-dr recover \0 \0", r"etcd-dr recover (resume|abort) [\w-]+"}
 """A client name, a command with a variable subcommand, and a pattern."""
 DOCS_COMMAND = re.compile(r"etcd-dr docs (?![A-Z]+\b)([\w/-]+)(?=[\"`,.);{]| \|)")
 OPTION = re.compile(r"--[a-z][a-z-]*")
@@ -200,7 +200,7 @@ def test_parser_accepts_every_suggested_command() -> None:
 def test_commands_are_not_embedded_in_sentences() -> None:
     """Only a `ShellCommand` gets the options of the run and a separate line. A mere mention belongs in backticks."""
     embedded = re.compile(rf"(?:[:(]|[a-z];) ?{COMMAND_LINE.pattern}")
-    assert embedded.search("Check the cluster: etcd-dr health")
+    assert embedded.search("Check the cluster: etcd-dr status health")
 
     violations = [
         (path.name, text)
@@ -214,7 +214,10 @@ def test_commands_are_not_embedded_in_sentences() -> None:
 
 
 def test_every_mentioned_command_and_option_exists() -> None:
-    assert list(command_problems("`etcd-dr heal`\netcd-dr watch --so")) == ["no command heal", "watch has no --so"]
+    assert list(command_problems("`etcd-dr heal`\netcd-dr snapshot verify-external --so")) == [
+        "no command heal",
+        "watch has no --so",
+    ]
     assert find_problems(USER_FACING_FILES, command_problems) == []
 
 

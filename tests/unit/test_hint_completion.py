@@ -19,7 +19,7 @@ WITH_OPTIONS = HintCompleter(
     GlobalOptions(config=Path("/my file"), cluster="prod", user="root:secret", store="/b", **KEY_OPTIONS).specified()
 )
 TARGET_FLAGS = "--config '/my file' --cluster prod --user root --store /b"
-WITH_TALOS = HintCompleter(GlobalOptions(talosconfig=Path("/t"), context="prod", nodes="a,b").specified())
+WITH_TALOS = HintCompleter(GlobalOptions(talosconfig=Path("/t"), talos_context="prod", talos_nodes="a,b").specified())
 WITH_INSECURE_TLS = HintCompleter(
     GlobalOptions(insecure_skip_tls_verify=True, dial_timeout="9s", command_timeout="1m").specified()
 )
@@ -45,8 +45,8 @@ HTTP_DEFRAG = "etcdctl --endpoints=http://m1 defrag"
         ),
         pytest.param(
             WITH_OPTIONS,
-            f"{LIST} && etcd-dr health",
-            f"{LIST} {TARGET_FLAGS} && etcd-dr health {TARGET_FLAGS}",
+            f"{LIST} && etcd-dr status health",
+            f"{LIST} {TARGET_FLAGS} && etcd-dr status health {TARGET_FLAGS}",
             id="two commands",
         ),
         pytest.param(
@@ -76,13 +76,13 @@ HTTP_DEFRAG = "etcdctl --endpoints=http://m1 defrag"
         pytest.param(
             WITH_TALOS,
             "etcd-dr doctor",
-            "etcd-dr doctor --talosconfig /t --context prod --nodes a,b",
+            "etcd-dr doctor --talosconfig /t --talos-context prod --talos-nodes a,b",
             id="Talos options",
         ),
         pytest.param(
             WITH_INSECURE_TLS,
-            "etcd-dr health",
-            f"etcd-dr health --insecure-skip-tls-verify {TIMEOUT_FLAGS}",
+            "etcd-dr status health",
+            f"etcd-dr status health --insecure-skip-tls-verify {TIMEOUT_FLAGS}",
             id="TLS and timeout options",
         ),
         pytest.param(
@@ -93,8 +93,8 @@ HTTP_DEFRAG = "etcdctl --endpoints=http://m1 defrag"
         ),
         pytest.param(
             WITH_RESUME_FLAGS,
-            f"{RESUME} y --take-over",
-            f"{RESUME} --trust-unsigned x y --take-over",
+            f"{RESUME} y --force-unlock",
+            f"{RESUME} --trust-unsigned x y --force-unlock",
             id="command-specific options",
         ),
         pytest.param(
@@ -125,7 +125,7 @@ def test_adds_the_options_of_the_current_run(completer: HintCompleter, line: str
     ("completer", "line"),
     [
         pytest.param(WITH_OPTIONS, "etcd-dr version", id="version"),
-        pytest.param(WITH_OPTIONS, "etcd-dr snapshot fetch --help", id="help"),
+        pytest.param(WITH_OPTIONS, "etcd-dr snapshot download --help", id="help"),
         pytest.param(HintCompleter(GlobalOptions().specified()), LIST, id="run without options"),
         pytest.param(WITH_RESUME_FLAGS, "etcd-dr recover status", id="options are for another command"),
         pytest.param(WITH_ETCDCTL_CA, HTTP_DEFRAG, id="etcdctl without TLS"),
@@ -156,9 +156,13 @@ def test_punctuation_in_a_command_does_not_hide_its_options() -> None:
 def test_commands_of_an_operator_are_run_in_its_pod() -> None:
     """The machine that created the request has no access to the members or the store."""
     request = RequestResource(kind=RequestKind.SNAPSHOT, cluster="prod", uid="1", version="1", created_at=START_TIME)
-    text = hint("Check the cluster:", ShellCommand("etcd-dr health"), ShellCommand("kubectl get pods"), "Then retry.")
+    text = hint(
+        "Check the cluster:", ShellCommand("etcd-dr status health"), ShellCommand("kubectl get pods"), "Then retry."
+    )
 
     in_pod = wrap_in_kubectl_exec(text, replace(request, claimed_by="dr-6c9f_token"), "kubectl --namespace backup")
 
-    assert in_pod == text.replace("etcd-dr health", "kubectl --namespace backup exec dr-6c9f -- etcd-dr health")
+    assert in_pod == text.replace(
+        "etcd-dr status health", "kubectl --namespace backup exec dr-6c9f -- etcd-dr status health"
+    )
     assert wrap_in_kubectl_exec(text, request, "kubectl") == text

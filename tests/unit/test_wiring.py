@@ -193,7 +193,7 @@ def test_toolset_works_without_endpoints_and_caches_its_components() -> None:
     ],
 )
 def test_heavy_modules_are_imported_only_if_needed(program: str, unneeded_modules: set[str]) -> None:
-    """Scripts run `members` and `health` in loops, so start-up time matters."""
+    """Scripts run `members` and `status health` in loops, so start-up time matters."""
     loaded = subprocess.check_output([sys.executable, "-c", f"{program}import sys\nprint(*sys.modules)"], text=True)
 
     assert not unneeded_modules & set(loaded.split())

@@ -43,7 +43,7 @@ MEMBERS: Sequence[Row | Panel] = (
         "Findings",
         "table",
         (Query(max_by("finding", "cluster, severity, code, member"), instant=True, format="table"),),
-        "The codes are described in docs/reference/findings.md. For evidence and next steps, run `etcd-dr health`.",
+        "The codes are described in docs/reference/findings.md. For evidence and next steps, run `etcd-dr status health`.",
         width=16,
         height=7,
         columns={"cluster": "cluster", "severity": "severity", "code": "code", "member": "member"},

@@ -23,7 +23,7 @@ READINESS: Sequence[Row | Panel] = (
         "Recoverable now",
         "stat",
         (Query(_RECOVERABLE_QUERY, STORE_LEGEND, instant=True),),
-        "The verdict of `etcd-dr readiness` (see docs/concepts/recovery-readiness.md).",
+        "The verdict of `etcd-dr status readiness` (see docs/concepts/recovery-readiness.md).",
         value_mappings=_RECOVERABLE_MAPPINGS,
         steps=((None, RED), (1, ORANGE), (3, GREEN)),
     ),

@@ -158,7 +158,7 @@ groups:
           description: >-
             A large share of the keys in cluster {{ $cluster }} has been deleted. The last good snapshot is pinned, and
             a new snapshot of the remaining data was taken. To see what was deleted and the command that restores it,
-            open the status page or run `etcd-dr health --cluster {{ $cluster }}`. Do not roll back the cluster until
+            open the status page or run `etcd-dr status health --cluster {{ $cluster }}`. Do not roll back the cluster until
             you have read the runbook.
           runbook_url: {{ $runbooks }}/mass-deletion.md
       # When configured companion files are missing from the newest snapshot
@@ -187,7 +187,7 @@ groups:
           description: >-
             The newest snapshot of cluster {{ $cluster }} lacks files that a new control plane needs, such as the CA keys
             or the encryption configuration, or the files do not match its data. To see the cause and the fix, open the
-            status page or run `etcd-dr readiness --cluster {{ $cluster }}`.
+            status page or run `etcd-dr status readiness --cluster {{ $cluster }}`.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When the [readiness verdict](concepts/recovery-readiness.md#results) has been "no" for 30 minutes, and no snapshots are
       # scheduled
@@ -202,7 +202,7 @@ groups:
           summary: etcd cluster {{ $cluster }} is not currently recoverable.
           description: >-
             Store {{ $store }} has no verified snapshot from which to recover cluster {{ $cluster }}. For details, run
-            `etcd-dr readiness`.
+            `etcd-dr status readiness`.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When at least one replica has been unable to read the store for 15 minutes
       - alert: EtcdDRStoreUnreachable
@@ -473,7 +473,7 @@ groups:
           summary: etcd cluster {{ $cluster }} has the critical finding {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} on member {{ "{{ . }}" }}{{ "{{ end }}" }}.
           description: >-
             A health check of cluster {{ $cluster }} found a problem that is causing a failure now or will cause one
-            within days. For evidence and the next step, run `etcd-dr health`.
+            within days. For evidence and the next step, run `etcd-dr status health`.
           runbook_url: {{ $runbooks }}/findings.md
       # When a [health rule](findings.md) without a dedicated alert has reported a warning for 30 minutes
       - alert: EtcdDRFindingWarning
@@ -487,7 +487,7 @@ groups:
           summary: etcd cluster {{ $cluster }} has the warning {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} on member {{ "{{ . }}" }}{{ "{{ end }}" }}.
           description: >-
             A health check of cluster {{ $cluster }} found a problem that needs attention soon. For evidence and the
-            next step, run `etcd-dr health`.
+            next step, run `etcd-dr status health`.
           runbook_url: {{ $runbooks }}/findings.md
   - name: etcd-dr.drills
     rules:

@@ -25,7 +25,7 @@ Do not validate the settings in `config` here. The operator does that, at startu
 {{- $name := include "etcd-dr.signingSecret" . }}
 - signing.create requires Helm to have access to the cluster, or every render would generate a new key; create the Secret with these commands, and set signing.secretName: {{ $name }}
 {{- range default (list "signing.key") $values.signing.nodes }}
-    etcd-dr keygen --signing --to {{ . }}
+    etcd-dr config keygen --signing --to {{ . }}
 {{- end }}
     kubectl -n {{ .Release.Namespace }} create secret generic {{ $name }}{{ range default (list "signing.key") $values.signing.nodes }} --from-file={{ . }}{{ end }}
 {{ end }}

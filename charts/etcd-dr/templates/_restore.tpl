@@ -51,7 +51,7 @@ on any machine that can reach the cluster
 {{- $words = append $words (printf "--cluster %s" $cluster.name) }}
 {{- if hasKey $cluster "talos" }}
 {{- $words = append $words "--talosconfig talosconfig" }}
-{{- with (default dict $cluster.talos).nodes }}{{ $words = append $words (printf "--nodes %s" (join "," .)) }}{{ end }}
+{{- with (default dict $cluster.talos).nodes }}{{ $words = append $words (printf "--talos-nodes %s" (join "," .)) }}{{ end }}
 {{- else if $statefulSet }}
 {{- $words = append $words (printf "--statefulset %s" $statefulSet) }}
 {{- else }}

@@ -146,7 +146,7 @@ class SshKeygen:
                 subject=subject,
                 next_step=hint(
                     "Install OpenSSH 8.1 or later, or create a key that etcd-dr can use without ssh-keygen:",
-                    ShellCommand("etcd-dr keygen --signing --to signing.key"),
+                    ShellCommand("etcd-dr config keygen --signing --to signing.key"),
                 ),
             )
         output = bytearray()

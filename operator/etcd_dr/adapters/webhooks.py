@@ -32,7 +32,7 @@ PAGERDUTY_URL = "https://events.pagerduty.com/v2/enqueue"
 _MAX_RESPONSE_BYTES = 200
 _MAX_RETRY_DELAY_SECONDS = 60
 _INVALID_URL_MESSAGE = "the webhook URL is invalid"
-_TEST_HINT = hint("Then send a test notification:", ShellCommand("etcd-dr notify test"))
+_TEST_HINT = hint("Then send a test notification:", ShellCommand("etcd-dr operator notify test"))
 _HEADER = re.compile(r"[\w-]+\s*:[\x20-\x7e\t]*", re.ASCII)
 """Matches a valid HTTP header line. It rejects typographic quotes and a `-H` copied from a curl command."""
 _ROUTING_KEY = re.compile(r"[\x21-\x7e]+", re.ASCII)

@@ -1,4 +1,4 @@
-"""The `etcd-dr watch` command, which verifies backups that another tool has created.
+"""The `etcd-dr snapshot verify-external` command, which verifies backups that another tool has created.
 
 The command never writes to the backup location. If the user specifies that location as an argument, no configuration,
 store or running etcd is required. In that case, the results are saved only if `--store` is set.
@@ -65,7 +65,7 @@ DEFAULT_BACKUP_DIRECTORIES = (
 
 OpenShift uses separate directories for manual, scheduled and pre-upgrade backups.
 """
-_WATCH_COMMAND = "etcd-dr watch"
+_WATCH_COMMAND = "etcd-dr snapshot verify-external"
 _DEFAULT_FILE_LIMIT = 10
 _SEVERITY_LABELS = {Severity.OK: "GOOD", Severity.INFO: "GOOD"}
 _MAX_ROWS = 10
@@ -95,7 +95,7 @@ class _BackupLocation:
         return part
 
 
-@click.command("watch", cls=Command, when_stopped=READ_ONLY_HINT, failure_status=NAGIOS_UNKNOWN)
+@click.command("snapshot verify-external", cls=Command, when_stopped=READ_ONLY_HINT, failure_status=NAGIOS_UNKNOWN)
 @click.argument(
     "place",
     metavar="[LOCATION]",
@@ -106,7 +106,8 @@ class _BackupLocation:
     "and OpenShift locations on this machine.",
 )
 @click.option(
-    "--newest",
+    "--limit",
+    "newest",
     type=POSITIVE,
     metavar="N",
     show_default="watch.newest in the configuration, or 10",
@@ -133,10 +134,10 @@ def watch(
 
     Examples:
       # Verify the backups in a directory
-      etcd-dr watch /var/backups/etcd
+      etcd-dr snapshot verify-external /var/backups/etcd
 
       # Verify the three latest backups in a bucket, and test a restore
-      etcd-dr watch s3://backups/k3s --newest 3 --drill
+      etcd-dr snapshot verify-external s3://backups/k3s --limit 3 --drill
     """
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         progress = _FileProgress(
@@ -213,7 +214,9 @@ def _configured_target(invocation: Invocation) -> Target:
     if invocation.options.cluster is None and len(cluster_names) > 1:
         raise UsageError(
             f"external backups are configured for {len(cluster_names)} clusters: {', '.join(cluster_names)}",
-            next_step=hint("Specify the cluster:", ShellCommand(f"etcd-dr watch --cluster {cluster_names[0]}")),
+            next_step=hint(
+                "Specify the cluster:", ShellCommand(f"etcd-dr snapshot verify-external --cluster {cluster_names[0]}")
+            ),
         )
     if invocation.options.cluster is None:
         invocation = invocation.with_cluster(cluster_names[0])
@@ -239,8 +242,8 @@ def _find_default_directory() -> str:
             next_step=hint(
                 "If this is a k3s or RKE2 server, run the command as root. Otherwise, specify the backup directory "
                 "or bucket:",
-                ShellCommand("etcd-dr watch /DIRECTORY"),
-                ShellCommand("etcd-dr watch s3://BUCKET/PREFIX"),
+                ShellCommand("etcd-dr snapshot verify-external /DIRECTORY"),
+                ShellCommand("etcd-dr snapshot verify-external s3://BUCKET/PREFIX"),
             ),
             context={"looked_at": ", ".join(DEFAULT_BACKUP_DIRECTORIES)},
         )
@@ -380,7 +383,10 @@ def _notes(report: ExternalBackupReport, location: _BackupLocation) -> Iterator[
         )
     elif newest_verified is not None and report.drill is None:
         yield location.add_to(
-            hint("To test a restore on a temporary etcd member, run:", ShellCommand("etcd-dr watch --drill"))
+            hint(
+                "To test a restore on a temporary etcd member, run:",
+                ShellCommand("etcd-dr snapshot verify-external --drill"),
+            )
         )
     if not location.saves_results:
         yield "To monitor these backups continuously with alerts, see `etcd-dr docs monitor-external-backups`."
@@ -398,7 +404,8 @@ def _omitted_file_notes(report: ExternalBackupReport, location: _BackupLocation)
     if ledger.beyond_limit:
         check_all_hint = location.add_to(
             hint(
-                "To check all files, run:", ShellCommand(f"etcd-dr watch --newest {report.limit + ledger.beyond_limit}")
+                "To check all files, run:",
+                ShellCommand(f"etcd-dr snapshot verify-external --limit {report.limit + ledger.beyond_limit}"),
             )
         )
         yield f"{format_count(ledger.beyond_limit, 'older file')} not checked. {check_all_hint}"

@@ -19,6 +19,7 @@ from click.shell_completion import CompletionItem
 
 from etcd_dr.cli.aliases import expand_alias, raise_if_foreign_command
 from etcd_dr.cli.command_table import COMMANDS, subcommands_of
+from etcd_dr.cli.former_options import replace_former_options
 from etcd_dr.cli.global_options import GLOBAL_PARAMETERS, GlobalOptions
 from etcd_dr.cli.output import translate_write_errors
 from etcd_dr.cli.parameters import Option
@@ -78,6 +79,7 @@ class Command(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if call := ctx.find_object(ProgramCall):
             call.context = ctx
+            args = replace_former_options(self, ctx, args, call.option_spellings)
         with translate_write_errors(sys.stdout):  # click prints the help while it parses the arguments.
             return super().parse_args(ctx, args)
 
@@ -88,9 +90,10 @@ class Command(click.Command):
         self.format_examples(ctx, formatter)
         self.format_arguments(ctx, formatter)
         self.format_options(ctx, formatter)
-        if ctx.parent is not None:
-            formatter.write_paragraph()
-            formatter.write_text(f"Run '{ctx.find_root().info_name} --help' for global options, such as --store.")
+        formatter.write_paragraph()
+        if isinstance(self, click.Group):
+            formatter.write_text(f"Run '{ctx.command_path} COMMAND --help' for the options of a command.")
+        formatter.write_text(f"Run '{ctx.find_root().info_name} options' for global options, such as --store.")
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the subcommands in the help text. The default implementation does nothing."""
@@ -110,17 +113,22 @@ class Command(click.Command):
                 formatter.write("\n")
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the options by section. Only the top-level help lists the global options."""
-        params = GLOBAL_PARAMETERS if ctx.parent is None else self.params
-        sections: dict[str, list[tuple[str, str]]] = defaultdict(list)
-        for param in params:
-            if isinstance(param, click.Option):
-                sections[param.section if isinstance(param, Option) else "Options"] += _help_rows(param, ctx)
-        if help_option := self.get_help_option(ctx):
-            sections[next(reversed(sections), "Options")] += _help_rows(help_option, ctx)
-        for heading, rows in sections.items():
-            with formatter.section(heading):
-                formatter.write_dl(rows)
+        """List the command's own options. `etcd-dr options` lists the global options."""
+        if ctx.parent is not None:
+            write_options(self.params, ctx, formatter)
+
+
+def write_options(params: Sequence[click.Parameter], ctx: click.Context, formatter: click.HelpFormatter) -> None:
+    """List the options by section, followed by --help."""
+    sections: dict[str, list[tuple[str, str]]] = defaultdict(list)
+    for param in params:
+        if isinstance(param, click.Option):
+            sections[param.section if isinstance(param, Option) else "Options"] += _help_rows(param, ctx)
+    if help_option := ctx.command.get_help_option(ctx):
+        sections[next(reversed(sections), "Options")] += _help_rows(help_option, ctx)
+    for heading, rows in sections.items():
+        with formatter.section(heading):
+            formatter.write_dl(rows)
 
 
 def _help_rows(option: click.Option, ctx: click.Context) -> list[tuple[str, str]]:
@@ -191,6 +199,8 @@ class ProgramCall:
     """The global options that have been parsed so far."""
     context: click.Context | None = None
     """The innermost context that parsing has reached, so that an error is reported for the right command."""
+    option_spellings: dict[str, str] = field(default_factory=dict)
+    """The name under which each option was first given, keyed by the option's current name."""
 
     @property
     def command(self) -> Command | None:

@@ -42,7 +42,8 @@ _WRITES_BLOCKED_EXIT_STATUS = 1
 
 @click.command("members defragment", cls=Command)
 @click.option(
-    "--when-needed",
+    "--if-needed",
+    "when_needed",
     is_flag=True,
     help="Defragment only the members that exceed the thresholds for automatic defragmentation.",
 )
@@ -66,7 +67,7 @@ def defragment(invocation: Invocation, *, when_needed: bool, dry_run: bool, yes:
       etcd-dr members defragment --dry-run
 
       # Defragment only the members that need it, without a prompt
-      etcd-dr members defragment --when-needed --yes
+      etcd-dr members defragment --if-needed --yes
     """
     target = invocation.target()
     context = invocation.context(with_events=False)

@@ -137,7 +137,7 @@ def managed_cluster_error(server: DistributionServer) -> NothingPossible:
     else:
         steps = [
             ShellCommand("mkdir k0s && tar -xzf K0S_BACKUP.tar.gz -C k0s"),
-            ShellCommand("etcd-dr snapshot fetch --raised --overwrite --to k0s/etcd-snapshot.db"),
+            ShellCommand("etcd-dr snapshot download --with-revision-bump --overwrite --to k0s/etcd-snapshot.db"),
             ShellCommand("(cd k0s && tar -czf ../restore.tar.gz *) && k0s restore restore.tar.gz"),
         ]
     return NothingPossible(

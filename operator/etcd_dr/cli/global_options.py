@@ -45,8 +45,8 @@ class GlobalOptions:
     ssh_user: str | None = None
     ssh_option: list[str] = field(default_factory=list)
     talosconfig: str | None = None
-    context: str | None = None
-    nodes: str | None = None
+    talos_context: str | None = None
+    talos_nodes: str | None = None
     statefulset: str | None = None
     pods_kubeconfig: str | None = None
     pods_context: str | None = None
@@ -232,9 +232,9 @@ GLOBAL_PARAMETERS: list[click.Parameter] = [
         env="TALOSCONFIG",
         help="Connect through the Talos API with this client configuration.",
     ),
-    _global_option("--context", metavar="NAME", section=_TALOS, help="Name of the talosconfig context to use."),
+    _global_option("--talos-context", metavar="NAME", section=_TALOS, help="Name of the talosconfig context to use."),
     _global_option(
-        "--nodes",
+        "--talos-nodes",
         metavar="IPS",
         multiple=True,
         section=_TALOS,

@@ -11,11 +11,10 @@ from etcd_dr.cli.command import Group
     "",
     cls=Group,
     sections={
-        "Backup commands": ("snapshot", "drill", "watch", "request"),
-        "Recovery commands": ("restore", "recover", "objects", "keys", "kit"),
-        "Monitoring commands": ("health", "doctor", "readiness", "objectives", "report"),
+        "Everyday commands": ("status", "doctor", "snapshot", "drill"),
+        "Recovery commands": ("restore", "recover", "objects", "keys"),
         "Maintenance commands": ("members", "upgrade"),
-        "Setup commands": ("operator", "config", "keygen", "notify"),
+        "Setup commands": ("operator", "config"),
         "Other commands": ("docs", "demo", "completion", "version"),
     },
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
@@ -27,18 +26,25 @@ def root() -> None:
     or systemd node, etcd is detected automatically. On other machines, specify --ssh-node or --statefulset, or specify
     --endpoints and the TLS certificates.
 
-    The options below are global. You can specify them before or after the command. For the options of a command, run
-    `etcd-dr COMMAND --help`.
-
     Examples:
-      # Check the cluster from a control-plane node
-      etcd-dr health
+      # Check the cluster and its backups
+      etcd-dr status
 
       # Save an encrypted snapshot to S3
       etcd-dr snapshot save --store s3://backups/etcd --recipient age1...
 
-      # Start a guided recovery
-      etcd-dr recover run --store s3://backups/etcd --identity etcd-dr.key
+      # Recover from an outage, with the least destructive method
+      etcd-dr restore --store s3://backups/etcd --identity etcd-dr.key
+    """
+
+
+@click.group("status", cls=Group)
+def status() -> None:
+    """Check etcd, the backups, and whether you could recover now.
+
+    Examples:
+      # Check the members and quorum
+      etcd-dr status health
     """
 
 
@@ -60,17 +66,17 @@ def snapshot() -> None:
 
 @click.group("recover", cls=Group)
 def recover() -> None:
-    """Assess a failed cluster, and plan and run its recovery.
+    """Assess, plan, resume or abort a recovery step by step.
 
-    etcd-dr compares the recovery methods and recommends the least destructive one. If you are unsure where to start,
-    use `etcd-dr recover run`. It asks for confirmation before it runs the plan.
+    These commands are for experts and for automation. In an outage, start with `etcd-dr restore`, which runs the same
+    steps and offers the least destructive method first.
 
     Examples:
       # Show the recovery methods and the data that each would lose
       etcd-dr recover assess
 
-      # Start a guided recovery
-      etcd-dr recover run
+      # Continue an interrupted recovery
+      etcd-dr recover resume
     """
 
 
@@ -97,7 +103,7 @@ def keys() -> None:
     Use these commands for the data of any application, such as APISIX, Patroni or CoreDNS. Keys are read from etcd's
     recent history, the change log or a snapshot. They are restored while the cluster keeps running.
 
-    For Kubernetes objects, use `etcd-dr objects`. To generate an encryption or signing key, use `etcd-dr keygen`.
+    For Kubernetes objects, use `etcd-dr objects`. To generate an encryption or signing key, use `etcd-dr config keygen`.
 
     Examples:
       # List recently deleted keys
@@ -132,7 +138,7 @@ def upgrade() -> None:
     """
 
 
-@click.group("kit", cls=Group)
+@click.group("recover kit", cls=Group)
 def kit() -> None:
     """Create and test a break-glass kit.
 
@@ -140,24 +146,24 @@ def kit() -> None:
 
     Examples:
       # Create a kit
-      etcd-dr kit create ./prod-kit
+      etcd-dr recover kit create ./prod-kit
     """
 
 
-@click.group("request", cls=Group)
+@click.group("operator request", cls=Group)
 def request() -> None:
     """Request a snapshot or a drill from the operator.
 
     These commands create a custom resource through the Kubernetes API. If the kubectl-etcd_dr plugin is on your PATH,
-    you can also run them as `kubectl etcd-dr request`.
+    you can also run them as `kubectl etcd-dr operator request`.
 
     Examples:
       # Request a snapshot of the cluster prod
-      etcd-dr request snapshot --cluster prod -n etcd-dr
+      etcd-dr operator request snapshot --cluster prod -n etcd-dr
     """
 
 
-@click.group("notify", cls=Group)
+@click.group("operator notify", cls=Group)
 def notify() -> None:
     """Test the notification receivers.
 
@@ -165,13 +171,13 @@ def notify() -> None:
 
     Examples:
       # Send a test message to every receiver
-      etcd-dr notify test
+      etcd-dr operator notify test
     """
 
 
 @click.group("config", cls=Group)
 def config() -> None:
-    """Validate and show the configuration.
+    """Check the configuration, and generate keys and service files.
 
     These commands do not require etcd, a store or credentials.
 

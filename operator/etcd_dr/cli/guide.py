@@ -1,4 +1,4 @@
-"""The `version` and `docs` commands."""
+"""The `version`, `options` and `docs` commands."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 import click
 
 from etcd_dr import __version__
-from etcd_dr.cli.command import Command
+from etcd_dr.cli.command import Command, write_options
+from etcd_dr.cli.global_options import GLOBAL_PARAMETERS
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Page, hint_block, table
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
@@ -25,6 +26,24 @@ if TYPE_CHECKING:
     from etcd_dr.adapters.manual import Manual, ManualPage
 
 _SHELL_FAILURE_STATUSES = (126, 127)  # The shell's exit statuses for "not executable" and "not found".
+
+
+@click.command("options", cls=Command, when_stopped=READ_ONLY_HINT)
+@pass_invocation
+def options(invocation: Invocation) -> None:
+    """List the options that every command accepts.
+
+    You can specify these options before or after the command name.
+
+    Examples:
+      # List the global options
+      etcd-dr options
+    """
+    context = click.get_current_context()
+    formatter = context.make_formatter()
+    formatter.write_text("Every command accepts these options, before or after its name.")
+    write_options(GLOBAL_PARAMETERS, context, formatter)
+    invocation.screen.write(formatter.getvalue())
 
 
 @click.command("version", cls=Command, when_stopped=READ_ONLY_HINT)

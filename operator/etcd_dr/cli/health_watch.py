@@ -1,4 +1,4 @@
-"""The loop and the live display of `etcd-dr health --watch`."""
+"""The loop and the live display of `etcd-dr status health --watch`."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def _wait_for_stop(screen: Screen, stopped: Event, *, seconds: float) -> bool:
 
 
 class _HealthWatchDisplay:
-    """Displays the output of `etcd-dr health --watch`.
+    """Displays the output of `etcd-dr status health --watch`.
 
     If the output is a table on a terminal, it is redrawn after every check. For any other format or destination, a
     report is printed only when the quorum status or the findings change.
@@ -89,5 +89,5 @@ def clip_to_screen(lines: list[str], *, rows: int) -> list[str]:
     shown = lines[: max(rows - 2, 1)]
     return [
         *shown,
-        f"... {format_count(len(lines) - len(shown), 'more line')}. Run `etcd-dr health` for the full report.",
+        f"... {format_count(len(lines) - len(shown), 'more line')}. Run `etcd-dr status health` for the full report.",
     ]

@@ -16,8 +16,8 @@ from typing import Any
 from etcd_dr.cli.command_table import RUNNABLE_COMMANDS
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
-_STANDALONE_COMMANDS = {"version", "demo", "docs", "keygen", "completion"}
-_CONFIG_ONLY_COMMANDS = {"operator", "notify test", "config check", "config show", "config unit"}
+_STANDALONE_COMMANDS = {"version", "demo", "docs", "config keygen", "completion", "options"}
+_CONFIG_ONLY_COMMANDS = {"operator", "operator notify test", "config check", "config show", "config systemd-unit"}
 _KEYS_COMMANDS = {name for name in RUNNABLE_COMMANDS if name.startswith("keys ")}
 """These commands suggest each other, so they all keep the options that `keys restore` needs for its undo record."""
 _ENCRYPTING_COMMANDS = {
@@ -31,12 +31,12 @@ _ENCRYPTING_COMMANDS = {
 }
 _DECRYPTING_COMMANDS = {
     "snapshot verify",
-    "snapshot fetch",
+    "snapshot download",
     "snapshot status",
     "snapshot import",
-    "watch",
+    "snapshot verify-external",
     "drill run",
-    "kit check",
+    "recover kit check",
     "restore",
     "recover assess",
     "recover plan",
@@ -114,7 +114,7 @@ class HintCompleter:
         yield from self._format_options("dial_timeout", "command_timeout")
         if user := self.global_options.get("user"):
             yield _format_option("user", user.partition(":")[0])  # Remove the password from USER:PASSWORD.
-        yield from self._format_options("password_file", "talosconfig", "context", "nodes", "store")
+        yield from self._format_options("password_file", "talosconfig", "talos_context", "talos_nodes", "store")
         yield from self._format_options("ssh_node", "ssh_user", "ssh_option")
         yield from self._format_options("signer", "signing_key")
         if command in _ENCRYPTING_COMMANDS:

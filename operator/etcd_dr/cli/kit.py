@@ -1,4 +1,4 @@
-"""The `etcd-dr kit` commands, which create and check an emergency recovery kit kept outside the cluster."""
+"""The `etcd-dr recover kit` commands, which create and check an emergency recovery kit kept outside the cluster."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ _CHECK_TITLES = {"log of changes": "change log"}
 _INCOMPLETE_KIT_HINT = "The kit is incomplete. Delete the directory and create the kit again."
 
 
-@click.command("kit create", cls=Command, when_stopped=_INCOMPLETE_KIT_HINT)
+@click.command("recover kit create", cls=Command, when_stopped=_INCOMPLETE_KIT_HINT)
 @click.argument("directory", metavar="DIRECTORY", type=PATH, help="New directory for the kit.")
 @click.option(
     "--archive",
@@ -78,7 +78,7 @@ def create(invocation: Invocation, *, directory: Path, archive: Path | None) -> 
 
     Examples:
       # Create a kit for the cluster prod
-      etcd-dr kit create ./prod-kit --cluster prod
+      etcd-dr recover kit create ./prod-kit --cluster prod
     """
     program = find_release(archive)
     invocation.configured_target()  # Resolve the members too, because the kit lists them.
@@ -114,7 +114,7 @@ def create(invocation: Invocation, *, directory: Path, archive: Path | None) -> 
         yield hint_block(
             hint(
                 "Test the kit on the machine that you would recover from:",
-                ShellCommand(f"etcd-dr kit check {shlex.quote(str(directory))}"),
+                ShellCommand(f"etcd-dr recover kit check {shlex.quote(str(directory))}"),
             )
         )
 
@@ -179,7 +179,7 @@ def _describe_stores(access: ClusterAccess) -> Iterator[KitStore]:
         )
 
 
-@click.command("kit check", cls=Command, when_stopped=READ_ONLY_HINT)
+@click.command("recover kit check", cls=Command, when_stopped=READ_ONLY_HINT)
 @click.argument(
     "directory",
     metavar="[DIRECTORY]",
@@ -198,7 +198,7 @@ def check(invocation: Invocation, *, directory: Path) -> int:
 
     Examples:
       # Test a kit and its key
-      etcd-dr kit check ./prod-kit --identity etcd-dr.key
+      etcd-dr recover kit check ./prod-kit --identity etcd-dr.key
     """
     kit = directory.absolute()
     kit_invocation = Invocation(

@@ -1,4 +1,4 @@
-"""The `etcd-dr report` command, which writes and signs a monthly backup report for each cluster."""
+"""The `etcd-dr status report` command, which writes and signs a monthly backup report for each cluster."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class ReportRun:
         return next((result.signer for result in self.written if result.signer is not None), None)
 
 
-@click.command("report", cls=Command, when_stopped=_PARTIAL_REPORTS_HINT)
+@click.command("status report", cls=Command, when_stopped=_PARTIAL_REPORTS_HINT)
 @click.option(
     "--month", "month_text", metavar="YYYY-MM", show_default="the last complete month", help="Month to report on."
 )
@@ -94,10 +94,10 @@ def report(invocation: Invocation, *, month_text: str | None, to: Path, time_zon
 
     Examples:
       # Write the reports for last month
-      etcd-dr report
+      etcd-dr status report
 
       # Write the report of one cluster for August 2026
-      etcd-dr report --cluster prod --month 2026-08 --to ./reports
+      etcd-dr status report --cluster prod --month 2026-08 --to ./reports
     """
     month = _parse_month(month_text, time_zone, invocation)
     written: list[WrittenReport] = []

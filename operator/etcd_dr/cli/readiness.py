@@ -1,6 +1,6 @@
 """The commands that show whether a cluster is prepared for recovery.
 
-These commands get their information from the backup store, so they work even while etcd is down. `etcd-dr readiness`
+These commands get their information from the backup store, so they work even while etcd is down. `etcd-dr status readiness`
 also checks the nodes and the identity of the running cluster, if it can reach them.
 """
 
@@ -55,7 +55,7 @@ _WEIGHT_LABELS = {
 _FactRows = Iterator[tuple[Cell, Cell]]
 
 
-@click.command("objectives", cls=Command, when_stopped=READ_ONLY_HINT, failure_status=NAGIOS_UNKNOWN)
+@click.command("status objectives", cls=Command, when_stopped=READ_ONLY_HINT, failure_status=NAGIOS_UNKNOWN)
 @click.option(
     "--drills", type=NON_NEGATIVE, metavar="N", default=5, show_default=True, help="Number of recent drills to show."
 )
@@ -71,7 +71,7 @@ def objectives(invocation: Invocation, *, drills: int) -> int:
 
     Examples:
       # Show the objectives and the last 10 drills
-      etcd-dr objectives --drills 10
+      etcd-dr status objectives --drills 10
     """
     with open_cluster(invocation, all_stores=True) as access:
         reading = read_store(access.target, access.archive)
@@ -145,7 +145,7 @@ def _history_rows(history: RpoHistory) -> _FactRows:
         )
 
 
-@click.command("readiness", cls=Command, when_stopped=READ_ONLY_HINT, failure_status=NAGIOS_UNKNOWN)
+@click.command("status readiness", cls=Command, when_stopped=READ_ONLY_HINT, failure_status=NAGIOS_UNKNOWN)
 @pass_invocation
 def readiness(invocation: Invocation) -> int:
     """Check whether the cluster could be recovered now.
@@ -159,7 +159,7 @@ def readiness(invocation: Invocation) -> int:
 
     Examples:
       # Check the configured cluster
-      etcd-dr readiness
+      etcd-dr status readiness
     """
     nodes: tuple[NodeAccess, ...] = ()
     try:

@@ -1,4 +1,4 @@
-"""The `etcd-dr request` commands, which request a snapshot or a drill from the operator through Kubernetes."""
+"""The `etcd-dr operator request` commands, which request a snapshot or a drill from the operator through Kubernetes."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ _resource_options = collect_options(
 )
 
 
-@click.command("request snapshot", cls=Command, when_stopped=_REQUEST_PENDING_HINT)
+@click.command("operator request snapshot", cls=Command, when_stopped=_REQUEST_PENDING_HINT)
 @click.option("--note", metavar="TEXT", default="", help="Reason to record in the manifest.")
 @click.option("--pin", is_flag=True, help="Pin the snapshot, so that the retention policy keeps it.")
 @_resource_options
@@ -77,13 +77,13 @@ def snapshot(invocation: Invocation, *, note: str, pin: bool, resource: RequestO
     """Request a snapshot from the operator.
 
     Creates an EtcdSnapshot resource. If the kubectl-etcd_dr plugin is on your PATH, you can also run
-    `kubectl etcd-dr request snapshot`.
+    `kubectl etcd-dr operator request snapshot`.
 
     Exit status: 1 if the snapshot failed or is not verified, or 75 if the wait timed out.
 
     Examples:
       # Request a pinned snapshot and wait for the result
-      etcd-dr request snapshot --cluster prod --pin --note "before upgrade"
+      etcd-dr operator request snapshot --cluster prod --pin --note "before upgrade"
     """
     spec = RequestSpec(
         RequestKind.SNAPSHOT,
@@ -95,7 +95,7 @@ def snapshot(invocation: Invocation, *, note: str, pin: bool, resource: RequestO
     return _submit_request(invocation, spec, resource, timeout)
 
 
-@click.command("request drill", cls=Command, when_stopped=_REQUEST_PENDING_HINT)
+@click.command("operator request drill", cls=Command, when_stopped=_REQUEST_PENDING_HINT)
 @click.option(
     "--snapshot",
     metavar="ID",
@@ -118,10 +118,10 @@ def drill(invocation: Invocation, *, snapshot: str, resource: RequestOptions, ti
 
     Examples:
       # Request a drill and wait for the result
-      etcd-dr request drill --cluster prod
+      etcd-dr operator request drill --cluster prod
 
       # Request a drill of a new snapshot without waiting
-      etcd-dr request drill --cluster prod --snapshot fresh --no-wait
+      etcd-dr operator request drill --cluster prod --snapshot fresh --no-wait
     """
     spec = RequestSpec(RequestKind.DRILL, _resolve_cluster_name(invocation), resource.name, selector=snapshot)
     return _submit_request(invocation, spec, resource, timeout)
@@ -156,7 +156,7 @@ def _submit_request(invocation: Invocation, spec: RequestSpec, resource: Request
     context = invocation.context()
     with closing(
         open_request_api(
-            context, holder="etcd-dr request", kubeconfig=file, kube_context=kube_context, namespace=namespace
+            context, holder="etcd-dr operator request", kubeconfig=file, kube_context=kube_context, namespace=namespace
         )
     ) as api:
         created = api.create(spec)

@@ -8,7 +8,7 @@ LIST_SNAPSHOTS_HINT = hint("To list the stored snapshots, run:", ShellCommand("e
 
 READ_ONLY_HINT = hint(
     "Nothing was changed. If the command was hanging, check the cluster's health:",
-    ShellCommand("etcd-dr health"),
+    ShellCommand("etcd-dr status health"),
 )
 PARTIAL_CHANGES_HINT = hint("Changes that were already made are not undone.", LIST_SNAPSHOTS_HINT)
 PARTIAL_KEY_WRITES_HINT = "The keys that were already written are kept. Run the same command again to finish."

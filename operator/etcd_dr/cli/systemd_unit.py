@@ -1,4 +1,4 @@
-"""The `etcd-dr config unit` command, which generates a systemd unit for the operator."""
+"""The `etcd-dr config systemd-unit` command, which generates a systemd unit for the operator."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _SHUTDOWN_MARGIN = timedelta(seconds=10)
 # Temporary files go to /var/tmp, because /tmp may be a tmpfs that is too small for the database.
 _UNIT_TEMPLATE = """\
 # Runs the etcd-dr operator on this machine. To install and start the unit, run:
-#   etcd-dr config unit | sudo tee /etc/systemd/system/etcd-dr.service
+#   etcd-dr config systemd-unit | sudo tee /etc/systemd/system/etcd-dr.service
 #   sudo systemctl daemon-reload; sudo systemctl enable --now etcd-dr; journalctl -fu etcd-dr
 # Put the store's credentials in {environment}, and make that file readable only by root:
 #   S3:    AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=...
@@ -61,7 +61,7 @@ WantedBy=multi-user.target
 """
 
 
-@click.command("config unit", cls=Command, when_stopped=READ_ONLY_HINT)
+@click.command("config systemd-unit", cls=Command, when_stopped=READ_ONLY_HINT)
 @pass_invocation
 def unit(invocation: Invocation) -> None:
     """Print a systemd unit that runs the operator.
@@ -72,7 +72,7 @@ def unit(invocation: Invocation) -> None:
 
     Examples:
       # Install the unit
-      etcd-dr config unit | sudo tee /etc/systemd/system/etcd-dr.service
+      etcd-dr config systemd-unit | sudo tee /etc/systemd/system/etcd-dr.service
     """
     config = invocation.config()
     file = invocation.config_file
@@ -81,7 +81,7 @@ def unit(invocation: Invocation) -> None:
             "cannot generate the systemd unit because no configuration file was found",
             next_step=hint(
                 "Specify the configuration file:",
-                ShellCommand("etcd-dr config unit --config /etc/etcd-dr/etcd-dr.yaml"),
+                ShellCommand("etcd-dr config systemd-unit --config /etc/etcd-dr/etcd-dr.yaml"),
                 "To create a configuration, see `etcd-dr docs getting-started`.",
             ),
         )

@@ -34,19 +34,26 @@ OPTION_HINTS: Mapping[str, str] = {
 _NAMESPACE_FLAGS = ("--namespace", "-n", "--all-namespaces", "-A")
 _FILTER_FLAGS = ("--host", "--tag", "--selector", "-l")
 _FOREIGN_FORMATS = ("name", "jsonpath", "custom-columns", "go-template", "template", "fields", "simple", "protobuf")
-_CLUSTER_COMMANDS = ("snapshot", "recover", "restore", "drill", "upgrade", "health", "members", "doctor", "readiness")
-_COMMANDS_THAT_USE_THE_CONFIGURATION = ("objectives", "report", "watch", "kit", "config", "notify")
+_CLUSTER_COMMANDS = ("snapshot", "recover", "restore", "drill", "upgrade", "status", "members", "doctor")
+_COMMANDS_THAT_USE_THE_CONFIGURATION = (
+    "status objectives",
+    "status report",
+    "snapshot verify-external",
+    "recover kit",
+    "config",
+    "operator notify",
+)
 _TO_FILE = "To specify the output file, use --to FILE."
 _DESTINATION_HINTS: Mapping[str, str] = {
-    **dict.fromkeys(("snapshot fetch", "keygen"), _TO_FILE),
+    **dict.fromkeys(("snapshot download", "config keygen"), _TO_FILE),
     "snapshot save": hint("To save the snapshot to a file, run:", ShellCommand("etcd-dr snapshot save FILE")),
-    "report": "To specify the output directory, use --to DIRECTORY.",
+    "status report": "To specify the output directory, use --to DIRECTORY.",
     "recover plan": "To save the plan to a file, add `-o json > FILE`.",
 }
 _STATEFULSET = "If etcd runs in a StatefulSet, specify it with --statefulset NAMESPACE/NAME."
 _OPERATOR_POD = hint(
     "To use the operator's configuration, run the command in the operator's pod. For example:",
-    ShellCommand("kubectl -n NAMESPACE exec deployment/etcd-dr -- etcd-dr health"),
+    ShellCommand("kubectl -n NAMESPACE exec deployment/etcd-dr -- etcd-dr status"),
 )
 _RESTORES_EVERYTHING = "`etcd-dr restore` replaces the data of the entire cluster."
 _COMMAND_HINTS: Sequence[tuple[Sequence[str], Sequence[str], str]] = (
@@ -83,11 +90,11 @@ _COMMAND_HINTS: Sequence[tuple[Sequence[str], Sequence[str], str]] = (
         ["--data-dir", "--target", "-t"],
         hint(
             f"{_RESTORES_EVERYTHING} To download a snapshot to a file, run:",
-            ShellCommand("etcd-dr snapshot fetch --to FILE"),
+            ShellCommand("etcd-dr snapshot download --to FILE"),
         ),
     ),
     (_COMMANDS_THAT_USE_THE_CONFIGURATION, _NAMESPACE_FLAGS, _OPERATOR_POD),
-    (_CLUSTER_COMMANDS, ["-n"], hint(_STATEFULSET, "To specify Talos nodes, use --nodes IPS.", _OPERATOR_POD)),
+    (_CLUSTER_COMMANDS, ["-n"], hint(_STATEFULSET, "To specify Talos nodes, use --talos-nodes IPS.", _OPERATOR_POD)),
     (_CLUSTER_COMMANDS, _NAMESPACE_FLAGS, hint(_STATEFULSET, _OPERATOR_POD)),
     (
         _CLUSTER_COMMANDS,
@@ -100,8 +107,12 @@ _COMMAND_HINTS: Sequence[tuple[Sequence[str], Sequence[str], str]] = (
         "To select a cluster, use --cluster NAME. To filter by other fields, use -o json with jq.",
     ),
     (["snapshot"], ["--host"], "To select a cluster, use --cluster NAME."),
-    (["keygen"], ["-t"], "Omit this option. To generate a signing key instead of an encryption key, use --signing."),
-    (["snapshot fetch"], ["-f"], hint(_TO_FILE, "To overwrite an existing file, use --overwrite.")),
+    (
+        ["config keygen"],
+        ["-t"],
+        "Omit this option. To generate a signing key instead of an encryption key, use --signing.",
+    ),
+    (["snapshot download"], ["-f"], hint(_TO_FILE, "To overwrite an existing file, use --overwrite.")),
     *(([words], ["--target", "--to", "-t", "-f"], advice) for words, advice in _DESTINATION_HINTS.items()),
     (["snapshot delete"], ["-f"], "To delete a protected snapshot, use --force. To skip the confirmation, use --yes."),
     (["config", "operator"], ["-f"], OPTION_HINTS["-c"]),
@@ -142,17 +153,16 @@ def _unknown_option_hint(flag: str, command: Command, args: Sequence[str]) -> st
 def _intended_command(command: Command, args: Sequence[str]) -> Command:
     for index in range(len(args)):
         if isinstance(command, Group):
-            for word in expand_alias(args[index:], group=command.name)[:2]:
+            for word in expand_alias(args[index:], group=command.name)[:3]:
                 if not isinstance(command, Group) or word not in command.subcommands:
                     break
                 command = load_command(f"{command.name} {word}".lstrip())
     return command
 
 
-def _command_specific_hint(flag: str, words: str) -> str:
-    group = words.partition(" ")[0]
+def _command_specific_hint(flag: str, name: str) -> str:
     for commands, flags, advice in _COMMAND_HINTS:
-        if flag in flags and (words in commands or group in commands):
+        if flag in flags and any(f"{name} ".startswith(f"{command} ") for command in commands):
             return advice
     return ""
 
@@ -176,7 +186,7 @@ def _value_hint(error: click.UsageError, command: Command, args: Sequence[str]) 
     # click has no class for extra arguments. A group that is also a command reports them as an unknown subcommand.
     if type(error) not in (click.UsageError, click.NoSuchCommand):
         return ""
-    if command.name == "snapshot fetch" and not _value_of(args, "--to"):
+    if command.name == "snapshot download" and not _value_of(args, "--to"):
         return _TO_FILE
     if _value_of(args, "--endpoints") and ":" in _value_of(args, _value_of(args, "--endpoints")):
         return "Separate the endpoints with commas: --endpoints URL,URL."

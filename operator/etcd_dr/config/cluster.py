@@ -409,7 +409,7 @@ class CopySection(Section):
 
 
 class HealthSection(Section):
-    """Health checks for the operator and `etcd-dr health`."""
+    """Health checks for the operator and `etcd-dr status health`."""
 
     interval: PositiveDuration = timedelta(seconds=30)
     """Time between health checks in the operator and in `health --watch`."""

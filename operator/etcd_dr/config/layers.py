@@ -79,7 +79,7 @@ _UNSUPPORTED_VARIABLE = re.compile(
     "INSECURE_DISCOVERY|API|DEBUG|HEX|WRITE_OUT|.*_TIMEOUT|KEEPALIVE_.*)$).+"
 )
 """Matches unsupported etcdctl variables that could affect which cluster is contacted."""
-_TALOS_OPTIONS = {"talosconfig": "config_file", "context": "context", "nodes": "nodes"}
+_TALOS_OPTIONS = {"talosconfig": "config_file", "talos_context": "context", "talos_nodes": "nodes"}
 _PODS_OPTIONS = {"statefulset": "statefulset", "pods_kubeconfig": "kubeconfig", "pods_context": "context"}
 
 
@@ -241,7 +241,7 @@ def _with_pods(target: Target, pods: Layer, options: SpecifiedOptions) -> Target
     )
     if options.keys() & _TALOS_OPTIONS.keys():
         raise UsageError(
-            "--talosconfig, --context and --nodes apply only to Talos, but this etcd cluster runs in a StatefulSet",
+            "--talosconfig, --talos-context and --talos-nodes apply only to Talos, but this etcd cluster runs in a StatefulSet",
             next_step="To specify a kubeconfig and its context, use --pods-kubeconfig FILE and --pods-context NAME.",
         )
     if target.talos is not None or (
@@ -661,7 +661,7 @@ def _trust_overrides(options: SpecifiedOptions) -> dict[str, object]:
                 subject=f"--signing-key {key}",
                 next_step=hint(
                     "Check the path, or create a signing key:",
-                    ShellCommand("etcd-dr keygen --signing --to signing.key"),
+                    ShellCommand("etcd-dr config keygen --signing --to signing.key"),
                 ),
             )
         changes["signing_key"] = key

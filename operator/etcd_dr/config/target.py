@@ -217,7 +217,7 @@ class Target:
                 subject=f"cluster {self.name}",
                 next_step=hint(
                     "To list the external backups, run:",
-                    ShellCommand(f"etcd-dr watch --cluster {self.name}"),
+                    ShellCommand(f"etcd-dr snapshot verify-external --cluster {self.name}"),
                     "To take snapshots with etcd-dr, configure a second entry for this cluster with a different "
                     "name and no `watch` section.",
                 ),
@@ -278,7 +278,7 @@ class Target:
                 subject="encryption.recipients",
                 next_step=hint(
                     "If the cluster has no age identity (private key) yet, create one:",
-                    ShellCommand("etcd-dr keygen --to etcd-dr.key"),
+                    ShellCommand("etcd-dr config keygen --to etcd-dr.key"),
                     "Keep the key file outside the store, and make sure that it is available during a recovery. "
                     "Add its public key to encryption.recipients, or specify it with --recipient age1...",
                     "To store snapshots unencrypted instead, set encryption.enabled: false or add --no-encryption. "

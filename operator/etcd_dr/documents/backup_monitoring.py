@@ -1,4 +1,4 @@
-"""The JSON output of `etcd-dr watch`."""
+"""The JSON output of `etcd-dr snapshot verify-external`."""
 
 from __future__ import annotations
 

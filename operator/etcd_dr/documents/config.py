@@ -63,6 +63,6 @@ class SettingListDocument(JsonDocument):
 
 
 class SystemdUnitDocument(JsonDocument):
-    """The output of `etcd-dr config unit`."""
+    """The output of `etcd-dr config systemd-unit`."""
 
     unit: str

@@ -1,4 +1,4 @@
-"""The JSON output of `etcd-dr health` and `etcd-dr members`. Unknown values are null and are never omitted."""
+"""The JSON output of `etcd-dr status health` and `etcd-dr members`. Unknown values are null and are never omitted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The JSON output of `etcd-dr keygen` and `etcd-dr snapshot sign`."""
+"""The JSON output of `etcd-dr config keygen` and `etcd-dr snapshot sign`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The JSON output of the `etcd-dr kit` commands."""
+"""The JSON output of the `etcd-dr recover kit` commands."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class CreatedKitDocument(JsonDocument):
 
 
 class CheckResult(StrEnum):
-    """The words that `kit check` and `restore --dry-run` use for severities."""
+    """The words that `recover kit check` and `restore --dry-run` use for severities."""
 
     PASSED = "passed"
     WARNING = "warning"

@@ -1,4 +1,4 @@
-"""JSON models for the monthly backup report and the `etcd-dr report` output."""
+"""JSON models for the monthly backup report and the `etcd-dr status report` output."""
 
 from __future__ import annotations
 
@@ -285,7 +285,7 @@ class FailedReportDocument(JsonDocument):
 
 
 class ReportRunDocument(JsonDocument):
-    """The output of `etcd-dr report`."""
+    """The output of `etcd-dr status report`."""
 
     month: str
     directory: str

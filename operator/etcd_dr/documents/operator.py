@@ -1,4 +1,4 @@
-"""The JSON output of `etcd-dr notify test` and the `etcd-dr request` commands."""
+"""The JSON output of `etcd-dr operator notify test` and the `etcd-dr operator request` commands."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ class RequestedDrillDocument(JsonDocument):
 
 
 class OperatorRequestDocument(JsonDocument):
-    """The output of `etcd-dr request snapshot` and `etcd-dr request drill`."""
+    """The output of `etcd-dr operator request snapshot` and `etcd-dr operator request drill`."""
 
     kind: RequestKind
     name: str

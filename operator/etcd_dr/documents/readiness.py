@@ -1,4 +1,4 @@
-"""The JSON output of `etcd-dr objectives` and `etcd-dr readiness`."""
+"""The JSON output of `etcd-dr status objectives` and `etcd-dr status readiness`."""
 
 from __future__ import annotations
 

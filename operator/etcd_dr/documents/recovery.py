@@ -5,13 +5,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Self
 
 from pydantic import Field
 
+from etcd_dr import renamed
 from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
 from etcd_dr.documents.kit import CheckDocument, CheckResult
 from etcd_dr.documents.rebuild import RebuildStatusDocument
@@ -32,6 +32,13 @@ from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLoc
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.report import RecoveryReport
 from etcd_dr.domain.recovery.status import RecoveryStatus, StepStatus
+
+
+def _with_former_names(flags: str) -> str:
+    """Spell the options of `recover plan` with their former names, which scripts match in the JSON output."""
+    names = {**renamed.OPTIONS["recover plan"], **renamed.RECOVERY_METHODS}
+    former_names = {current: former for former, current in names.items()}
+    return " ".join(former_names.get(word, word) for word in flags.split(" "))
 
 
 class AssessedMemberDocument(JsonDocument):
@@ -137,8 +144,6 @@ class CandidateDocument(JsonDocument):
 
     @classmethod
     def of(cls, candidate: Candidate) -> Self:
-        # Scripts match these flags, so `--method` is reported under its alias `--way`.
-        needs = [re.sub(r"^--method ", "--way ", flags) for flags in candidate.needs]
         return cls(
             way=candidate.way,
             target=candidate.target,
@@ -152,7 +157,7 @@ class CandidateDocument(JsonDocument):
             moment=candidate.moment,
             given_up=candidate.given_up,
             needs_hands=candidate.manual_steps,
-            needs=needs,
+            needs=[_with_former_names(flags) for flags in candidate.needs],
             because=candidate.because,
             command=candidate.command,
         )
@@ -329,7 +334,7 @@ class RecoveryListDocument(JsonDocument):
 
 
 class SchedulingBlockedDocument(JsonDocument):
-    """The output of `etcd-dr recover hold`."""
+    """The output of `etcd-dr recover block-pods`."""
 
     cluster: str
     is_held: bool
@@ -337,7 +342,7 @@ class SchedulingBlockedDocument(JsonDocument):
 
 
 class SchedulingUnblockedDocument(JsonDocument):
-    """The output of `etcd-dr recover release`."""
+    """The output of `etcd-dr recover unblock-pods`."""
 
     cluster: str
     is_held: bool

@@ -1,4 +1,4 @@
-"""The JSON output of `etcd-dr upgrade rehearse`."""
+"""The JSON output of `etcd-dr upgrade test`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The JSON output of `etcd-dr upgrade check`, `upgrade status` and `upgrade back`."""
+"""The JSON output of `etcd-dr upgrade check`, `upgrade status` and `upgrade rollback-plan`."""
 
 from __future__ import annotations
 
@@ -164,7 +164,7 @@ class RollbackPathDocument(JsonDocument):
 
 
 class UpgradeStatusDocument(JsonDocument):
-    """The output of `etcd-dr upgrade status` and `etcd-dr upgrade back`."""
+    """The output of `etcd-dr upgrade status` and `etcd-dr upgrade rollback-plan`."""
 
     version: int = 1
     cluster: str

@@ -90,7 +90,10 @@ def _explain_no_good_backup(ledger: ExternalBackupLedger, *, limit: int, unsettl
             "incomplete)"
         )
         yield Finding(
-            "watch.none", Severity.UNKNOWN, summary, hint("Check again in a minute:", ShellCommand("etcd-dr watch"))
+            "watch.none",
+            Severity.UNKNOWN,
+            summary,
+            hint("Check again in a minute:", ShellCommand("etcd-dr snapshot verify-external")),
         )
         return
     if checked and all(file.is_unreadable for file in ledger.failed_backups):
@@ -111,7 +114,7 @@ def _explain_no_good_backup(ledger: ExternalBackupLedger, *, limit: int, unsettl
     if not checked_all:
         next_step = hint(
             "Check older files as well:",
-            ShellCommand(f"etcd-dr watch --newest {min(10 * limit, limit + ledger.beyond_limit)}"),
+            ShellCommand(f"etcd-dr snapshot verify-external --limit {min(10 * limit, limit + ledger.beyond_limit)}"),
         )
     summary = "no etcd backups were found in this location"
     if checked:

@@ -46,7 +46,7 @@ class FindingCode:
     """The possible severities, separated by commas, with the most common first."""
     symptom: str
     remedy: str
-    checked: str = "The members' responses to `etcd-dr health`."
+    checked: str = "The members' responses to `etcd-dr status health`."
     """A description of the data that the check inspects."""
     may_be_transient: bool = False
     """Whether a second check a few seconds later often clears the finding or provides more detail."""

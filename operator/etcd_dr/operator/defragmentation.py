@@ -110,7 +110,7 @@ class DefragmentationJob:
         if outcome.failure:
             next_step = hint(
                 "Defragmentation of all members is paused for one day. Check the health of this member:",
-                ShellCommand("etcd-dr health"),
+                ShellCommand("etcd-dr status health"),
             )
             raise EtcdError(f"defragmentation failed: {outcome.failure}", subject=outcome.member, next_step=next_step)
         scope.count("defragmentation_freed_bytes", outcome.freed_bytes or 0)

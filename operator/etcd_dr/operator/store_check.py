@@ -142,7 +142,7 @@ def find_snapshot_problem(state: ClusterState, *, now: datetime) -> Failure | No
     if state.report is not None and state.report.members and state.report.is_unreachable:
         next_step = hint(
             "To see the cause, run this command in the operator's pod:",
-            ShellCommand(f"etcd-dr health --cluster {state.cluster}"),
+            ShellCommand(f"etcd-dr status health --cluster {state.cluster}"),
         )
         return Failure("etcd.unreachable", "no etcd member is responding", next_step)
     if state.schedule_gap is not None:

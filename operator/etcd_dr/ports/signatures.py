@@ -11,7 +11,7 @@ from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
 CREATE_SIGNING_KEY_HINT = hint(
-    "To create a signing key, run:", ShellCommand("etcd-dr keygen --signing --to signing.key")
+    "To create a signing key, run:", ShellCommand("etcd-dr config keygen --signing --to signing.key")
 )
 
 

@@ -222,7 +222,7 @@ def choose_replacement_files(
         if root != ALL and not any(_is_below(path, root) for path in paths):
             raise UsageError(
                 "no restorable companion file was found at this path in the snapshot",
-                subject=f"--put-back {root}",
+                subject=f"--restore-file {root}",
                 next_step=hint(
                     "Static pod manifests must be restored manually, because the kubelet would start the pods "
                     "immediately. List the companion files:",
@@ -279,7 +279,7 @@ def _raise_if_only_identity_is_stored(node: Node, files: Sequence[CompanionFile]
     if not is_stored and _exists(node, certificate, limit_bytes=1 << 20, deadline=deadline):
         raise UsageError(
             f"cannot restore the CA on {node.name}, because the snapshot has none of the node's certificates from that CA",
-            subject=f"--put-back {ALL}",
+            subject=f"--restore-file {ALL}",
             next_step=hint(
                 "Reset the node and treat it as a new machine, so that kubeadm issues its certificates. See:",
                 ShellCommand("etcd-dr docs restore-to-new-machines"),

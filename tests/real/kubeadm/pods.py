@@ -243,7 +243,10 @@ class EtcdStatefulSet:
         root = self.directory
         config = self.configuration()
         s3 = {"bucket": store.make_bucket("backups"), "endpoint": store.endpoint, **key_files(root, ADMIN)}
-        keys = {"recipients": self.run("keygen", "--to", "key").stdout.split()[:1], "identity_files": [root / "key"]}
+        keys = {
+            "recipients": self.run("config", "keygen", "--to", "key").stdout.split()[:1],
+            "identity_files": [root / "key"],
+        }
         config |= {"stores": [{"name": "s", "s3": s3}], "encryption": keys, "state_dir": root / "state"}
         self.config.write_text(json.dumps(config, default=str))
         return config

@@ -153,7 +153,7 @@ class ProductionSite(KubeadmSite):
     def save_snapshot(self, *, encrypts: bool = True) -> User:
         """Save a snapshot without an operator, and return a user on a workstation who has only the key."""
         root = self.install(self.machines[0])
-        recipient = root.succeed("etcd-dr keygen --to etcd-dr.key").stdout.strip()
+        recipient = root.succeed("etcd-dr config keygen --to etcd-dr.key").stdout.strip()
         flag = f"--recipient {recipient}" if encrypts else "--no-encryption"
         root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod {flag}")
         return self.move_to_workstation()

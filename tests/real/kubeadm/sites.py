@@ -55,7 +55,7 @@ class Site:
     def install_and_save_snapshot(self) -> User:
         """Create a key and save a snapshot on the first machine, and return its root user."""
         root = self.install(self.machines[0])
-        recipient = "$(etcd-dr keygen --to etcd-dr.key)"
+        recipient = "$(etcd-dr config keygen --to etcd-dr.key)"
         root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod --recipient {recipient}")
         return root
 

@@ -73,7 +73,7 @@ def test_point_in_time_restore_over_stopped_members_requires_roll_back(planning:
     planning.save_snapshot()
     planning.stop(*ALL_MEMBERS)
 
-    assert planning.assess(POINT_IN_TIME).candidate(RecoveryMethod.RESTORE).needs == ("--roll-back",)
+    assert planning.assess(POINT_IN_TIME).candidate(RecoveryMethod.RESTORE).needs == ("--allow-data-loss",)
 
 
 def test_restore_is_blocked_if_the_voting_members_are_unknown(planning: PlanningHarness) -> None:
@@ -108,7 +108,7 @@ def test_suggests_a_manual_restore_if_no_nodes_are_configured(planning: Planning
     unconfirmed = planning.assess()
     confirmed = unconfirmed.with_options(PlanOptions(roll_back=True))
 
-    command = f"etcd-dr snapshot fetch {snapshot_id} --to etcd.db"
+    command = f"etcd-dr snapshot download {snapshot_id} --to etcd.db"
     assert command in confirmed.candidate(RecoveryMethod.RESTORE).manual_steps[-1]
     assert command not in " ".join(unconfirmed.candidate(RecoveryMethod.RESTORE).manual_steps)
 

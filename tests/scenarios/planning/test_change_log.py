@@ -79,7 +79,7 @@ def test_running_cluster_with_less_data_than_the_change_log_is_a_data_conflict(p
     assert_contains_in_order(
         result.assessment.regression.loss_description, "already missing the data in", "(revision 1500)"
     )
-    assert "--roll-back --at" in result.assessment.data_conflict
+    assert "--allow-data-loss --at" in result.assessment.data_conflict
 
 
 def test_changes_recorded_during_the_assessment_are_not_a_data_conflict(planning: PlanningHarness) -> None:

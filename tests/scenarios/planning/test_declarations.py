@@ -1,4 +1,4 @@
-"""Unreachable members, and the `--lost` and `--intact` options that declare their state.
+"""Unreachable members, and the `--assume-lost` and `--assume-intact` options that declare their state.
 
 These situations were reported from real clusters. tests/real/test_recovery_advice.py follows the recommendations
 on real etcd and counts the remaining keys.
@@ -30,8 +30,8 @@ def test_offers_to_start_an_unreachable_member_before_offering_a_rollback(planni
     assert not result.other_problems
     assert result.recommended is None
     assert result.commands == [
-        "etcd-dr recover plan --method start --intact cp3",
-        f"etcd-dr recover plan --snapshot {snapshot_id} --roll-back",
+        "etcd-dr recover plan --method start --assume-intact cp3",
+        f"etcd-dr recover plan --snapshot {snapshot_id} --allow-data-loss",
     ]
 
 
@@ -67,13 +67,15 @@ def test_lists_possible_methods_first_with_the_declarations_that_they_require(pl
     assert result.recommended is None
 
     start = result.candidate(RecoveryMethod.START)
-    assert start.command == "etcd-dr recover plan --method start --intact cp1 --intact cp2"
+    assert start.command == "etcd-dr recover plan --method start --assume-intact cp1 --assume-intact cp2"
     rebuild = result.candidate(RecoveryMethod.REBUILD)
-    assert rebuild.command == "etcd-dr recover plan --method rebuild --member cp3 --lost cp1 --lost cp2"
+    assert rebuild.command == "etcd-dr recover plan --method rebuild --member cp3 --assume-lost cp1 --assume-lost cp2"
     restore = result.candidate(RecoveryMethod.RESTORE)
-    assert restore.command == f"etcd-dr recover plan --snapshot {snapshot_id} --lost cp1 --lost cp2"
+    assert restore.command == f"etcd-dr recover plan --snapshot {snapshot_id} --assume-lost cp1 --assume-lost cp2"
     assert " ".join(result.assessment.diagnostic_steps).startswith("cp1")
-    assert_contains_in_order(" ".join(result.assessment.diagnostic_steps), "--lost cp1", "cp2", "--lost cp2")
+    assert_contains_in_order(
+        " ".join(result.assessment.diagnostic_steps), "--assume-lost cp1", "cp2", "--assume-lost cp2"
+    )
     assert [candidate.is_possible for candidate in result.candidates] == [True, True, True, False, False, False]
     error = result.expect_planning_error()
     assert format_etcd_id(CLUSTER_ID) not in error.message
@@ -93,7 +95,7 @@ def test_does_not_suggest_intact_for_a_node_without_a_manifest(planning: Plannin
     assert result.recommended is None
 
     assert not result.candidate(RecoveryMethod.START).is_possible
-    assert not any("--intact" in step for step in result.assessment.diagnostic_steps)
+    assert not any("--assume-intact" in step for step in result.assessment.diagnostic_steps)
 
 
 def test_does_not_suggest_removing_a_member_without_quorum(planning: PlanningHarness) -> None:
@@ -134,7 +136,7 @@ def test_command_does_not_repeat_a_required_option_that_also_selects_the_method(
     option = "--snapshot 20260820T030000Z-9f2c"
 
     candidate = Candidate(
-        way=RecoveryMethod.RESTORE, summary="", loss=NO_LOSS, named=option, needs=("--lost cp1", option)
+        way=RecoveryMethod.RESTORE, summary="", loss=NO_LOSS, named=option, needs=("--assume-lost cp1", option)
     )
 
-    assert candidate.command == f"etcd-dr recover plan {option} --lost cp1"
+    assert candidate.command == f"etcd-dr recover plan {option} --assume-lost cp1"

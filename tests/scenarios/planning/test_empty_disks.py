@@ -154,7 +154,7 @@ def test_does_not_recommend_starting_members_that_have_less_data_than_the_store(
     assert result.recommended is None
 
     assert result.commands == [
-        f"etcd-dr recover plan --snapshot {snapshot_id} --roll-back",
+        f"etcd-dr recover plan --snapshot {snapshot_id} --allow-data-loss",
         "etcd-dr recover plan --method start",
     ]
     start = result.candidate(RecoveryMethod.START)

@@ -106,7 +106,7 @@ class KubernetesNodes:
         return compare_environment(snapshot, environment)
 
     def choose_replacements(self, snapshot: Snapshot, *, put_back: Sequence[str]) -> Mapping[str, Mapping[str, str]]:
-        """Return the companion files that `--put-back` selects, by node and path."""
+        """Return the companion files that `--restore-file` selects, by node and path."""
         facts = snapshot.manifest.companions
         assert facts is not None
         files = read_companions(self._env.archive, snapshot.id, facts, decoder=self._env.decoder)
@@ -336,7 +336,7 @@ def test_changed_service_account_key_has_hints_for_before_and_after_the_restore(
 
     assert difference.code == "tokens.refused"
     assert difference.hinders
-    assert f"etcd-dr recover plan --put-back {SA_KEY} --put-back {SA_PUB}" in difference.before
+    assert f"etcd-dr recover plan --restore-file {SA_KEY} --restore-file {SA_PUB}" in difference.before
     assert "--service-account-key-file" in difference.after
 
 

@@ -39,7 +39,7 @@ def test_restores_with_k3s_cluster_reset(planning: PlanningHarness) -> None:
         phase(ManualStep),
     ]
     assert (
-        f":\n  etcd-dr snapshot fetch --raised {snapshot_id} --to /root/etcd.db\nCopy"
+        f":\n  etcd-dr snapshot download --with-revision-bump {snapshot_id} --to /root/etcd.db\nCopy"
         in result.steps(ManualStep)[0].instruction
     )
     assert result.steps(ManualStep)[0].instruction.endswith("cp1.")

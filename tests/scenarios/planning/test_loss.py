@@ -99,7 +99,7 @@ def test_plan_states_the_discarded_writes_and_the_safety_snapshot(planning: Plan
     assert plan.chosen.loss.revisions is None
     assert "60 revisions so far" in plan.chosen.loss.text
     assert plan.safety_snapshot_step is not None
-    assert "etcd-dr snapshot fetch" in render(plan_page(plan))
+    assert "etcd-dr snapshot download" in render(plan_page(plan))
 
 
 def test_loss_includes_the_time_of_the_last_write(planning: PlanningHarness) -> None:
@@ -132,7 +132,7 @@ def test_assess_prints_the_restore_command_on_its_own_line(planning: PlanningHar
 
     page = render(assessment_page(planning.assess().assessment, paste=HintCompleter()))
 
-    assert any(line.startswith("  etcd-dr recover plan --roll-back --snapshot ") for line in page.splitlines())
+    assert any(line.startswith("  etcd-dr recover plan --allow-data-loss --snapshot ") for line in page.splitlines())
 
 
 @pytest.mark.parametrize("is_running", [True, False])

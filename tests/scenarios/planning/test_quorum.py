@@ -29,7 +29,7 @@ def test_healthy_cluster_needs_no_recovery_and_a_restore_requires_roll_back(plan
     assert result.assessment.etcd_version == "3.5.30"
     assert result.possible_methods == [RecoveryMethod.NOTHING, RecoveryMethod.RESTORE]
     assert result.candidate(RecoveryMethod.NOTHING).is_ready
-    assert result.commands == [f"etcd-dr recover plan --snapshot {snapshot_id} --roll-back"]
+    assert result.commands == [f"etcd-dr recover plan --snapshot {snapshot_id} --allow-data-loss"]
 
 
 def test_restores_a_single_member_cluster_that_lost_its_disk(planning: PlanningHarness) -> None:

@@ -163,7 +163,7 @@ def test_new_node_replaces_an_unreachable_member_only_if_it_is_declared_lost(pla
 
     replace = result.candidate(RecoveryMethod.REPLACE)
     assert replace.target == "cp4"
-    assert replace.needs == ("--lost cp3",)
+    assert replace.needs == ("--assume-lost cp3",)
     assert f"cp3 (member ID {member_id('cp3')})" in replace.because[0]
     assert replace.because[0].endswith("remove it from the cluster during the recovery.")
 

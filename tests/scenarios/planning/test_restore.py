@@ -192,7 +192,7 @@ def test_snapshot_of_another_cluster_requires_the_foreign_snapshot_option(planni
     assert result.recommended is None
 
     restore = requested.candidate(RecoveryMethod.RESTORE)
-    assert restore.needs == ("--foreign-snapshot",)
+    assert restore.needs == ("--allow-cluster-mismatch",)
     assert "bad" in restore.because[0]
 
 
@@ -289,7 +289,7 @@ def test_snapshot_from_an_incompatible_etcd_version_requires_other_minor(
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
     assert result.recommended is None
-    assert result.candidate(RecoveryMethod.RESTORE).needs == ("--other-minor",)
+    assert result.candidate(RecoveryMethod.RESTORE).needs == ("--allow-version-mismatch",)
 
 
 def test_accepts_a_snapshot_from_a_newer_etcd_with_other_minor(planning: PlanningHarness) -> None:
@@ -360,7 +360,10 @@ def test_unreachable_members_must_be_declared_lost(planning: PlanningHarness) ->
     assert not result.other_problems
     assert result.recommended is None
     error = result.expect_planning_error()
-    assert suggested_commands(error)[-1] == f"etcd-dr recover plan --snapshot {snapshot_id} --lost cp1 --lost cp2"
+    assert (
+        suggested_commands(error)[-1]
+        == f"etcd-dr recover plan --snapshot {snapshot_id} --assume-lost cp1 --assume-lost cp2"
+    )
 
 
 def test_omits_members_that_are_declared_lost_from_the_new_cluster(planning: PlanningHarness) -> None:
@@ -392,7 +395,7 @@ def test_restore_of_a_healthy_cluster_requires_roll_back(planning: PlanningHarne
     result = planning.assess(PlanOptions(method=RecoveryMethod.RESTORE))
 
     error = result.expect_planning_error()
-    assert suggested_commands(error) == [f"etcd-dr recover plan --snapshot {snapshot_id} --roll-back"]
+    assert suggested_commands(error) == [f"etcd-dr recover plan --snapshot {snapshot_id} --allow-data-loss"]
 
 
 def test_rollback_copies_the_data_of_all_members(planning: PlanningHarness) -> None:

@@ -88,7 +88,7 @@ class TestNeverTwoClusters:
         needs = planning.assess(ROLL_BACK).candidate(RecoveryMethod.RESTORE).needs
         planning.declare_lost("cp2", "cp3")
 
-        assert needs == ("--lost cp2", "--lost cp3")
+        assert needs == ("--assume-lost cp2", "--assume-lost cp3")
         assert planning.assess(ROLL_BACK).candidate(RecoveryMethod.RESTORE).is_ready
 
     def test_a_start_first_stops_a_member_with_another_history(self, planning: PlanningHarness) -> None:
@@ -199,7 +199,7 @@ class TestReportedLoss:
         result = planning.assess()
 
         assert result.member("cp3").verdict is MemberVerdict.DAMAGED
-        assert not any("--intact" in command for command in result.commands)
+        assert not any("--assume-intact" in command for command in result.commands)
 
     def test_a_start_that_cannot_be_verified_is_not_offered(self, planning: PlanningHarness) -> None:
         planning.power_off(*ALL_MEMBERS)
@@ -236,14 +236,14 @@ class TestStoreOfAnotherCluster:
     def test_requires_the_flag_if_nothing_links_the_store_to_the_nodes(self, elsewhere: PlanningHarness) -> None:
         elsewhere.save_snapshot(cluster_id=0xABC)
 
-        assert "--foreign-snapshot" in self.required_flags(elsewhere)
+        assert "--allow-cluster-mismatch" in self.required_flags(elsewhere)
 
     def test_requires_the_flag_for_a_clone_of_the_stored_cluster(self, elsewhere: PlanningHarness) -> None:
         elsewhere.save_snapshot(cluster_id=0xABC, content=fingerprint_up_to(900))
 
-        assert "--foreign-snapshot" in self.required_flags(elsewhere)
+        assert "--allow-cluster-mismatch" in self.required_flags(elsewhere)
 
-    @pytest.mark.parametrize(("is_safety", "flags"), [(False, ()), (True, ("--foreign-snapshot",))])
+    @pytest.mark.parametrize(("is_safety", "flags"), [(False, ()), (True, ("--allow-cluster-mismatch",))])
     def test_only_a_regular_snapshot_links_a_cluster(
         self, elsewhere: PlanningHarness, is_safety: bool, flags: tuple[str, ...]
     ) -> None:
@@ -331,7 +331,7 @@ class TestFailuresTeachTheNextPlan:
         assert "was already tried" in error.message
         assert suggested_commands(error) == [
             "etcd-dr recover plan --method rebuild --member cp1",
-            f"etcd-dr recover plan --snapshot {snapshot_id} --roll-back",
+            f"etcd-dr recover plan --snapshot {snapshot_id} --allow-data-loss",
             "etcd-dr recover plan --method start",
         ]
 

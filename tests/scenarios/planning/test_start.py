@@ -230,7 +230,7 @@ def test_unstarted_voter_without_a_node_must_be_started_manually_or_declared_los
     assert_contains_in_order(
         start.manual_steps[0],
         "10.0.0.7",
-        f"rebuild the cluster from a surviving member:\n  etcd-dr recover plan --lost {voter_id}",
+        f"rebuild the cluster from a surviving member:\n  etcd-dr recover plan --assume-lost {voter_id}",
     )
 
 
@@ -261,7 +261,7 @@ def test_suggests_removing_an_unstarted_voter_while_the_cluster_has_quorum(plann
 
     start = result.candidate(RecoveryMethod.START)
     assert f"member remove {voter_id}" in start.manual_steps[0]
-    assert not any("--lost" in step for step in start.manual_steps)
+    assert not any("--assume-lost" in step for step in start.manual_steps)
 
 
 def test_unstarted_voter_does_not_require_a_rebuild_if_other_members_can_start(planning: PlanningHarness) -> None:
@@ -277,7 +277,7 @@ def test_unstarted_voter_does_not_require_a_rebuild_if_other_members_can_start(p
     assert result.recommended.target == "cp3"
 
     start = result.candidate(RecoveryMethod.START)
-    assert f"--lost {voter_id}" in start.manual_steps[0]
+    assert f"--assume-lost {voter_id}" in start.manual_steps[0]
     assert not any("rebuild" in step for step in start.manual_steps)
 
 

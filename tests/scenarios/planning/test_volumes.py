@@ -121,7 +121,7 @@ def test_discarding_a_running_emptied_cluster_requires_roll_back(
     assert not result.assessment.access_problem
     assert result.recommended is None
 
-    assert result.commands[0] == "etcd-dr recover plan --method reserve --roll-back"
+    assert result.commands[0] == "etcd-dr recover plan --method reserve-volumes --allow-data-loss"
     assert result.candidates[0].loss.revisions == 51
 
 

@@ -298,7 +298,7 @@ QUESTIONS_BY_PAGE = {
     "how-to/set-up-alerts": ["prometheus"],
     "how-to/install-dashboards": ["grafana"],
     "how-to/send-notifications": ["slack"],
-    "reference/cli/snapshot-fetch": ["snapshot fetch"],
+    "reference/cli/snapshot-fetch": ["snapshot download"],
     "reference/findings": ["db.near_quota"],
     "reference/metrics": ["etcd_dr_snapshot_failures_in_a_row"],
     "reference/cli/snapshot-prune": ["--keep-last"],

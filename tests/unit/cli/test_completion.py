@@ -47,7 +47,7 @@ def set_command_line(monkeypatch: pytest.MonkeyPatch, typed: str) -> None:
         ("keys restore --pr", ["--prefix", "--prune"]),
         ("config ", ["check", "show", "unit"]),
         ("completion ", ["bash", "zsh", "fish"]),
-        ("snapshot fetch ", []),
+        ("snapshot download ", []),
         ("snapshots --lim", ["--limit"]),
         ("--store /x snapshot list --sto", ["--store"]),
         ("snapshot list --store /x --sto", []),
@@ -84,7 +84,7 @@ def test_legacy_fish_script_gets_descriptions(monkeypatch: pytest.MonkeyPatch, c
     assert capsys.readouterr().out.startswith("unpin\tRemove the pin from")
 
 
-@pytest.mark.parametrize(("typed", "status"), [("snapshot un", 0), ("snapshot fetch ", 1)])
+@pytest.mark.parametrize(("typed", "status"), [("snapshot un", 0), ("snapshot download ", 1)])
 def test_exit_status_for_the_legacy_fish_script_indicates_suggestions(
     monkeypatch: pytest.MonkeyPatch, typed: str, status: int
 ) -> None:

@@ -1,4 +1,4 @@
-"""Tests the `config` and `keygen` commands."""
+"""Tests the `config` and `config keygen` commands."""
 
 from __future__ import annotations
 
@@ -98,9 +98,9 @@ def test_check_explains_an_invalid_configuration(cli: CommandLine, old: str, new
 
 
 def test_check_and_unit_require_a_configuration_file(tmp_path: Path) -> None:
-    """Environment variables are not enough for `config unit`, because the service does not inherit them."""
+    """Environment variables are not enough for `config systemd-unit`, because the service does not inherit them."""
     check = CommandLine(tmp_path)("config", "check")
-    unit = CommandLine(tmp_path)("config", "unit", environment={"ETCD_DR_LOG": "{level: debug}"})
+    unit = CommandLine(tmp_path)("config", "systemd-unit", environment={"ETCD_DR_LOG": "{level: debug}"})
 
     assert check.status == ConfigError.exit_status
     assert "--config etcd-dr.yaml" in check.err
@@ -134,7 +134,7 @@ def test_unit_grants_write_access_to_the_store_directory(cli: CommandLine) -> No
     file = cli.directory / "etcd-dr.yaml"
     file.write_text(CONFIG.replace("/not/here/either", "/srv/100 %/it's"))
 
-    unit = cli("config", "unit", "-o", "json").document["unit"]
+    unit = cli("config", "systemd-unit", "-o", "json").document["unit"]
 
     assert f" operator --config {file}\n" in unit
     assert "\nTimeoutStopSec=35\n" in unit
@@ -145,7 +145,7 @@ def test_unit_grants_write_access_to_the_store_directory(cli: CommandLine) -> No
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not on PATH")
 def test_systemd_accepts_the_unit_without_warnings(cli: CommandLine) -> None:
     unit = cli.directory / "etcd-dr.service"
-    unit.write_text(re.sub("ExecStart=.*", "ExecStart=/bin/true", cli("config", "unit").out))
+    unit.write_text(re.sub("ExecStart=.*", "ExecStart=/bin/true", cli("config", "systemd-unit").out))
 
     result = subprocess.run(
         ["systemd-analyze", "verify", unit], check=False, capture_output=True, text=True, timeout=60
@@ -223,13 +223,13 @@ def test_check_warns_about_missing_files_and_unused_certificates(cli: CommandLin
 def test_keygen_writes_a_private_file_and_never_overwrites_a_key(cli: CommandLine) -> None:
     """An existing key may be the only one that decrypts older snapshots.
 
-    The output is only the recipient, so that scripts can use `$(etcd-dr keygen --to FILE)`.
+    The output is only the recipient, so that scripts can use `$(etcd-dr config keygen --to FILE)`.
     """
     file = cli.directory / "key.txt"
 
-    first = cli("keygen", "--to", file)
+    first = cli("config", "keygen", "--to", file)
     written = file.read_text()
-    second = cli("keygen", "--to", file)
+    second = cli("config", "keygen", "--to", file)
 
     public = pyrage.x25519.Identity.from_str(written.splitlines()[-1]).to_public()
     assert first.out == f"{public}\n"
@@ -238,7 +238,7 @@ def test_keygen_writes_a_private_file_and_never_overwrites_a_key(cli: CommandLin
     assert second.status == UsageError.exit_status
     assert file.read_text() == written
     assert file.stat().st_mode & 0o777 == 0o600
-    other = cli("keygen", "--to", cli.directory / "other.txt", "-o", "json").document["recipient"]
+    other = cli("config", "keygen", "--to", cli.directory / "other.txt", "-o", "json").document["recipient"]
     assert f"# public key: {other}\n" in (cli.directory / "other.txt").read_text()
 
 

@@ -1,4 +1,4 @@
-"""The terminal output of `health` and `doctor --explain`."""
+"""The terminal output of `status health` and `doctor --explain`."""
 
 from __future__ import annotations
 

@@ -180,24 +180,24 @@ def test_possible_methods_are_listed_first_with_their_commands() -> None:
         way=RecoveryMethod.START,
         summary="start them",
         loss=NO_LOSS,
-        needs=("--intact cp2",),
+        needs=("--assume-intact cp2",),
         because=("cp2 is unreachable",),
     )
 
     output = render(candidate_page((needs_option, impossible))).splitlines()
     assert any(line.endswith(needs_option.because[0]) for line in output)
-    assert any(line.endswith("etcd-dr recover plan --method start --intact cp2") for line in output)
+    assert any(line.endswith("etcd-dr recover plan --method start --assume-intact cp2") for line in output)
     assert output[-2:] == ["Methods that cannot be used:", "- restore a snapshot: there is no snapshot"]
 
 
 def test_json_keeps_the_values_that_programs_match(recovered: RecoveryHarness) -> None:
-    needs = ("--method replace --member cp2", "--lost cp3")
+    needs = ("--method replace --member cp2", "--assume-lost cp3")
     candidate = Candidate(way=RecoveryMethod.REPLACE, target="cp2", summary="replace cp2", loss=NO_LOSS, needs=needs)
 
     document: dict[str, Any] = AssessmentDocument.of(recovered.assessment(), [candidate]).to_dict()
     page = render(candidate_block(candidate, number=1))
 
-    assert document["candidates"][0]["needs"] == ["--way replace --member cp2", "--lost cp3"]
+    assert document["candidates"][0]["needs"] == ["--way replace --member cp2", "--assume-lost cp3"]
     assert document["candidates"][0]["loss"]["text"] == "nothing"
     assert "data loss: none" in page
     assert "--method replace --member cp2" in page
@@ -212,9 +212,12 @@ def test_loss_description_starts_with_the_lost_writes_and_repeats_no_number() ->
 
 
 def test_merges_texts_that_differ_only_in_the_member_name() -> None:
-    texts = ["cp1: specify: --lost cp1", "cp2: specify: --lost cp2", "cp3: other text"]
+    texts = ["cp1: specify: --assume-lost cp1", "cp2: specify: --assume-lost cp2", "cp3: other text"]
 
-    assert [*merge_similar(texts, placeholder="MEMBER")] == ["cp1, cp2: specify: --lost MEMBER", "cp3: other text"]
+    assert [*merge_similar(texts, placeholder="MEMBER")] == [
+        "cp1, cp2: specify: --assume-lost MEMBER",
+        "cp3: other text",
+    ]
     assert [*merge_similar(texts[:1], placeholder="MEMBER")] == texts[:1]
 
 
@@ -236,7 +239,10 @@ def test_run_command_repeats_the_options_that_selected_the_plan() -> None:
     )
     rebuilds = restores.model_copy(update={"way": RecoveryMethod.REBUILD, "target": "cp3"})
 
-    assert format_plan_flags(point_in_time, restores) == " --at 2026-12-21T10:42:13Z --roll-back --lost 'cp 2'"
+    assert (
+        format_plan_flags(point_in_time, restores)
+        == " --at 2026-12-21T10:42:13Z --allow-data-loss --assume-lost 'cp 2'"
+    )
     assert format_plan_flags(member, rebuilds) == " --method rebuild --member cp3"
     assert format_plan_flags(parse_plan_choice(RecoveryPlanOptions(), now=datetime.now(UTC)), rebuilds) == ""
     for choice in (
@@ -245,7 +251,7 @@ def test_run_command_repeats_the_options_that_selected_the_plan() -> None:
     ):
         assert (
             format_plan_flags(parse_plan_choice(choice, now=datetime.now(UTC)), restores)
-            == f" --snapshot {restores.target} --roll-back"
+            == f" --snapshot {restores.target} --allow-data-loss"
         )
 
 

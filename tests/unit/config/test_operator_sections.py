@@ -84,5 +84,5 @@ def test_page_requires_authentication_on_a_non_loopback_address(listen: str) -> 
 
 @pytest.mark.parametrize("listen", ["127.0.0.1:0", "127.9.9.9:80", "[::1]:9380", "localhost:9380"])
 def test_loopback_needs_no_token(listen: str) -> None:
-    """A local user can get the same information from `etcd-dr health`."""
+    """A local user can get the same information from `etcd-dr status health`."""
     assert PageSection(enabled=True, listen=listen).is_on_loopback

@@ -508,7 +508,7 @@ def test_rejects_an_invalid_dial_timeout(timeout: str) -> None:
         pytest.param(
             Target.require_recipients,
             "no recipient",
-            ["etcd-dr keygen", "--no-encryption"],
+            ["etcd-dr config keygen", "--no-encryption"],
             id="recipients",
         ),
     ],

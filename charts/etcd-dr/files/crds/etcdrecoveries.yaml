@@ -22,7 +22,7 @@ spec:
         - {name: Cluster, type: string, jsonPath: .spec.cluster}
         - {name: Phase, type: string, jsonPath: .status.phase}
         - {name: Quorum, type: string, jsonPath: .status.assessment.quorum, description: The quorum status when the plan was created.}
-        - {name: Way, type: string, jsonPath: .status.plan.way}
+        - {name: Method, type: string, jsonPath: .status.plan.way}
         - {name: Steps, type: string, jsonPath: .status.progress}
         - {name: Reason, type: string, jsonPath: .status.error.code}
         - {name: Loses, type: string, jsonPath: .status.plan.loses, priority: 1}

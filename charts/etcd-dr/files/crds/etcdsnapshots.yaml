@@ -23,10 +23,10 @@ spec:
         - {name: Phase, type: string, jsonPath: .status.phase}
         - {name: Revision, type: integer, jsonPath: .status.revision}
         - {name: Size, type: string, jsonPath: .status.size}
-        - {name: Proven, type: string, jsonPath: .status.proven}
+        - {name: Verified, type: string, jsonPath: .status.proven}
         - {name: Store, type: string, jsonPath: .status.store}
         - {name: Taken, type: date, jsonPath: .status.takenAt}
-        - {name: Caution, type: string, jsonPath: .status.caution}
+        - {name: Warning, type: string, jsonPath: .status.caution}
         - {name: Snapshot, type: string, jsonPath: .status.snapshotID, priority: 1}
         - {name: Reason, type: string, jsonPath: .status.error.code, priority: 1}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}

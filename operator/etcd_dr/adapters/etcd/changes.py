@@ -248,7 +248,7 @@ class GrpcChangeFeed:
                 subject=self.endpoint,
                 next_step=hint(
                     "Check the member's log for a restart. Then check the cluster health:",
-                    ShellCommand("etcd-dr health"),
+                    ShellCommand("etcd-dr status health"),
                 ),
                 context={"call": "Watch", "detail": (error.details() or "")[:300]},
             )
@@ -272,7 +272,9 @@ class GrpcChangeFeed:
         return EtcdError(
             f"Watch request failed: {reason}",
             subject=self.endpoint,
-            next_step=hint("Check the member's log. Then check the cluster health:", ShellCommand("etcd-dr health")),
+            next_step=hint(
+                "Check the member's log. Then check the cluster health:", ShellCommand("etcd-dr status health")
+            ),
             context={"call": "Watch"},
         )
 

@@ -34,7 +34,7 @@ _MAX_DETAIL_LENGTH = 300
 _SPECIFY_MEMBERS = (
     "Use --endpoints URL,URL,URL to specify the client URL of each member instead of a proxy or load balancer."
 )
-CHECK_HEALTH_HINT = hint("To check all members, run:", ShellCommand("etcd-dr health"))
+CHECK_HEALTH_HINT = hint("To check all members, run:", ShellCommand("etcd-dr status health"))
 
 _ERROR_PATTERNS: tuple[tuple[str, type[EtcdError], str], ...] = (
     ("compacted", RevisionUnavailable, "compacted"),
@@ -67,9 +67,9 @@ _NEXT_STEPS = {
         "use a client certificate whose common name (CN) is the username. To show a user's roles, run:",
         ShellCommand("etcdctl --endpoints {} --user root user get USER"),
     ),
-    MemberTimeout: hint("Check which members are running:", ShellCommand("etcd-dr health")),
+    MemberTimeout: hint("Check which members are running:", ShellCommand("etcd-dr status health")),
     MemberUnreachable: hint(
-        "Try again when the member is available. To check its status, run:", ShellCommand("etcd-dr health")
+        "Try again when the member is available. To check its status, run:", ShellCommand("etcd-dr status health")
     ),
     EtcdError: hint("Check the member's log and its alarms:", ShellCommand("etcdctl --endpoints {} alarm list")),
 }
@@ -258,7 +258,7 @@ def _classify_connection_error(detail: str, endpoint: str) -> tuple[type[EtcdErr
         return TlsRefused, f"TLS handshake error: {detail}", next_step, "handshake"
     if "ping timeout" in detail or "keepalive" in detail.lower():
         next_step = hint(
-            "The member or the network is not responding. Check the cluster:", ShellCommand("etcd-dr health")
+            "The member or the network is not responding. Check the cluster:", ShellCommand("etcd-dr status health")
         )
         return MemberTimeout, f"the connection stopped responding ({detail})", next_step, "silent"
     next_step = hint("If the host is up, check that etcd is running and listening on this address.", CHECK_HEALTH_HINT)

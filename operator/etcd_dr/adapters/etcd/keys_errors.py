@@ -83,7 +83,7 @@ def explain_write_error(error: EtcdError) -> EtcdError:
                 "Save a snapshot first, because compaction discards the history that contains deleted keys:",
                 ShellCommand("etcd-dr snapshot save"),
                 "Then free space or increase etcd's --quota-backend-bytes, and disarm the alarm. For the steps, run:",
-                ShellCommand("etcd-dr health"),
+                ShellCommand("etcd-dr status health"),
             ),
             context=error.context,
         )
@@ -112,7 +112,7 @@ def mixed_clusters_error(endpoints_by_cluster: Mapping[int, str]) -> ForeignClus
         f"responses came from different etcd clusters: {clusters}",
         next_step=hint(
             "Use --endpoints to specify the members of only one cluster. To compare the members, run:",
-            ShellCommand("etcd-dr health"),
+            ShellCommand("etcd-dr status health"),
         ),
     )
 

@@ -104,7 +104,7 @@ class StatefulSetApi:
                 next_step=hint(
                     "Snapshots and health checks are still supported. To download a snapshot for a manual restore, "
                     "run:",
-                    ShellCommand("etcd-dr snapshot fetch --to FILE"),
+                    ShellCommand("etcd-dr snapshot download --to FILE"),
                 ),
             )
 

@@ -178,7 +178,7 @@ class ShellNode(Generic[ServiceT]):
                     f"{PurePosixPath(inspected.blocking_mount_point).parent} "
                     f"instead, and move the disk's files into {inspected.blocking_mount_point}. Then resume the "
                     "recovery.",
-                    "Alternatively, download a snapshot with `etcd-dr snapshot fetch` and restore this member "
+                    "Alternatively, download a snapshot with `etcd-dr snapshot download` and restore this member "
                     "manually.",
                 ),
             )

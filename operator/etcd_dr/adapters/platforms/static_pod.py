@@ -300,7 +300,7 @@ class StaticPodService(FencingService):
                 next_step=hint(
                     "Restore the pod manifest from a node backup or from a snapshot's companion files (manifests, "
                     "certificates and keys). Then run the same command again. To download the companion files, run:",
-                    ShellCommand("etcd-dr snapshot fetch --companions NEW-DIRECTORY"),
+                    ShellCommand("etcd-dr snapshot download --control-plane-files NEW-DIRECTORY"),
                 ),
             )
         path, text = manifest_file

@@ -121,7 +121,7 @@ class TalosNodes:
             raise ConfigError(
                 f"talosconfig context {context.name!r} has no nodes or endpoints",
                 subject=context.origin,
-                next_step="Specify the control-plane nodes with --nodes IP,IP,IP, or set talos.nodes in the "
+                next_step="Specify the control-plane nodes with --talos-nodes IP,IP,IP, or set talos.nodes in the "
                 "configuration.",
             )
         return tuple(dict.fromkeys(self.normalize_address(text) for text in addresses))

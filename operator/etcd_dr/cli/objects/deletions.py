@@ -148,7 +148,7 @@ def _coverage_warnings(
     if len(gaps) > _MAX_GAPS:
         yield f"{format_count(len(gaps) - _MAX_GAPS, 'older gap')} not shown. To list all gaps, use -o json."
     if not log.is_recording(now=now):
-        yield hint("Continuous recording has stopped. To find the cause, run:", ShellCommand("etcd-dr health"))
+        yield hint("Continuous recording has stopped. To find the cause, run:", ShellCommand("etcd-dr status health"))
 
 
 def _page(invocation: Invocation, document: DeletionListDocument) -> Page:

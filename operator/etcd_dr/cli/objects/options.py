@@ -154,11 +154,11 @@ def open_server(
             subject="--as-group",
             next_step="Specify both --as USER and --as-group GROUP.",
         )
-    if invocation.options.context and not (invocation.options.talosconfig or invocation.options.nodes):
+    if invocation.options.talos_context and not (invocation.options.talosconfig or invocation.options.talos_nodes):
         # The user probably means kubectl's --context. Ignoring the flag could send writes to the wrong cluster.
         raise UsageError(
-            "--context selects a talosconfig context, not a kubeconfig context",
-            subject=f"--context {invocation.options.context}",
+            "--context is an alias for --talos-context, which selects a talosconfig context, not a kubeconfig context",
+            subject=f"--context {invocation.options.talos_context}",
             next_step="To select a kubeconfig context, use --kube-context NAME. To select a Talos context, also "
             "specify --talosconfig FILE.",
         )

@@ -42,7 +42,7 @@ _VERDICTS = {
 
 
 def check_restore(invocation: Invocation, options: RestoreOptions, choice: RecoveryChoice) -> int:
-    # Restoring a healthy cluster requires --roll-back. Assume that flag, so that the plan matches a real restore.
+    # Restoring a healthy cluster requires --allow-data-loss. Assume that flag, so that the plan matches a real restore.
     choice = replace(choice, options=replace(choice.options, roll_back=True))
     with open_session(
         invocation,

@@ -1,4 +1,4 @@
-"""The `etcd-dr recover hold` and `release` commands, which block and unblock pod scheduling for a StatefulSet."""
+"""The `etcd-dr recover block-pods` and `release` commands, which block and unblock pod scheduling for a StatefulSet."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ _BLOCKING_EXPLANATION = (
 )
 
 
-@click.command("recover hold", cls=Command)
+@click.command("recover block-pods", cls=Command)
 @pass_invocation
 def hold(invocation: Invocation) -> None:
     """Prevent a StatefulSet from starting etcd on empty PVCs.
 
     Use this command while you investigate a failure. The command adds a scheduling gate, which blocks new pods and pods
     where etcd is crash-looping. Pods where etcd is running are not affected, and no data is modified. The hold is
-    released when a recovery ends, or when you run `etcd-dr recover release`.
+    released when a recovery ends, or when you run `etcd-dr recover unblock-pods`.
 
     Examples:
       # Block pod scheduling for the StatefulSet etcd in the namespace apisix
-      etcd-dr recover hold --statefulset apisix/etcd
+      etcd-dr recover block-pods --statefulset apisix/etcd
     """
     with open_session(invocation) as session:
         is_new = _require_statefulset(session).hold(stops_failing=True, deadline=_TIMEOUT_SECONDS)
@@ -45,7 +45,7 @@ def hold(invocation: Invocation) -> None:
             "Assess the cluster:",
             ShellCommand("etcd-dr recover assess"),
             "Pod scheduling stays blocked until a recovery ends. To unblock it earlier, run:",
-            ShellCommand("etcd-dr recover release"),
+            ShellCommand("etcd-dr recover unblock-pods"),
         )
         lines: list[PageElement] = [
             f"Pod scheduling is {'now' if is_new else 'already'} blocked for {_statefulset_label(session)}.",
@@ -55,7 +55,7 @@ def hold(invocation: Invocation) -> None:
         invocation.print_result(SchedulingBlockedDocument(cluster=cluster, is_held=True, was_held=not is_new), lines)
 
 
-@click.command("recover release", cls=Command)
+@click.command("recover unblock-pods", cls=Command)
 @yes_option
 @pass_invocation
 def release(invocation: Invocation, *, yes: bool) -> None:
@@ -66,7 +66,7 @@ def release(invocation: Invocation, *, yes: bool) -> None:
 
     Examples:
       # Allow the pods of the StatefulSet to be scheduled again
-      etcd-dr recover release --statefulset apisix/etcd
+      etcd-dr recover unblock-pods --statefulset apisix/etcd
     """
     with open_session(invocation) as session:
         plane = _require_statefulset(session)
@@ -134,7 +134,7 @@ def _require_statefulset(session: RecoverySession) -> SchedulingBlocker:
     plane = session.control_plane
     if not isinstance(plane, SchedulingBlocker):
         raise UsageError(
-            "`recover hold` and `recover release` apply only to etcd in a StatefulSet, and no StatefulSet is specified",
+            "`recover block-pods` and `recover unblock-pods` apply only to etcd in a StatefulSet, and no StatefulSet is specified",
             next_step=hint(
                 "Specify the StatefulSet with --statefulset NAMESPACE/NAME.",
                 "On other platforms, you do not need to block pod scheduling. Start by assessing the cluster:",

@@ -439,10 +439,10 @@ def _discarded_writes_lines(plan: Plan) -> list[str]:
         ]
     return [
         *lines,
-        "A safety snapshot of the current data is stored first, unless you use --without-store.",
+        "A safety snapshot of the current data is stored first, unless you use --no-store-writes.",
         hint(
             "The final report shows the snapshot's ID. To download the snapshot, run:",
-            ShellCommand("etcd-dr snapshot fetch ID --to discarded.db"),
+            ShellCommand("etcd-dr snapshot download ID --to discarded.db"),
         ),
     ]
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 import shlex
 from dataclasses import dataclass, fields
 from pathlib import Path
+from typing import Any
 
 import click
 
+from etcd_dr import renamed
 from etcd_dr.cli.parameters import (
     READABLE_PATH,
     TIME_FORMATS,
@@ -22,14 +24,16 @@ from etcd_dr.workflows.recovery.choice import RecoveryPlanOptions
 restore_at_option = click.option("--at", metavar="TIME", help=f"Restore to this point in time, {TIME_FORMATS}.")
 restore_revision_option = revision_option("Restore to this etcd revision.")
 lost_option = click.option(
-    "--lost",
+    "--assume-lost",
+    "lost",
     metavar="MEMBER",
     multiple=True,
     help="Declare that this member's data is permanently lost. Applies only if etcd-dr cannot inspect the member. "
     "Can be repeated.",
 )
 intact_option = click.option(
-    "--intact",
+    "--assume-intact",
+    "intact",
     metavar="MEMBER",
     multiple=True,
     help="Declare that this member's data is intact. Applies only if etcd-dr cannot inspect the member. Can be "
@@ -49,13 +53,14 @@ control_plane_endpoint_option = click.option(
     help="Change the address of the Kubernetes API. Requires blank kubeadm machines.",
 )
 foreign_snapshot_option = click.option(
-    "--foreign-snapshot", is_flag=True, help="Allow a snapshot from another etcd cluster."
+    "--allow-cluster-mismatch", "foreign_snapshot", is_flag=True, help="Allow a snapshot from another etcd cluster."
 )
 other_minor_option = click.option(
-    "--other-minor", is_flag=True, help="Allow a snapshot from another minor version of etcd."
+    "--allow-version-mismatch", "other_minor", is_flag=True, help="Allow a snapshot from another minor version of etcd."
 )
 roll_back_option = click.option(
-    "--roll-back",
+    "--allow-data-loss",
+    "roll_back",
     is_flag=True,
     help="Allow the restore to discard all writes made after the restore point. Required if the cluster has quorum, "
     "or if it has lost some data but can regain quorum.",
@@ -66,7 +71,8 @@ no_bump_option = click.option(
     help="Do not bump the revision. Watchers will miss events. See `etcd-dr docs recovery-process`.",
 )
 put_back_option = click.option(
-    "--put-back",
+    "--restore-file",
+    "put_back",
     metavar="PATH",
     multiple=True,
     help="Replace this file on the nodes with the snapshot's copy. Use `all` to replace all service account keys "
@@ -81,12 +87,24 @@ state_dir_option = click.option(
     help="Directory for recovery journals and data copies.",
 )
 without_store_option = click.option(
-    "--without-store",
+    "--no-store-writes",
+    "without_store",
     is_flag=True,
     help="Continue even if the store is not writable. The recovery runs without a lock and saves no journal or "
     "snapshots to the store.",
 )
-_METHOD = click.Choice(("nothing", "reserve", "start", "repair", "replace", "rebuild", "restore"))
+
+
+class _MethodChoice(click.Choice[str]):
+    """The name of a recovery method, which is converted to the method's stored value."""
+
+    def __init__(self) -> None:
+        self._values = {method.option_value: method.value for method in RecoveryMethod}
+        super().__init__(self._values)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        return self._values[super().convert(renamed.RECOVERY_METHODS.get(value, value), param, ctx)]
+
 
 plan_options = collect_options(
     "plan_flags",
@@ -94,12 +112,11 @@ plan_options = collect_options(
     click.option(
         "--method",
         "way",
-        type=_METHOD,
+        type=_MethodChoice(),
         metavar="METHOD",
         show_default="the least destructive method",
-        help="Recovery method: reserve, start, repair, replace, rebuild or restore.",
+        help="Recovery method: reserve-volumes, start, repair, replace, rebuild or restore.",
     ),
-    click.option("--way", type=_METHOD, metavar="METHOD", help="Alias for --method."),
     click.option("--member", metavar="MEMBER", help="Member to replace, or surviving member to rebuild from."),
     click.option(
         "--volume",
@@ -156,19 +173,19 @@ class RestoreOptions:
                 "--at": self.at,
                 "--revision": self.revision,
                 "--dry-run": self.dry_run,
-                "--roll-back": self.roll_back,
+                "--allow-data-loss": self.roll_back,
                 "--yes": self.yes,
-                "--lost": self.lost,
-                "--intact": self.intact,
+                "--assume-lost": self.lost,
+                "--assume-intact": self.intact,
                 "--new-node": self.new_node,
                 "--control-plane-endpoint": self.control_plane_endpoint,
-                "--foreign-snapshot": self.foreign_snapshot,
-                "--other-minor": self.other_minor,
+                "--allow-cluster-mismatch": self.foreign_snapshot,
+                "--allow-version-mismatch": self.other_minor,
                 "--no-bump": self.no_bump,
-                "--put-back": self.put_back,
+                "--restore-file": self.put_back,
                 "--trust-unsigned": self.trust_unsigned,
                 "--verbose": self.verbose,
                 "--state-dir": self.state_dir,
-                "--without-store": self.without_store,
+                "--no-store-writes": self.without_store,
             }
         )

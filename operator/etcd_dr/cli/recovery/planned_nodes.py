@@ -82,7 +82,7 @@ def _confirm_addresses(invocation: Invocation, session: RecoverySession, plan: P
 
     flags = " ".join(f"--ssh-node {shlex.quote(plan.addresses.get(name, name))}" for name in plan.new_machines)
     if get_platform(plan.platform).has_machine_api:
-        flags = f"--nodes {shlex.quote(','.join(plan.new_machines))}"
+        flags = f"--talos-nodes {shlex.quote(','.join(plan.new_machines))}"
     confirm_stored_addresses(
         invocation,
         session.context.cancellation,

@@ -129,7 +129,7 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
       etcd-dr restore --identity etcd-dr.key --new-node cp2=10.1.0.2
 
       # Roll a running cluster back to 10:42 UTC, discarding all later writes
-      etcd-dr restore --at 10:42 --roll-back
+      etcd-dr restore --at 10:42 --allow-data-loss
     """
     if options.snapshot is not None and (os.sep in options.snapshot or "." in options.snapshot):
         raise UsageError(
@@ -225,7 +225,9 @@ def _plan_without_prompts(
             "To choose a method, run this command in a terminal:", ShellCommand(command.replace(" --yes", ""))
         )
         if _restore_candidate(overview).is_possible:
-            next_step = hint(next_step, "To restore the snapshot anyway, run:", ShellCommand(f"{command} --roll-back"))
+            next_step = hint(
+                next_step, "To restore the snapshot anyway, run:", ShellCommand(f"{command} --allow-data-loss")
+            )
         raise NothingPossible(
             "the restore was not started, because another recovery method loses less data",
             subject=overview.assessment.cluster,
@@ -312,7 +314,7 @@ def _raise_if_restore_is_blocked(
                 "To restore only deleted keys that do not belong to Kubernetes, run:",
                 ShellCommand("etcd-dr keys restore --prefix PREFIX --before-deletion"),
                 "To roll back the entire cluster, run:",
-                ShellCommand(f"{command} --roll-back"),
+                ShellCommand(f"{command} --allow-data-loss"),
             ),
         )
     if overview.key_error is not None:

@@ -101,7 +101,8 @@ _recovery_id_argument = click.argument(
     help="Recovery ID or ID prefix. Defaults to the unfinished recovery.",
 )
 _take_over_option = click.option(
-    "--take-over",
+    "--force-unlock",
+    "take_over",
     is_flag=True,
     help="Continue even if another process holds the recovery lock. First make sure that the other process has "
     "stopped.",
@@ -157,7 +158,7 @@ def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
 
     repeatable = {
         "--volume": options.volumes,
-        "--put-back": options.put_back,
+        "--restore-file": options.put_back,
         "--trust-unsigned": options.trust_unsigned,
     }
     for flag, values in repeatable.items():
@@ -187,7 +188,7 @@ def assess(
       etcd-dr recover assess
 
       # Assess the cluster after cp2 and cp3 were destroyed
-      etcd-dr recover assess --lost cp2 --lost cp3
+      etcd-dr recover assess --assume-lost cp2 --assume-lost cp3
     """
     choice = RecoveryChoice(parse_statements(lost, intact))
     with open_session(invocation, nodes=NodeSearch.OPTIONAL, new_nodes=new_node) as session:
@@ -379,7 +380,7 @@ def _create_plan_hint(choice: RecoveryChoice) -> str:
 def _resume_flags(take_over: bool, trust_unsigned: Sequence[str] | None) -> list[str]:
     flags = [f"--trust-unsigned {shlex.quote(value)}" for value in trust_unsigned or ()]
     if take_over:
-        flags.append("--take-over")
+        flags.append("--force-unlock")
     return flags
 
 
@@ -409,7 +410,7 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
     """Resume an interrupted recovery.
 
     You can resume from another machine, because the store has a copy of the journal. If another process still holds the
-    recovery lock, make sure that the process has stopped, and then specify --take-over. If there is no recovery to
+    recovery lock, make sure that the process has stopped, and then specify --force-unlock. If there is no recovery to
     resume, the command shows the state of the cluster, as `recover status` does.
 
     Exit status: 69 if the cluster is down and there is no recovery to resume.
@@ -419,7 +420,7 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
       etcd-dr recover resume
 
       # Resume from another machine after the first machine failed
-      etcd-dr recover resume --store s3://backups/etcd --take-over
+      etcd-dr recover resume --store s3://backups/etcd --force-unlock
     """
     with _open_unfinished(invocation, options) as session:
         cluster = session.cluster

@@ -27,7 +27,7 @@ def find_talos_nodes(invocation: Invocation, target: Target, archive: Archive | 
     if target.new_nodes:
         return connected
     hosts = [node.removesuffix(":50000") for node in connected.require_talos().nodes]
-    flag = f"--nodes {shlex.quote(','.join(hosts))}"
+    flag = f"--talos-nodes {shlex.quote(','.join(hosts))}"
     confirm_stored_addresses(
         invocation,
         context.cancellation,

@@ -28,7 +28,7 @@ from etcd_dr.cli.recovery.talos_nodes import show_fingerprints
 from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, UserDeclaration
-from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.candidate import SWITCH_FIELDS, Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import build_no_method_error
 from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector
@@ -43,8 +43,8 @@ _UNINSPECTED_VERDICTS = (MemberVerdict.UNKNOWN, MemberVerdict.SAID_INTACT, Membe
 _STATEMENTS = {
     "l": UserDeclaration.LOST,
     "i": UserDeclaration.INTACT,
-    "--lost": UserDeclaration.LOST,
-    "--intact": UserDeclaration.INTACT,
+    "--assume-lost": UserDeclaration.LOST,
+    "--assume-intact": UserDeclaration.INTACT,
 }
 
 
@@ -274,8 +274,8 @@ def confirm_required_flags(candidate: Candidate, prompter: Prompter, choice: Rec
             options = replace(options, volumes=(*options.volumes, value))
         elif option:  # --method METHOD --member MEMBER
             options = replace(options, member=value)
-        else:  # a flag, such as --roll-back
-            flag: dict[str, Any] = {required_flag.removeprefix("--").replace("-", "_"): True}
+        else:  # a flag, such as --allow-data-loss
+            flag: dict[str, Any] = {SWITCH_FIELDS[required_flag]: True}
             options = replace(options, **flag)
     return RecoveryChoice(statements, options)
 

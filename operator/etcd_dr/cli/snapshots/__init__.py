@@ -1,1 +1,1 @@
-"""The `etcd-dr snapshot`, `etcd-dr drill` and `etcd-dr keygen` commands."""
+"""The `etcd-dr snapshot`, `etcd-dr drill` and `etcd-dr config keygen` commands."""

@@ -74,7 +74,9 @@ class SnapshotDeleteOptions:
 
 @click.command("snapshot delete", cls=Command, when_stopped=PARTIAL_CHANGES_HINT)
 @stored_snapshot_options
-@click.option("--broken", is_flag=True, help="Delete a snapshot whose manifest is unreadable. Requires the full ID.")
+@click.option(
+    "--corrupt", "broken", is_flag=True, help="Delete a snapshot whose manifest is unreadable. Requires the full ID."
+)
 @click.option(
     "--force",
     is_flag=True,
@@ -91,7 +93,7 @@ def delete(invocation: Invocation, options: SnapshotDeleteOptions) -> None:
     If the cluster has copies, the snapshot is deleted only from the main store or the store specified with --store. If
     the pins in another store cannot be read, the deletion requires --force.
 
-    To delete a snapshot whose manifest is unreadable, specify --broken and the full ID. The snapshot is not deleted if
+    To delete a snapshot whose manifest is unreadable, specify --corrupt and the full ID. The snapshot is not deleted if
     another version of etcd-dr wrote the manifest, or if the store failed to return the manifest. In both cases, the
     snapshot may still be intact.
 
@@ -103,7 +105,7 @@ def delete(invocation: Invocation, options: SnapshotDeleteOptions) -> None:
       etcd-dr snapshot delete 20260820T03
 
       # Delete a snapshot with an unreadable manifest
-      etcd-dr snapshot delete 20260820T030000Z-9f2c41d07b6a --broken
+      etcd-dr snapshot delete 20260820T030000Z-9f2c41d07b6a --corrupt
     """
     if options.broken:
         snapshot_id = _parse_full_id(options.selection)
@@ -264,7 +266,7 @@ def _parse_full_id(choice: RestorePointOptions) -> SnapshotId:
         if choice.snapshot is not None and choice.at is None and choice.revision is None:
             return SnapshotId.parse(choice.snapshot)
     raise UsageError(
-        "--broken requires the full ID of a snapshot",
+        "--corrupt requires the full ID of a snapshot",
         next_step=hint(
             "Use an ID from a line that starts with `unreadable` in this list:", ShellCommand("etcd-dr snapshot list")
         ),

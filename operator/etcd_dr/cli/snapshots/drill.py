@@ -241,7 +241,7 @@ def _list_page(invocation: Invocation, catalog: Catalog) -> Page:
 
 
 def drill_table(drills: Sequence[SnapshotDrill]) -> Table:
-    headings = ("DRILLED", "SNAPSHOT", "RESULT", "RTO", "DETAIL")
+    headings = ("TESTED AT", "SNAPSHOT", "RESULT", "RTO", "DETAIL")
     column_count = 4 if all(verification.passed for _, verification in drills) else 5
     return table(headings[:column_count], (_drill_row(*drill)[:column_count] for drill in drills))
 

@@ -1,4 +1,4 @@
-"""The `etcd-dr snapshot fetch` command, which downloads a restore point as a plain database file.
+"""The `etcd-dr snapshot download` command, which downloads a restore point as a plain database file.
 
 The command can also extract the companion files (control-plane files) that are stored with a snapshot.
 
@@ -65,7 +65,7 @@ class SnapshotFetchOptions:
     trust_unsigned: tuple[str, ...]
 
 
-@click.command("snapshot fetch", cls=Command, when_stopped=_NO_FILE_HINT)
+@click.command("snapshot download", cls=Command, when_stopped=_NO_FILE_HINT)
 @click.option(
     "--to",
     type=PATH_TEXT,
@@ -73,14 +73,16 @@ class SnapshotFetchOptions:
     help="Write the database to this file, readable only by you. Use - for standard output.",
 )
 @click.option(
-    "--companions",
+    "--control-plane-files",
+    "companions",
     type=PATH,
     metavar="DIRECTORY",
     help="Extract the companion files (control-plane files stored with the snapshot) to this new directory.",
 )
 @restore_point_options
 @click.option(
-    "--raised",
+    "--with-revision-bump",
+    "raised",
     is_flag=True,
     help="Bump the revision in the output file. Use this option if you will restore the file with k3s, RKE2, "
     "k0s or Talos.",
@@ -99,7 +101,7 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
     The output shows how to restore the file manually, with the options that the snapshot's etcd version supports. These
     options include --bump-revision, because Kubernetes watchers and caches miss changes without a revision bump.
 
-    The restore commands of k3s, RKE2, k0s and Talos cannot bump the revision. For these platforms, use --raised to
+    The restore commands of k3s, RKE2, k0s and Talos cannot bump the revision. For these platforms, use --with-revision-bump to
     write a file with the bump already applied. This option requires etcdutl 3.5.10 or later, with the same minor
     version as the cluster. It also requires free disk space in `scratch_dir` equal to twice the database size. Create
     the file just before you restore it, because the bump does not account for later writes.
@@ -111,18 +113,18 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
 
     Examples:
       # Download the latest verified snapshot
-      etcd-dr snapshot fetch --to snapshot.db --identity etcd-dr.key
+      etcd-dr snapshot download --to snapshot.db --identity etcd-dr.key
 
       # Build the database as it was 10 minutes ago
-      etcd-dr snapshot fetch --at 10m --to snapshot.db
+      etcd-dr snapshot download --at 10m --to snapshot.db
 
       # Download only the companion files
-      etcd-dr snapshot fetch latest --companions ./companions
+      etcd-dr snapshot download latest --control-plane-files ./companions
     """
     if options.to is None and (options.companions is None or options.raised):
         raise UsageError(
             "no destination was specified",
-            next_step="Specify --to FILE, --companions DIRECTORY, or both. See `etcd-dr snapshot fetch --help`.",
+            next_step="Specify --to FILE, --control-plane-files DIRECTORY, or both. See `etcd-dr snapshot download --help`.",
         )
     selector = parse_choice(
         options.selection, default=default_selector(options.trust_unsigned, fallback="latest-verified")
@@ -267,7 +269,7 @@ def reject_special_file(to: Path) -> None:
             subject=str(to),
             next_step=hint(
                 "Write to standard output and redirect it:",
-                ShellCommand(f"etcd-dr snapshot fetch --to - > {quote(str(to))}"),
+                ShellCommand(f"etcd-dr snapshot download --to - > {quote(str(to))}"),
             ),
         )
 

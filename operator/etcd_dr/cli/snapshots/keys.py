@@ -1,4 +1,4 @@
-"""The `etcd-dr keygen` command, which generates encryption and signing keys.
+"""The `etcd-dr config keygen` command, which generates encryption and signing keys.
 
 The keys have the same formats as the output of `age-keygen` and `ssh-keygen`. An existing file is never overwritten,
 because it may contain the only key that can decrypt older snapshots.
@@ -53,7 +53,7 @@ trust:
 _NO_KEY_HINT = "No key was generated. Run the same command again."
 
 
-@click.command("keygen", cls=Command, when_stopped=_NO_KEY_HINT)
+@click.command("config keygen", cls=Command, when_stopped=_NO_KEY_HINT)
 @click.option(
     "--to",
     "file",
@@ -68,7 +68,12 @@ _NO_KEY_HINT = "No key was generated. Run the same command again."
     help="Generate a key pair for signing snapshots, so that forged snapshots can be detected.",
 )
 @click.option(
-    "--public-of", "-y", type=READABLE_PATH, metavar="FILE", help="Print the public key of this private key and exit."
+    "--show-public-key",
+    "-y",
+    "public_of",
+    type=READABLE_PATH,
+    metavar="FILE",
+    help="Print the public key of this private key and exit.",
 )
 @click.option(
     "--post-quantum", is_flag=True, help="Generate a post-quantum key pair. Requires age-keygen 1.3 or later."
@@ -89,13 +94,13 @@ def keygen(
 
     Examples:
       # Generate an encryption key
-      etcd-dr keygen --to etcd-dr.key
+      etcd-dr config keygen --to etcd-dr.key
 
       # Generate a signing key
-      etcd-dr keygen --signing --to signing.key
+      etcd-dr config keygen --signing --to signing.key
 
       # Print the public key of an existing private key
-      etcd-dr keygen --public-of etcd-dr.key
+      etcd-dr config keygen --show-public-key etcd-dr.key
     """
     if public_of is not None:
         public = _read_public_key(public_of)
@@ -202,11 +207,11 @@ def _create_exclusively(path: Path, mode: int) -> int:
         raise UsageError(
             "refusing to overwrite the existing file: it may contain a key that is needed for existing snapshots",
             subject=str(path),
-            next_step=hint("Specify a different file:", ShellCommand("etcd-dr keygen --to NEW-FILE")),
+            next_step=hint("Specify a different file:", ShellCommand("etcd-dr config keygen --to NEW-FILE")),
         ) from error
     except OSError as error:
         raise UsageError(
             f"cannot write the file: {error.strerror}",
             subject=str(path),
-            next_step=hint("Specify a different file:", ShellCommand("etcd-dr keygen --to NEW-FILE")),
+            next_step=hint("Specify a different file:", ShellCommand("etcd-dr config keygen --to NEW-FILE")),
         ) from error

@@ -86,7 +86,7 @@ def _coverage_page(invocation: Invocation, log: ChangeLog | None, catalog: Catal
     if not log.is_recording(now=now):
         yield hint_block(
             invocation.hints.complete(
-                hint("recording has stopped. To find the cause, run:", ShellCommand("etcd-dr health"))
+                hint("recording has stopped. To find the cause, run:", ShellCommand("etcd-dr status health"))
             ),
             label="  ",
         )
@@ -141,7 +141,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
         elif not catalog.hidden:
             yield f"no snapshots found for cluster {catalog.cluster} in {access.shell_url(access.layout.root)}"
             if access.target.watch is not None:
-                advice = hint("To check the external backups, run:", ShellCommand("etcd-dr watch"))
+                advice = hint("To check the external backups, run:", ShellCommand("etcd-dr snapshot verify-external"))
                 yield hint_block(invocation.hints.complete(advice), label="")
 
         yield from _hidden_page(invocation, catalog)

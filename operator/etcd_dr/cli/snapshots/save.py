@@ -7,7 +7,7 @@ and the temporary store is always removed.
 If the cluster has copies, the snapshot is saved to the first usable store. It is copied to the other stores only after
 it is committed, so a copy cannot delay the snapshot or cause it to fail.
 
-`--disaster-copy` is intended for a Talos cluster in which etcd does not respond. It copies the database files directly
+`--from-data-dir` is intended for a Talos cluster in which etcd does not respond. It copies the database files directly
 from the nodes and saves the best copy.
 """
 
@@ -157,7 +157,8 @@ class _SaveResult:
     "current data as correct, so the option is needed only once.",
 )
 @click.option(
-    "--disaster-copy",
+    "--from-data-dir",
+    "disaster_copy",
     is_flag=True,
     help="Copy the database files from the nodes if etcd is not responding. Talos only.",
 )
@@ -411,7 +412,7 @@ def _validate_destination(file: Path, *, overwrite: bool) -> Path:
             subject="snapshot save -",
             next_step=hint(
                 "Specify a file. Alternatively, save the snapshot to the store, then fetch it to standard output:",
-                ShellCommand("etcd-dr snapshot fetch latest --to -"),
+                ShellCommand("etcd-dr snapshot download latest --to -"),
             ),
         )
     reject_special_file(file)

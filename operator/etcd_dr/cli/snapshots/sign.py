@@ -216,7 +216,7 @@ def _result_document(examined: SigningCandidate, signature: SignatureCheck | Non
 def _review_page(examined: Sequence[SigningCandidate], removed: Sequence[RemovedSnapshot], *, now: datetime) -> Page:
     rows = [_review_row(result, format_table_age(result.snapshot.taken_at, now=now)) for result in examined]
     rows += [(record.id, format_table_age(record.taken_at, now=now), "", "", "", "", "missing") for record in removed]
-    headings = ("ID", "AGE", "REVISION", "KEYS", "TAKEN BY", "SIGNED BY", "RESULT")
+    headings = ("ID", "AGE", "REVISION", "KEYS", "CREATED BY", "SIGNED BY", "RESULT")
     yield table(headings, rows, right=headings[1:4])
     for reason in dict.fromkeys(filter(None, map(_skip_reason, examined))):
         yield f"snapshot content was not verified: {reason}"

@@ -46,7 +46,7 @@ _READY_HINT = hint(
     ShellCommand("etcd-dr upgrade status"),
 )
 _UNPINNED_SNAPSHOT_HINT = hint(
-    "No member was changed. If you used --keep, a snapshot may have been saved but not pinned.",
+    "No member was changed. If you used --pin-snapshot, a snapshot may have been saved but not pinned.",
     LIST_SNAPSHOTS_HINT,
 )
 
@@ -56,7 +56,9 @@ _UNPINNED_SNAPSHOT_HINT = hint(
 @click.option(
     "--from", "from_", type=PATH_TEXT, metavar="SNAPSHOT", help="Check only this snapshot, file or data directory."
 )
-@click.option("--keep", is_flag=True, help="If the upgrade can proceed, take a snapshot and pin it for rollback.")
+@click.option(
+    "--pin-snapshot", "keep", is_flag=True, help="If the upgrade can proceed, take a snapshot and pin it for rollback."
+)
 @click.option(
     "--timeout",
     type=PositiveDuration(timedelta(hours=1)),
@@ -77,7 +79,7 @@ def check(invocation: Invocation, *, to: str, from_: str | None, keep: bool, tim
 
     Examples:
       # Check the cluster, then take and pin a snapshot for a rollback
-      etcd-dr upgrade check --to 3.6 --keep
+      etcd-dr upgrade check --to 3.6 --pin-snapshot
 
       # Check only the latest snapshot
       etcd-dr upgrade check --to 3.6 --from latest
@@ -87,8 +89,8 @@ def check(invocation: Invocation, *, to: str, from_: str | None, keep: bool, tim
     if from_ is not None and keep:
         raise UsageError(
             "taking a rollback snapshot requires a running cluster",
-            subject="--keep",
-            next_step="Remove --from or --keep.",
+            subject="--pin-snapshot",
+            next_step="Remove --from or --pin-snapshot.",
         )
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         context = invocation.context(cancellation, with_events=False, fail_fast=not keep)

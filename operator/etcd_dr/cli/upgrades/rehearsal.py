@@ -1,4 +1,4 @@
-"""The `etcd-dr upgrade rehearse` command.
+"""The `etcd-dr upgrade test` command.
 
 It runs the new etcd release on a copy of a member's data, without network access. If the data cannot be copied from any
 member, the command uses a stored snapshot instead.
@@ -31,7 +31,7 @@ from etcd_dr.wiring.upgrades import open_directory
 from etcd_dr.workflows.upgrades.rehearsal import choose_release, rehearse_cluster, rehearse_directory
 
 
-@click.command("upgrade rehearse", cls=Command)
+@click.command("upgrade test", cls=Command)
 @target_version_option
 @click.option("--member", metavar="NAME", show_default="a follower", help="Member to copy the data from.")
 @click.option(
@@ -57,10 +57,10 @@ def rehearse(invocation: Invocation, *, to: str, member: str | None, from_: str 
 
     Examples:
       # Test etcd 3.6 on a copy of a follower
-      etcd-dr upgrade rehearse --to 3.6
+      etcd-dr upgrade test --to 3.6
 
       # Test etcd 3.6 on a copy of a local data directory
-      etcd-dr upgrade rehearse --to 3.6 --from /var/lib/etcd --timeout 30m
+      etcd-dr upgrade test --to 3.6 --from /var/lib/etcd --timeout 30m
     """
     target = invocation.target(queries_members=from_ is None)
     target_release = parse_upgrade_target(to, platform=get_platform(target.runs_on))

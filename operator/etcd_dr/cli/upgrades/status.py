@@ -1,4 +1,4 @@
-"""The `etcd-dr upgrade status` and `etcd-dr upgrade back` commands."""
+"""The `etcd-dr upgrade status` and `etcd-dr upgrade rollback-plan` commands."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def status(invocation: Invocation) -> int:
     return _PROBLEM_EXIT_STATUS if report.has_problem else 0
 
 
-@click.command("upgrade back", cls=Command, when_stopped=READ_ONLY_HINT)
+@click.command("upgrade rollback-plan", cls=Command, when_stopped=READ_ONLY_HINT)
 @click.option(
     "--to", metavar="RELEASE", show_default="the previous version", help="Minor version to roll back to, such as 3.5."
 )
@@ -66,7 +66,7 @@ def back(invocation: Invocation, *, to: str | None) -> int:
 
     Examples:
       # Show how to return to etcd 3.5
-      etcd-dr upgrade back --to 3.5
+      etcd-dr upgrade rollback-plan --to 3.5
     """
     target = None
     if to is not None:

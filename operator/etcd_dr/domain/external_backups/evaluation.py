@@ -28,7 +28,7 @@ _FAULT_DESCRIPTIONS = {
     "NO ACCESS": ("is not readable (permission denied)", "files that are not readable (permission denied)"),
     "NOT READ": ("could not be read", "files that could not be read"),
 }
-_LIST_FILES_HINT = hint("Show the status of each file:", ShellCommand("etcd-dr watch"))
+_LIST_FILES_HINT = hint("Show the status of each file:", ShellCommand("etcd-dr snapshot verify-external"))
 _NEXT_STEPS = {
     "EMPTY": "Check the log of the backup job, and the free disk space on its machine.",
     "DAMAGED": "Check the log of the backup job to see whether it was interrupted while writing.",
@@ -37,7 +37,7 @@ _NEXT_STEPS = {
     "NO KEY": hint(
         "To monitor these backups, add the private key to encryption.identity_files. To check them once, run this "
         "command on a machine that has the key:",
-        ShellCommand("etcd-dr watch --identity KEYFILE"),
+        ShellCommand("etcd-dr snapshot verify-external --identity KEYFILE"),
     ),
     "NOT READ": "",
     "NO ACCESS": (
@@ -139,7 +139,7 @@ def _evaluate_token(ledger: ExternalBackupLedger) -> Iterator[Finding]:
     severity = Severity.WARNING
     next_step = hint(
         f"Copy the token from {_TOKEN_FILE} on a server, then check it:",
-        ShellCommand("etcd-dr watch --token-file FILE"),
+        ShellCommand("etcd-dr snapshot verify-external --token-file FILE"),
     )
     if token.is_for_agents:
         summary = (
@@ -159,7 +159,7 @@ def _evaluate_token(ledger: ExternalBackupLedger) -> Iterator[Finding]:
         )
         next_step = hint(
             f"Keep a copy of {_TOKEN_FILE} outside the cluster. Check that the copy matches the backups:",
-            ShellCommand("etcd-dr watch --token-file FILE"),
+            ShellCommand("etcd-dr snapshot verify-external --token-file FILE"),
         )
     yield Finding("watch.server_token", severity, summary, next_step, evidence={"needed": ", ".join(token.names)})
 

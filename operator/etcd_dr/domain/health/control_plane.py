@@ -33,7 +33,7 @@ class ControlPlaneObservation:
 class HostsObservation(ControlPlaneObservation):
     """The results of inspecting each node through a shell, in configuration order.
 
-    `members`, `quorum` and `health` come from the cluster health check and are empty if that check did not run.
+    `members`, `quorum` and `status health` come from the cluster health check and are empty if that check did not run.
     `alarms` is None if no member returned the alarm list.
     """
 
@@ -92,7 +92,7 @@ class TalosObservation(ControlPlaneObservation):
     - `is_complete` is true if all known nodes were inspected.
     - `kubernetes` is read from an API server, which requires the os:admin role.
     - `unreachable_workers` are running machines whose Talos API refuses connections.
-    - `membership`, `quorum` and `health` come from the cluster health check and are empty if it did not run.
+    - `membership`, `quorum` and `status health` come from the cluster health check and are empty if it did not run.
     """
 
     nodes: tuple[TalosReport, ...]

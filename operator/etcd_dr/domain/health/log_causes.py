@@ -315,7 +315,7 @@ CAUSES: tuple[LogCause, ...] = (
         summary="this etcd version rejects v2 API data in the member's files",
         next_step=hint(
             "Start the previous etcd version on the same data directory:",
-            ShellCommand("etcd-dr upgrade back"),
+            ShellCommand("etcd-dr upgrade rollback-plan"),
             "Before you retry the upgrade, follow the steps in `etcd-dr docs upgrade-etcd`.",
         ),
         recovery_impact=_MISCONFIGURED,
@@ -522,7 +522,7 @@ CAUSES: tuple[LogCause, ...] = (
             ShellCommand("{certs}"),
             "Restore the affected file from another node or from a snapshot's companion files. To download the "
             "companion files, run:",
-            ShellCommand("etcd-dr snapshot fetch --companions NEW-DIRECTORY"),
+            ShellCommand("etcd-dr snapshot download --control-plane-files NEW-DIRECTORY"),
         ),
         recovery_impact=_MISCONFIGURED,
     ),

@@ -36,7 +36,9 @@ _CORRECTED_AT_STARTUP = hint(
     "a new snapshot:",
     ShellCommand("etcd-dr snapshot save"),
 )
-_WAIT_UNTIL_HEALTHY = hint("After each restart, wait until the member is healthy:", ShellCommand("etcd-dr health"))
+_WAIT_UNTIL_HEALTHY = hint(
+    "After each restart, wait until the member is healthy:", ShellCommand("etcd-dr status health")
+)
 _CHECK_AGAIN = hint("Then take a new snapshot to check the result:", ShellCommand("etcd-dr snapshot save"))
 _REJOIN_HINT = hint(
     "These members can no longer be promoted. While the cluster has quorum, replace each one: remove it by ID, move "
@@ -101,7 +103,7 @@ def _remove_stale_members_hint(minor: tuple[int, int], platform: Platform) -> st
             "If the cluster has quorum, remove each of these members by ID:",
             ShellCommand(remove),
             "If quorum is lost, first roll back to etcd 3.6, which does not count them as voting members:",
-            ShellCommand("etcd-dr upgrade back --to 3.6"),
+            ShellCommand("etcd-dr upgrade rollback-plan --to 3.6"),
         )
     if minor == (3, 6):
         return hint(

@@ -43,7 +43,7 @@ def _next_step(cluster: ClusterCheck, due_ids: Container[int]) -> str:
         return hint(
             "Do not disarm the NOSPACE alarm yet. Another alarm is active, and disarming clears all alarms. Check "
             "the cluster:",
-            ShellCommand("etcd-dr health"),
+            ShellCommand("etcd-dr status health"),
         )
     statuses = cluster.view.statuses
     endpoint = next((endpoint for endpoint, status in statuses if not status.is_learner), statuses[0][0]).endpoint

@@ -39,7 +39,7 @@ _WAL_RESERVE_BYTES = 256 << 20  # four WAL files
 SPECIFY_MEMBERS = (
     "Use --endpoints URL,URL,URL to specify the client URL of each member instead of a proxy or load balancer."
 )
-_HEALTH_HINT = hint("Check the cluster:", ShellCommand("etcd-dr health"))
+_HEALTH_HINT = hint("Check the cluster:", ShellCommand("etcd-dr status health"))
 
 
 class DefragmentationBlockReason(StrEnum):

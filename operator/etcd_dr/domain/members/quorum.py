@@ -34,17 +34,17 @@ _INSPECT_NODES_HINT = hint(
     ShellCommand("etcdctl endpoint status --cluster -w table"),
 )
 _FIX_LOCAL_FAULT_HINT = hint(
-    "Fix the reported problem on this machine, then check again:", ShellCommand("etcd-dr health")
+    "Fix the reported problem on this machine, then check again:", ShellCommand("etcd-dr status health")
 )
 _FIX_CREDENTIALS_HINT = hint(
-    "Check again with credentials and certificates that the members accept:", ShellCommand("etcd-dr health")
+    "Check again with credentials and certificates that the members accept:", ShellCommand("etcd-dr status health")
 )
 _CONFIGURE_ENDPOINTS_HINT = hint(
     "Configure the endpoints of all members, then check again:", ShellCommand("etcd-dr members")
 )
 _RETRY_HINT = hint(
     "Check again in a few seconds:",
-    ShellCommand("etcd-dr health"),
+    ShellCommand("etcd-dr status health"),
     "If the result is the same, the disks or the network are too slow.",
 )
 

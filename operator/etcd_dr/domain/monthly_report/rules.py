@@ -1,6 +1,6 @@
 """Computes a monthly report from the snapshots, deletion records and verification results in a store.
 
-If no RPO is configured, coverage gaps are measured against the snapshot age at which `etcd-dr health` warns. Untrusted
+If no RPO is configured, coverage gaps are measured against the snapshot age at which `etcd-dr status health` warns. Untrusted
 deletion records do not prove that a snapshot existed, because anyone with write access to the store could forge them.
 """
 

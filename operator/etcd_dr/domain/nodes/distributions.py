@@ -22,7 +22,7 @@ from etcd_dr.hints import ShellCommand, hint
 _TOKEN_PATH = "server/token"  # noqa: S105 - a path, not a secret
 _FLAGS_OMITTED_FROM_RESET = ("--server", "--cluster-reset", "--etcd-s3", "--token", "--agent-token", "--vpn-auth")
 _JOIN_SETTING_PATTERN = "--server|K3S_URL=|^.?server.? *:"
-FETCH_WITH_REVISION_BUMP = "etcd-dr snapshot fetch --raised"
+FETCH_WITH_REVISION_BUMP = "etcd-dr snapshot download --with-revision-bump"
 """The command that downloads a snapshot and bumps its revision.
 
 The distributions' own restore commands cannot bump the revision. Callers must append `--to FILE`.

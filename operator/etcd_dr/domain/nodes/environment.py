@@ -90,7 +90,7 @@ def manual_comparison_hints(
         f"Could not inspect {', '.join(uninspected)}, so the service account keys ({', '.join(paths)}) were not "
         "checked. They may not match the recovered data."
     )
-    fetch = f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"
+    fetch = f"etcd-dr snapshot download {snapshot_id} --control-plane-files NEW-DIRECTORY"
     return (
         hint(
             summary,
@@ -124,7 +124,7 @@ def _compare_token_keys(
             before=hint(
                 "If the node was reinstalled, restore the old key from the snapshot's companion files as part of "
                 "the recovery:",
-                ShellCommand(f"etcd-dr recover plan {' '.join(f'--put-back {path}' for path in paths)}"),
+                ShellCommand(f"etcd-dr recover plan {' '.join(f'--restore-file {path}' for path in paths)}"),
                 "If the key was rotated on purpose, keep the new key. The old key may have been compromised.",
             ),
             after=hint(
@@ -135,7 +135,7 @@ def _compare_token_keys(
                     "kube-apiserver in a second --service-account-key-file flag.",
                     "To download the old key, run:",
                 ),
-                ShellCommand(f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"),
+                ShellCommand(f"etcd-dr snapshot download {snapshot_id} --control-plane-files NEW-DIRECTORY"),
             ),
         )
     for group in (changed, [node for node in comparable if node not in changed]):
@@ -183,7 +183,7 @@ def _compare_cas(
                 before=hint(
                     "If the node was reinstalled, create a plan that restores all of the snapshot's companion "
                     "files, including the matching certificates:",
-                    ShellCommand("etcd-dr recover plan --put-back all"),
+                    ShellCommand("etcd-dr recover plan --restore-file all"),
                     "If the CA was rotated on purpose, keep the new CA.",
                 ),
                 after="If you keep the new CA, use it to issue new certificates for the other nodes, or rejoin "
@@ -230,7 +230,7 @@ def missing_keys_difference(
         before=hint(
             "On each control-plane node, add the missing keys after the existing keys in the file. Do not remove "
             "any keys. To download the old file, run:",
-            ShellCommand(f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"),
+            ShellCommand(f"etcd-dr snapshot download {snapshot_id} --control-plane-files NEW-DIRECTORY"),
         ),
         after="Restart each running API server so that it loads the updated encryption configuration.",
         hinders=includes_write_key,

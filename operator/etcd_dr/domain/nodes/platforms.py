@@ -350,7 +350,7 @@ class StatefulSetPlatform(Platform):
     start_and_log = "kubectl -n NAMESPACE get pod POD -o yaml\nkubectl -n NAMESPACE logs POD --tail=50"
     process_and_log = "kubectl -n NAMESPACE describe pod POD\nkubectl -n NAMESPACE logs POD --tail=50"
     start_etcd = "etcd-dr recover run --method start"
-    stop_etcd = "etcd-dr recover hold\nkubectl -n NAMESPACE delete pod POD"
+    stop_etcd = "etcd-dr recover block-pods\nkubectl -n NAMESPACE delete pod POD"
     restart_etcd = "kubectl -n NAMESPACE delete pod POD"
     renew_all = "Use the same CA, the same names (CN and SANs) and the same Secret."
 

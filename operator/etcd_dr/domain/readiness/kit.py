@@ -2,7 +2,7 @@
 
 A kit contains no secrets. It lists the required files by path and identifies private keys by their public keys.
 
-`kit check` and `restore --dry-run` report one finding for each check, including the checks that passed. The finding's
+`recover kit check` and `restore --dry-run` report one finding for each check, including the checks that passed. The finding's
 code is the name of the check.
 """
 
@@ -32,7 +32,7 @@ SUMS_NAME = "SHA256SUMS"
 FACTS_NAME = "kit.json"
 SCRIPT_NAME = "moment.py"
 NODES_CHECK = "nodes"
-RECREATE_KIT_HINT = hint("Create the kit again:", ShellCommand("etcd-dr kit create DIRECTORY"))
+RECREATE_KIT_HINT = hint("Create the kit again:", ShellCommand("etcd-dr recover kit create DIRECTORY"))
 
 
 def passed_check(name: str, detail: str, next_step: str = "") -> Finding:
@@ -155,12 +155,12 @@ def check_signers(catalog: Catalog) -> Finding:
             "the snapshots are signed, but the kit has no trusted signer configured and would accept any snapshot",
             hint(
                 "Add the signer's public key to trust.signers, then create the kit again:",
-                ShellCommand("etcd-dr kit create DIRECTORY"),
+                ShellCommand("etcd-dr recover kit create DIRECTORY"),
             ),
         )
     next_step = hint(
         "If the signing key was changed, create the kit again:",
-        ShellCommand("etcd-dr kit create DIRECTORY"),
+        ShellCommand("etcd-dr recover kit create DIRECTORY"),
         "Otherwise, check who signed each snapshot:",
         ShellCommand("etcd-dr snapshot list"),
     )

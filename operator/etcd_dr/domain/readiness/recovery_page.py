@@ -47,7 +47,7 @@ def _introduction(facts: KitFacts) -> Iterator[str]:
         "\nThis break-glass kit contains no secrets. A recovery requires access to the store, the keys listed "
         "below, and access to the nodes. It does not require the Kubernetes API or the operator."
     )
-    yield "\nTest the kit regularly on the machine that you would recover from: `etcd-dr kit check .`"
+    yield "\nTest the kit regularly on the machine that you would recover from: `etcd-dr recover kit check .`"
 
 
 def _prerequisites_section(facts: KitFacts) -> Iterator[str]:
@@ -101,7 +101,7 @@ def _store_prerequisites(facts: KitFacts) -> Iterator[str]:
             "- Credentials for the store, with list, read, write and delete permissions. A recovery keeps its lock "
             "and its journal in the store."
         )
-    yield "  If you have only read access, add `--without-store` to `recover run` and `recover resume`."
+    yield "  If you have only read access, add `--no-store-writes` to `recover run` and `recover resume`."
     for store in facts.stores:
         yield f"  - `{_sanitize_inline_code(store.url)}` requires {store.credentials}."
         yield from (f"    - `{_sanitize_inline_code(file.path)}` ({file.setting})" for file in store.files)
@@ -136,7 +136,7 @@ def _recovery_section(facts: KitFacts) -> Iterator[str]:
     if facts.archive is not None:
         yield f"tar -xf {facts.archive.name} -C /opt   # as root, if etcd-dr is not installed"
         yield f"export PATH=/opt/{facts.archive.directory}/bin:$PATH"
-    yield f"etcd-dr kit check .{key}              # check the prerequisites"
+    yield f"etcd-dr recover kit check .{key}              # check the prerequisites"
     yield (
         f"{command} recover assess{key}      # show the damage, the recovery methods and the data that each would lose"
     )
@@ -188,7 +188,7 @@ def _members_section(facts: KitFacts) -> Iterator[str]:
             f"\nThe snapshot includes {format_count(len(facts.companions), 'companion file')} (PKI and manifests, as "
             "configured). To download the companion files, run:"
         )
-        yield f"`etcd-dr --config {CONFIG_NAME} snapshot fetch latest-verified --companions ./files --identity KEY`"
+        yield f"`etcd-dr --config {CONFIG_NAME} snapshot download latest-verified --control-plane-files ./files --identity KEY`"
 
 
 def _distribution_section(server: DistributionServer) -> Iterator[str]:

@@ -1,7 +1,7 @@
 """Derives the answer to "can the cluster be recovered now?" from findings.
 
 The findings come from the rules that domain/health/findings/readiness.py selects. Some of those rules also serve
-`health`, in which a severity states how urgent a problem is. `select_reasons` replaces that severity with the problem's
+`status health`, in which a severity states how urgent a problem is. `select_reasons` replaces that severity with the problem's
 effect on a restore, and the most severe reason determines the verdict.
 """
 

@@ -44,7 +44,7 @@ from etcd_dr.hints import ShellCommand, combine_problems, hint, problem_advice, 
 
 
 class UserDeclaration(StrEnum):
-    """The user-declared state (`--lost` or `--intact`) of a member that cannot be inspected."""
+    """The user-declared state (`--assume-lost` or `--assume-intact`) of a member that cannot be inspected."""
 
     LOST = "lost"
     INTACT = "intact"
@@ -690,8 +690,8 @@ def _describe_members(members: Sequence[MemberAssessment], singular: str, plural
 def _diagnostic_hint(member: MemberAssessment) -> str:
     name = member.name
     state = member.node_state.value
-    lost = f"If the member is permanently lost, specify --lost {name}."
-    intact = f"If its data is intact, specify --intact {name}."
+    lost = f"If the member is permanently lost, specify --assume-lost {name}."
+    intact = f"If its data is intact, specify --assume-intact {name}."
     if state is not None:
         return hint(
             f"{name}: Fix the problem on the member's node: {state.problem or 'no etcd manifest or unit was found'}.",

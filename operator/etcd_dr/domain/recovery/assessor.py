@@ -51,7 +51,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 def assess(inputs: AssessmentInput) -> Assessment:
-    """Assess the cluster. Raises UsageError if `--lost` or `--intact` refers to an unknown member."""
+    """Assess the cluster. Raises UsageError if `--assume-lost` or `--assume-intact` refers to an unknown member."""
     written_at = {
         inspection.node: inspection.data.written_at for inspection in inputs.inspections if inspection.data is not None
     }
@@ -346,7 +346,7 @@ def _block_scheduling_advice(members: Sequence[MemberAssessment]) -> Iterator[st
                 f"The StatefulSet keeps starting {', '.join(empty)} without data, which can bootstrap an empty "
                 "cluster.",
                 "Block pod scheduling before you do anything else:",
-                ShellCommand("etcd-dr recover hold"),
+                ShellCommand("etcd-dr recover block-pods"),
             )
         )
 

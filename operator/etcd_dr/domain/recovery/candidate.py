@@ -14,6 +14,7 @@ from typing import TypedDict
 
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field
 
+from etcd_dr import renamed
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
@@ -57,6 +58,11 @@ class RecoveryMethod(StrEnum):
     """Build a new cluster from the data of the best surviving member."""
     RESTORE = "restore"
     """Build a new cluster from the newest verified snapshot."""
+
+    @property
+    def option_value(self) -> str:
+        """The value of `--method` that selects this method."""
+        return renamed.RECOVERY_METHODS.get(self.value, self.value)
 
 
 class NodeEffect(RecoveryRecord):
@@ -174,9 +180,9 @@ class Candidate(BaseModel):
         flags = " ".join(filter(None, dict.fromkeys((self.named, *self.switches, *self.needs))))
         parts = ["etcd-dr recover plan"]
 
-        is_method_implied = self.is_recommended or self.named or "--method" in flags or "--roll-back" in flags
+        is_method_implied = self.is_recommended or self.named or "--method" in flags or "--allow-data-loss" in flags
         if not is_method_implied:
-            parts.append(f"--method {self.way.value}")
+            parts.append(f"--method {self.way.option_value}")
 
         needs_member = (
             self.way in (RecoveryMethod.REPLACE, RecoveryMethod.REBUILD) and self.target and not self.is_recommended
@@ -187,6 +193,15 @@ class Candidate(BaseModel):
         if flags:
             parts.append(flags)
         return " ".join(parts)
+
+
+SWITCH_FIELDS = {
+    "--allow-cluster-mismatch": "foreign_snapshot",
+    "--allow-version-mismatch": "other_minor",
+    "--allow-data-loss": "roll_back",
+    "--no-bump": "no_bump",
+}
+"""The field of `PlanOptions` that each option without a value sets."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,13 +228,7 @@ class PlanOptions:
 
     @property
     def enabled_flags(self) -> tuple[str, ...]:
-        flags = {
-            "--foreign-snapshot": self.foreign_snapshot,
-            "--other-minor": self.other_minor,
-            "--roll-back": self.roll_back,
-            "--no-bump": self.no_bump,
-        }
-        return tuple(flag for flag, is_enabled in flags.items() if is_enabled)
+        return tuple(flag for flag, field_name in SWITCH_FIELDS.items() if getattr(self, field_name))
 
 
 DEFAULT_OPTIONS = PlanOptions()
@@ -260,7 +269,7 @@ class MissingCompanions:
                         f"These companion files are missing on {node}: {', '.join(remaining)}.",
                         "Download them from the snapshot, then copy them to the node:",
                         ShellCommand(
-                            f"etcd-dr snapshot fetch {self.snapshot_id or 'latest-verified'} --companions DIRECTORY"
+                            f"etcd-dr snapshot download {self.snapshot_id or 'latest-verified'} --control-plane-files DIRECTORY"
                         ),
                     )
                 )

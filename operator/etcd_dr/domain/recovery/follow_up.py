@@ -159,7 +159,7 @@ def follow_up_tasks(
             hint(
                 "Find out what filled the database. If the quota is too small, increase --quota-backend-bytes. To "
                 "see the database size, run:",
-                ShellCommand("etcd-dr health"),
+                ShellCommand("etcd-dr status health"),
             )
         )
     tasks.append(

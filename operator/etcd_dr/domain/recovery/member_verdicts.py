@@ -530,11 +530,11 @@ class _MemberEvaluator:
         if self._declaration is UserDeclaration.LOST:
             self._verdict = MemberVerdict.SAID_LOST
             is_replaced = any(i.is_new and i.node == self._row.name for i in self._cluster.inputs.inspections)
-            flag = "--new-node" if is_replaced else "--lost"
+            flag = "--new-node" if is_replaced else "--assume-lost"
             self._evidence.append(f"the member was declared permanently lost ({flag})")
         elif self._declaration is UserDeclaration.INTACT:
             self._verdict = MemberVerdict.SAID_INTACT
-            self._evidence.append("the member's data was declared intact (--intact)")
+            self._evidence.append("the member's data was declared intact (--assume-intact)")
 
     def _record_failed_requests(self) -> None:
         problem = "cannot query the member" if self._rejects_client else "the member is not responding"

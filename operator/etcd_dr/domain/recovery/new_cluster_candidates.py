@@ -388,7 +388,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
         assessment, roll_back=options.roll_back, is_point_in_time=is_point_in_time
     )
     if situation.has_start_failed and old_cluster_preconditions.obstacle:
-        confirmation = Preconditions.require_flags("--roll-back", _DISCARDS_AFTER_FAILED_START)
+        confirmation = Preconditions.require_flags("--allow-data-loss", _DISCARDS_AFTER_FAILED_START)
         old_cluster_preconditions = NO_PRECONDITIONS if options.roll_back else confirmation
     if snapshot is None:
         return Candidate(
@@ -417,7 +417,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
     )
     manual_restore_hint = hint(
         "Alternatively, restore the nodes manually. To download the snapshot and print the restore commands, run:",
-        ShellCommand(f"etcd-dr snapshot fetch {selector_flags.removeprefix('--snapshot ')} --to etcd.db"),
+        ShellCommand(f"etcd-dr snapshot download {selector_flags.removeprefix('--snapshot ')} --to etcd.db"),
     )
     summary = f"restore the cluster from snapshot {snapshot.id} (revision {database.revision})"
     if restore_point is not None:
@@ -533,7 +533,7 @@ def _check_old_cluster(assessment: Assessment, *, roll_back: bool, is_point_in_t
     """Return the preconditions for replacing a cluster that has quorum or might regain it.
 
     `is_point_in_time` is true when restoring to a specific time or revision. This deliberately discards later writes,
-    so `--roll-back` is accepted even if the members could simply be restarted.
+    so `--allow-data-loss` is accepted even if the members could simply be restarted.
     """
     if assessment.access_problem:
         return Preconditions(assessment.access_problem)
@@ -543,7 +543,7 @@ def _check_old_cluster(assessment: Assessment, *, roll_back: bool, is_point_in_t
             "cannot be undone"
         )
     if discard_warning := _discard_warning(assessment, is_point_in_time=is_point_in_time):
-        return NO_PRECONDITIONS if roll_back else Preconditions.require_flags("--roll-back", discard_warning)
+        return NO_PRECONDITIONS if roll_back else Preconditions.require_flags("--allow-data-loss", discard_warning)
     match assessment.quorum:
         case QuorumStatus.LOST_FOR_GOOD:
             return NO_PRECONDITIONS
@@ -557,7 +557,8 @@ def _check_old_cluster(assessment: Assessment, *, roll_back: bool, is_point_in_t
             if not unknown_voters:
                 return Preconditions(reason)
             return Preconditions(
-                required_flags=tuple(f"--lost {member.name}" for member in unknown_voters), flag_reasons=(reason,)
+                required_flags=tuple(f"--assume-lost {member.name}" for member in unknown_voters),
+                flag_reasons=(reason,),
             )
 
 

@@ -64,8 +64,10 @@ def _require_declarations(members: Sequence[MemberAssessment]) -> Preconditions:
     names = ", ".join(member.name for member in members)
     reason = hint(
         f"etcd cannot be stopped on {names}, so the old cluster could regain quorum next to the new cluster",
-        "Fix access to these nodes. Use --lost only for a machine that is permanently lost or fenced.",
+        "Fix access to these nodes. Use --assume-lost only for a machine that is permanently lost or fenced.",
     )
     if any(member.declaration is UserDeclaration.INTACT for member in members):
         return Preconditions(reason)
-    return Preconditions(required_flags=tuple(f"--lost {member.name}" for member in members), flag_reasons=(reason,))
+    return Preconditions(
+        required_flags=tuple(f"--assume-lost {member.name}" for member in members), flag_reasons=(reason,)
+    )

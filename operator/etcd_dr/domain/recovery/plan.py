@@ -165,7 +165,7 @@ class Plan(RecoveryRecord):
     afterwards: tuple[str, ...] = Field(default=(), description="the manual steps to take after the recovery")
     statements: dict[str, UserDeclaration] = Field(
         default_factory=dict,
-        description="the members that were declared lost or intact with --lost or --intact",
+        description="the members that were declared lost or intact with --assume-lost or --assume-intact",
     )
     surroundings: tuple[EnvironmentDifference, ...] = Field(
         default=(),

@@ -391,7 +391,8 @@ def build_plan(
             "the cluster is healthy and does not need recovery",
             subject=assessment.cluster,
             next_step=hint(
-                "To check its health in detail, run:", ShellCommand(f"etcd-dr health --cluster {assessment.cluster}")
+                "To check its health in detail, run:",
+                ShellCommand(f"etcd-dr status health --cluster {assessment.cluster}"),
             ),
         )
 

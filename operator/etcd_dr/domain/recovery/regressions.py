@@ -243,7 +243,7 @@ def _regression_from_store(
     )
     if get_platform(assessment.platform).recreates_members:
         advice = (
-            "If a Released volume still has the data, use --method reserve to reserve that volume for its original "
+            "If a Released volume still has the data, use --method reserve-volumes to reserve that volume for its original "
             "PVC. If a member still has the data, use --method rebuild to rebuild the cluster from that member."
         )
     cause = "The cluster was bootstrapped again with empty data, or restored outside etcd-dr."
@@ -252,7 +252,7 @@ def _regression_from_store(
             "Either the store belongs to another cluster, or this cluster was created again on new machines. Check "
             "the store location and the cluster name first."
         )
-        flags += " --foreign-snapshot"
+        flags += " --allow-cluster-mismatch"
     return RevisionRegression(
         f"the cluster (revision {newest_member.revision}) is missing the data in {stored} (revision {revision})",
         loss_description=f"the cluster is already missing the data in {stored} (revision {revision}), and this method "
@@ -260,7 +260,7 @@ def _regression_from_store(
         "restore it",
         new_revisions=_written_since_start(newest_member),
         advice=hint(cause, advice),
-        command=f"etcd-dr recover plan --roll-back {flags}",
+        command=f"etcd-dr recover plan --allow-data-loss {flags}",
     )
 
 

@@ -264,7 +264,7 @@ def _check_voters_connected(assessment: Assessment, members: Sequence[MemberAsse
     """Check that the other voters are connected, and return any unmet preconditions.
 
     While a voter is disconnected, etcd rejects new members with the error `unhealthy cluster`. A voter that is down
-    must be recovered first. If a voter's state is unknown, the user can declare it lost with `--lost`.
+    must be recovered first. If a voter's state is unknown, the user can declare it lost with `--assume-lost`.
     """
     lost_voters = lost_voters_to_remove(assessment, members)
     disconnected = [
@@ -282,13 +282,13 @@ def _check_voters_connected(assessment: Assessment, members: Sequence[MemberAsse
             )
         )
     return Preconditions(
-        required_flags=tuple(f"--lost {m.name}" for m in uninspected),
+        required_flags=tuple(f"--assume-lost {m.name}" for m in uninspected),
         flag_reasons=tuple(
             hint(
                 f"etcd does not allow adding a member while voting member {m.name} is unreachable",
                 f"Start {m.name} (member ID {format_etcd_id(m.id or 0)}) if possible. If it is permanently lost, "
                 "specify "
-                f"--lost {m.name} to remove it from the cluster during the recovery.",
+                f"--assume-lost {m.name} to remove it from the cluster during the recovery.",
             )
             for m in uninspected
         ),

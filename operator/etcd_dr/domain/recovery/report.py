@@ -223,7 +223,7 @@ def _safety_snapshot_advice(snapshot: StepFacts) -> Iterator[str]:
     )
     yield hint(
         "To download the discarded data as an unencrypted file, run:",
-        ShellCommand(f"etcd-dr snapshot fetch {snapshot_id}{trust} --to discarded.db"),
+        ShellCommand(f"etcd-dr snapshot download {snapshot_id}{trust} --to discarded.db"),
     )
 
 

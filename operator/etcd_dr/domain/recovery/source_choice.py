@@ -282,7 +282,9 @@ def _choose_snapshot(
         return SnapshotChoice(
             selected,
             notes if selection.is_warning else ("this is the requested restore point", *notes),
-            Preconditions(rejection) if is_final else Preconditions.require_flags("--foreign-snapshot", rejection),
+            Preconditions(rejection)
+            if is_final
+            else Preconditions.require_flags("--allow-cluster-mismatch", rejection),
             selection_warnings=notes if selection.is_warning else (),
         )
 
@@ -309,7 +311,7 @@ def _choose_snapshot(
         skipped.append(f"skipped {snapshot.id}: {rejection}")
         if not snapshot.is_damaged:
             foreign = (
-                Preconditions.require_flags("--foreign-snapshot", rejection)
+                Preconditions.require_flags("--allow-cluster-mismatch", rejection)
                 if is_foreign(snapshot, known_cluster_ids)
                 else NO_PRECONDITIONS
             )

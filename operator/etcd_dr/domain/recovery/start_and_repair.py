@@ -89,7 +89,7 @@ def start_candidate(assessment: Assessment, rates: RestoreRates) -> Candidate:
     terms = _check_start_preconditions(assessment, members, manually_started)
     summary = "wait for the members to reconnect"
     if terms.required_flags:  # The user must confirm that the uninspected members are intact.
-        uninspected = [m for m in assessment.voters if f"--intact {m.name}" in terms.required_flags]
+        uninspected = [m for m in assessment.voters if f"--assume-intact {m.name}" in terms.required_flags]
         summary = f"start {_join_names([*members, *manually_started, *uninspected])} if the data is intact"
     elif members or manually_started:
         wal_only = [m for m in members if has_only_wal(m.data)]
@@ -157,7 +157,7 @@ def _first_start_instruction(assessment: Assessment, member: MemberAssessment, *
         )
         if_mistyped = hint(
             f"If the peer URL was mistyped and no such machine exists, declare the member lost. {outcome}:",
-            ShellCommand(f"etcd-dr recover plan --lost {member.name}"),
+            ShellCommand(f"etcd-dr recover plan --assume-lost {member.name}"),
         )
     return hint(
         f"Start etcd on the machine with peer URL {', '.join(member.peer_urls)}.",
@@ -248,7 +248,7 @@ def _check_start_preconditions(
         if (state := m.node_state.value) is not None
     )
     confirm_intact = Preconditions(
-        required_flags=tuple(f"--intact {m.name}" for m in uninspected),
+        required_flags=tuple(f"--assume-intact {m.name}" for m in uninspected),
         flag_reasons=(
             (
                 f"cannot inspect {_join_names(uninspected)}. If the member data is intact, you can start etcd without "
@@ -275,7 +275,7 @@ def _check_start_preconditions(
             hint(
                 f"cannot verify the cluster, because no client URL is known for {_join_names(awaited)}",
                 "Fix access to the nodes. Alternatively, start etcd manually, and then check the cluster:",
-                ShellCommand("etcd-dr health"),
+                ShellCommand("etcd-dr status health"),
             )
         )
     could_vote = sum(m.is_voter for m in (*responding, *members, *manually_started))

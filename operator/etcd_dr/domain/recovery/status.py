@@ -188,7 +188,7 @@ class MonitoredRecovery:
                 "Check the recovery's records:", ShellCommand(status.rstrip())
             ).rstrip(),
             MonitoredRecoveryState.LOCKED: hint(
-                "Release the lock:", ShellCommand(f"{resume} --take-over" if self.started_at else abort)
+                "Release the lock:", ShellCommand(f"{resume} --force-unlock" if self.started_at else abort)
             ),
             MonitoredRecoveryState.RUNNING: hint("Check the progress:", ShellCommand(status)),
             MonitoredRecoveryState.ABORTING: hint("Check the progress:", ShellCommand(status)),

@@ -213,7 +213,7 @@ class RestoreCompanions(NodeStep):
 
 
 class ReplaceFiles(NodeStep):
-    """Replace files on a node with the snapshot's companion files, as requested with `--put-back`.
+    """Replace files on a node with the snapshot's companion files, as requested with `--restore-file`.
 
     `files` maps each path on the node to the companion file that replaces it.
     """
@@ -221,7 +221,7 @@ class ReplaceFiles(NodeStep):
     kind: Literal["replace-files"] = "replace-files"
     title: str = "replace {names} on {node} with the snapshot's version"
     why: str = (
-        "you specified --put-back for these files. The restored data was signed or encrypted with the snapshot's "
+        "you specified --restore-file for these files. The restored data was signed or encrypted with the snapshot's "
         "version of these files"
     )
     check: str = "every file matches the snapshot, and the original files are kept in the same directory"

@@ -80,7 +80,7 @@ IN_CONTAINER = "Talos is running in a container and cannot wipe or reboot the no
 REPLACE_CONTAINER = "recreate the node's container with the same address and machine configuration"
 SAVE_AND_REPLACE_CONTAINERS = hint(
     "Save a copy of the existing data:",
-    ShellCommand("etcd-dr snapshot save --disaster-copy"),
+    ShellCommand("etcd-dr snapshot save --from-data-dir"),
     f"Then, for each affected node, {REPLACE_CONTAINER}.",
     "Finally, create a new plan. The recreated nodes have no etcd data, so that plan does not need to wipe them.",
 )
@@ -403,7 +403,7 @@ def _require_configured_members(assessment: Assessment, members: Sequence[Member
     raise NothingPossible(
         "no available etcd member runs on any of the configured nodes",
         subject=assessment.cluster,
-        next_step="Specify all control-plane nodes with --nodes IP,IP,IP, or in talos.nodes in the configuration.",
+        next_step="Specify all control-plane nodes with --talos-nodes IP,IP,IP, or in talos.nodes in the configuration.",
     )
 
 
@@ -442,7 +442,7 @@ def _machine_type_obstacles(assessment: Assessment) -> Iterator[str]:
         if machine_type == "worker":
             yield hint(
                 f"{member.node} is a worker node and does not run etcd",
-                f"Remove {member.node} from --nodes or talos.nodes.",
+                f"Remove {member.node} from --talos-nodes or talos.nodes.",
             )
 
 
@@ -456,7 +456,7 @@ def _uninspected_data_obstacles(assessment: Assessment) -> Iterator[str]:
                 hint(
                     f"member {member.name} may still have old data, but {reason}",
                     "The member could join the new cluster with outdated data. Make its node reachable, or declare "
-                    f"the member lost with --lost {member.name}.",
+                    f"the member lost with --assume-lost {member.name}.",
                 )
             )
 

@@ -94,7 +94,7 @@ def _setup(new: MemberAssessment, replaced: MemberAssessment | None) -> MachineS
 
 
 def _is_lost(member: MemberAssessment) -> bool:
-    """Return whether the member's machine is gone. Every method requires --lost for a member in an unknown state."""
+    """Return whether the member's machine is gone. Every method requires --assume-lost for a member in an unknown state."""
     is_unreachable = member.verdict in (MemberVerdict.SAID_LOST, MemberVerdict.UNKNOWN) and member.talos is None
     return member.id is not None and (is_unreachable or member.maintenance is not None)
 
@@ -196,7 +196,7 @@ def _setup_obstacle(assessment: Assessment, setup: MachineSetup, setups: Sequenc
 def _manual_setup_hint(setup: MachineSetup, config: StoredConfig) -> str:
     return hint(
         "To use this machine, extract the configuration:",
-        ShellCommand(f"etcd-dr snapshot fetch {config.snapshot_id} --companions companions"),
+        ShellCommand(f"etcd-dr snapshot download {config.snapshot_id} --control-plane-files companions"),
         "Edit the file and apply it. Then run this command again:",
         ShellCommand(
             f"talosctl apply-config --insecure --nodes {setup.machine.host} "

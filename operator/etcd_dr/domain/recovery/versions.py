@@ -44,7 +44,7 @@ def check_version_compatibility(
 
     The restore tool, the server and the snapshot should have the same minor version (etcd-io/etcd#13070). A snapshot
     from the previous minor version is accepted, because that is equivalent to an upgrade. A newer snapshot requires
-    `--other-minor`. etcd 3.6 and later reject newer data with "invalid downgrade" (server/etcdserver/version), and
+    `--allow-version-mismatch`. etcd 3.6 and later reject newer data with "invalid downgrade" (server/etcdserver/version), and
     older versions may not understand its records.
     """
     server, note = _lowest_node_version(assessment, planned)
@@ -59,7 +59,7 @@ def check_version_compatibility(
     difference = f"the snapshot is from etcd {format_minor_version(snapshot_version)}, but the nodes run etcd {server}"
     if 0 <= minor_distance <= 1 or allow_other_minor:
         return VersionCompatibility(server, difference)
-    return VersionCompatibility(server, note, Preconditions.require_flags("--other-minor", difference))
+    return VersionCompatibility(server, note, Preconditions.require_flags("--allow-version-mismatch", difference))
 
 
 def check_restore_tools(

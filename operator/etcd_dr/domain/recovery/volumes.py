@@ -9,7 +9,7 @@
   recently. If the metadata is ambiguous, the user must select the volume.
 - An active member keeps its current volume. If it switched to an older volume, it would vote while missing writes that
   it had acknowledged. The exception is a cluster that was bootstrapped again on empty PVCs, whose data the user can
-  discard with `--roll-back`.
+  discard with `--allow-data-loss`.
 - If a recovery makes a volume obsolete, it marks the volume as abandoned. Abandoned volumes are reused only if the user
   selects them.
 """
@@ -346,10 +346,10 @@ class VolumeReservation:
             **terms.candidate_fields(),
             way=RecoveryMethod.RESERVE,
             target=",".join(member.name for member in self.reattached_members),
-            named=f"--method reserve{volume_flags}"
+            named=f"--method reserve-volumes{volume_flags}"
             if volume_flags or self._members_losing_data or terms.required_flags
             else "",
-            switches=("--roll-back",) if self._situation.options.roll_back else (),
+            switches=("--allow-data-loss",) if self._situation.options.roll_back else (),
             summary=f"reattach the previous {singular_or_plural(len(self.selected_volumes), 'volume', 'volumes')} of "
             f"{_join_names(self.reattached_members)} ({_join_names(self.selected_volumes)})",
             reasons=tuple(self._reasons()),
@@ -423,7 +423,7 @@ class VolumeReservation:
                     else "etcd may have bootstrapped a new, empty cluster on those PVCs"
                 )
                 reason = f"this method discards all data on the new PVCs of {names}. {origin}"
-            terms += Preconditions.require_flags("--roll-back", reason)
+            terms += Preconditions.require_flags("--allow-data-loss", reason)
         return terms
 
     def _loss(self) -> Loss:
@@ -516,7 +516,7 @@ class VolumeReservation:
             hint(
                 f"newer data may be on {_join_names(self.selected_volumes)}",
                 "To reattach the Released volumes instead, run:",
-                ShellCommand("etcd-dr recover plan --method reserve"),
+                ShellCommand("etcd-dr recover plan --method reserve-volumes"),
             )
             if self.selected_volumes
             else ""

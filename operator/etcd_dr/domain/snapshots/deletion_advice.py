@@ -44,7 +44,7 @@ def restore_hint(deletion: MassDeletion) -> str:
 def _key_advice(deletion: MassDeletion, loss: KeyLoss) -> Iterator[str | ShellCommand]:
     if loss.has_hidden_names:
         yield "Key names are encrypted in the store. To show the prefix and its restore command, specify the identity:"
-        yield ShellCommand("etcd-dr health --identity FILE")
+        yield ShellCommand("etcd-dr status health --identity FILE")
         yield "If the prefix is still not shown, list the missing keys:"
         revision = min((entry.revision for entry in loss.prefixes if entry.revision), default=None)
         yield from _search_advice(_format_source(deletion, revision))

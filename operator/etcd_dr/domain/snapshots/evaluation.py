@@ -48,7 +48,8 @@ _SIGN_HINT = hint(
     ShellCommand("etcd-dr snapshot sign --all"),
 )
 EXTERNAL_TOOL_HINT = hint(
-    "Check the log of the backup tool, and inspect its latest backups:", ShellCommand("etcd-dr watch")
+    "Check the log of the backup tool, and inspect its latest backups:",
+    ShellCommand("etcd-dr snapshot verify-external"),
 )
 
 

@@ -130,7 +130,7 @@ def _key_recovery_hint(working_file: str | None, others: Iterable[Manifest]) -> 
                 f"Snapshot {other.id} contains a working file that decrypted all objects sampled from that snapshot. "
                 f"{instructions} Pin the snapshot and fetch the working file:",
                 ShellCommand(f"etcd-dr snapshot pin {other.id}"),
-                ShellCommand(f"etcd-dr snapshot fetch {other.id} --companions NEW-DIRECTORY"),
+                ShellCommand(f"etcd-dr snapshot download {other.id} --control-plane-files NEW-DIRECTORY"),
             )
     return hint(
         f"Find an earlier copy of the file. {instructions} Export the Secrets that are still readable, and keep "

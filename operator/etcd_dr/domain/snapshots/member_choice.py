@@ -299,13 +299,13 @@ def no_candidate_error(choice: MemberChoice, *, platform: str) -> EtcdError:
     failures = [member.observed.failure or Failure("", "") for member in choice.rejected]
     codes = {failure.code for failure in failures}
     kind = next((kind for kind in (TlsRefused, AccessDenied) if codes == {kind.code}), NoUsableMember)
-    next_step = hint("Check the health of the members:", ShellCommand("etcd-dr health"))
+    next_step = hint("Check the health of the members:", ShellCommand("etcd-dr status health"))
     if get_platform(platform).has_machine_api:
         next_step = hint(
             "Diagnose the nodes:",
             ShellCommand("etcd-dr doctor"),
             "If etcd is not responding on any node, copy the database file instead:",
-            ShellCommand("etcd-dr snapshot save --disaster-copy"),
+            ShellCommand("etcd-dr snapshot save --from-data-dir"),
         )
     if kind is not NoUsableMember:
         next_step = failures[0].next_step or next_step

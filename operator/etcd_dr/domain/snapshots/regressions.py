@@ -74,7 +74,7 @@ def _check_reset(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
             f"{reset.description}. A recovery would use that snapshot",
             hint(
                 "To restore the data, plan a recovery from the last snapshot before the loss:",
-                ShellCommand(f"etcd-dr recover plan --snapshot {reset.last.id} --roll-back"),
+                ShellCommand(f"etcd-dr recover plan --snapshot {reset.last.id} --allow-data-loss"),
                 "If the data was deleted intentionally, pin the first snapshot of the new cluster to confirm:",
                 ShellCommand(f"etcd-dr snapshot pin {reset.first.id}"),
             ),

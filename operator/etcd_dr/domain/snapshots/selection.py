@@ -332,7 +332,7 @@ def unreadable_error(catalog: Catalog, entry: UnreadableEntry) -> EtcdDrError:
             "Choose another snapshot:",
             ShellCommand(f"etcd-dr snapshot list --cluster {catalog.cluster}"),
             "To delete the remaining objects of this snapshot, run:",
-            ShellCommand(f"etcd-dr snapshot delete --broken {arguments}"),
+            ShellCommand(f"etcd-dr snapshot delete --corrupt {arguments}"),
         )
     else:
         next_step = hint(

@@ -148,6 +148,8 @@ class StreamCheck:
         return StreamBroken(
             message,
             subject=self._subject,
-            next_step=hint("No snapshot was stored. Check the health of this member:", ShellCommand("etcd-dr health")),
+            next_step=hint(
+                "No snapshot was stored. Check the health of this member:", ShellCommand("etcd-dr status health")
+            ),
             context={"received_bytes": self._admitted, "announced_bytes": self._announced},
         )

@@ -34,13 +34,13 @@ class UpgradeInspection:
         if self.store_problem:
             raise UsageError(
                 f"cannot take a rollback snapshot because the store is unavailable: {self.store_problem}",
-                subject="--keep",
+                subject="--pin-snapshot",
                 next_step=hint("Check the store:", ShellCommand("etcd-dr snapshot list")),
             )
         if self.catalog is None:
             raise UsageError(
                 "cannot take a rollback snapshot because no store is configured",
-                subject="--keep",
+                subject="--pin-snapshot",
                 next_step="Specify a store with --store or in the configuration file.",
             )
         stores = self.catalog.stores
@@ -48,7 +48,7 @@ class UpgradeInspection:
             readable = next(store.name for store in stores if store.failure is None)
             raise UsageError(
                 f"cannot take a rollback snapshot because store {stores[0].name} is unavailable: {failure.message}",
-                subject="--keep",
+                subject="--pin-snapshot",
                 next_step=f"To save the rollback snapshot in another store, add --store {readable}.",
             )
 
@@ -67,6 +67,6 @@ class UpgradeInspection:
                 next_step=hint(
                     "Do not stop any member. Retry with valid credentials and certificates. To find out why access is "
                     "denied, run:",
-                    ShellCommand("etcd-dr health"),
+                    ShellCommand("etcd-dr status health"),
                 ),
             )

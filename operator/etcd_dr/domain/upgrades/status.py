@@ -200,7 +200,7 @@ def _advise_on_reappeared_members(
         rollback_hint = hint(
             "You can still roll back without data loss. You do not need to run `downgrade enable`. To see the "
             "steps, run:",
-            ShellCommand("etcd-dr upgrade back"),
+            ShellCommand("etcd-dr upgrade rollback-plan"),
         )
     return UpgradeAdvice(
         f"previously removed members have reappeared in the member list of {', '.join(by_reporter)}: {names}",
@@ -232,7 +232,7 @@ def _advise_on_unreachable_members(progress: UpgradeProgress) -> UpgradeAdvice:
             instruction,
             ShellCommand("etcd-dr doctor"),
             "To list the rollback paths, run:",
-            ShellCommand("etcd-dr upgrade back"),
+            ShellCommand("etcd-dr upgrade rollback-plan"),
         ),
     )
 
@@ -244,7 +244,8 @@ def _advise_during_upgrade(progress: UpgradeProgress) -> UpgradeAdvice:
     health_hint = ""
     if len(remaining) > 1:
         health_hint = hint(
-            "Before you upgrade the next member, check that the new version is healthy:", ShellCommand("etcd-dr health")
+            "Before you upgrade the next member, check that the new version is healthy:",
+            ShellCommand("etcd-dr status health"),
         )
     return UpgradeAdvice(
         f"an upgrade from {old} to {new} is in progress (upgraded: "
@@ -284,7 +285,7 @@ def _advise_during_downgrade(progress: UpgradeProgress) -> UpgradeAdvice:
         f"a downgrade to {old} is enabled, and every member is ready for it",
         hint(
             "Switch the members to the old version one at a time. To see the steps, run:",
-            ShellCommand(f"etcd-dr upgrade back --to {old}"),
+            ShellCommand(f"etcd-dr upgrade rollback-plan --to {old}"),
         ),
     )
 
@@ -309,7 +310,7 @@ def _advise_when_settled(progress: UpgradeProgress) -> UpgradeAdvice:
         next_step = hint(
             "This release of etcd-dr has no upgrade checks for the next minor version of etcd. To check "
             "the cluster's health, run:",
-            ShellCommand("etcd-dr health"),
+            ShellCommand("etcd-dr status health"),
         )
     return UpgradeAdvice(f"no upgrade is in progress; all members run etcd {new}", next_step)
 
@@ -445,10 +446,11 @@ def _binary_swap_steps(facts: RollbackFacts, members: Iterable[MemberVersions]) 
         yield f"{member.label}: {facts.platform.change_version_hint(release, program=program)}"
         if is_cluster_reachable:
             yield hint(
-                f"Wait until {member.label} is serving requests before you continue:", ShellCommand("etcd-dr health")
+                f"Wait until {member.label} is serving requests before you continue:",
+                ShellCommand("etcd-dr status health"),
             )
     if not is_cluster_reachable:  # Check only at the end, because the first member may lack quorum.
-        yield hint("Check that the members are serving requests:", ShellCommand("etcd-dr health"))
+        yield hint("Check that the members are serving requests:", ShellCommand("etcd-dr status health"))
 
 
 def _downgrade_path(facts: RollbackFacts) -> RollbackPath:
@@ -543,7 +545,7 @@ def _snapshot_path(facts: RollbackFacts) -> RollbackPath:
     # Recovery discards the data of members that fail to start only if `--at` is specified. A snapshot ID is not
     # sufficient.
     restore_flags = (
-        f"--at {rollback_snapshot.taken_at + timedelta(microseconds=999_999):%Y-%m-%dT%H:%M:%SZ} --roll-back"
+        f"--at {rollback_snapshot.taken_at + timedelta(microseconds=999_999):%Y-%m-%dT%H:%M:%SZ} --allow-data-loss"
     )
     run_step = hint("Run the recovery:", ShellCommand(f"etcd-dr recover run {restore_flags}"))
     if rollback_snapshot.is_encrypted:

@@ -1,4 +1,4 @@
-"""The result of `upgrade status` and `upgrade back`, including the choice of the version to roll back to."""
+"""The result of `upgrade status` and `upgrade rollback-plan`, including the choice of the version to roll back to."""
 
 from __future__ import annotations
 
@@ -158,10 +158,11 @@ def _unknown_previous_version_error(report: UpgradeStatusReport) -> UsageError:
         return UsageError(
             message,
             next_step=hint(
-                "Specify the version to roll back to, for example:", ShellCommand("etcd-dr upgrade back --to 3.5")
+                "Specify the version to roll back to, for example:",
+                ShellCommand("etcd-dr upgrade rollback-plan --to 3.5"),
             ),
         )
-    rollback_command = f"etcd-dr upgrade back --to {format_minor((newest[0], newest[1] - 1))}"
+    rollback_command = f"etcd-dr upgrade rollback-plan --to {format_minor((newest[0], newest[1] - 1))}"
     if not unreachable:
         return UsageError(
             message, next_step=hint("Specify the version to roll back to, for example:", ShellCommand(rollback_command))
@@ -170,7 +171,7 @@ def _unknown_previous_version_error(report: UpgradeStatusReport) -> UsageError:
         message,
         next_step=hint(
             f"If you started an upgrade from {format_minor(newest)} on {', '.join(unreachable)}, run:",
-            ShellCommand(f"etcd-dr upgrade back --to {format_minor(newest)}"),
+            ShellCommand(f"etcd-dr upgrade rollback-plan --to {format_minor(newest)}"),
             f"If all members were just upgraded to {format_minor(newest)}, run:",
             ShellCommand(rollback_command),
         ),

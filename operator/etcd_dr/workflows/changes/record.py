@@ -322,7 +322,7 @@ def choose_source(connector: EtcdConnector, *, deadline: float, failed_endpoint:
         reasons = "; ".join(f"{candidate.observed.label}: {candidate.reason}" for candidate in choice.rejected)
         raise NoUsableMember(
             f"cannot start a watch on any member ({reasons or 'no quorum responded'})",
-            next_step=hint("Check the health of the members:", ShellCommand("etcd-dr health")),
+            next_step=hint("Check the health of the members:", ShellCommand("etcd-dr status health")),
         )
     return min(usable, key=lambda observed: observed.endpoint == failed_endpoint).endpoint
 

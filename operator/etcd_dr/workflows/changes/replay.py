@@ -204,5 +204,5 @@ class ChangeReplay:
         return hint(
             next_step,
             f"The data up to {limit} is available. To fetch it, run:",
-            ShellCommand(f"etcd-dr snapshot fetch --at-revision {self.revision} --to FILE"),
+            ShellCommand(f"etcd-dr snapshot download --at-revision {self.revision} --to FILE"),
         )

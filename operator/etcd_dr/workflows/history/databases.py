@@ -145,7 +145,7 @@ def open_live_snapshot(dependencies: LiveSnapshotDependencies) -> Iterator[OpenD
         f"cannot get a snapshot from any member ({'; '.join(problems)})",
         next_step=hint(
             "Check the members:",
-            ShellCommand("etcd-dr health"),
+            ShellCommand("etcd-dr status health"),
             "Or choose a stored snapshot:",
             ShellCommand("etcd-dr snapshot list"),
         ),

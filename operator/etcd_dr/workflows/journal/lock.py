@@ -320,13 +320,13 @@ def _locked_error(
     if current.recovery_id == requested.recovery_id:
         next_step = hint(
             f"If you are sure that {current.by} is no longer running the recovery, take it over:",
-            ShellCommand(f"etcd-dr recover resume {current.recovery_id} --take-over"),
+            ShellCommand(f"etcd-dr recover resume {current.recovery_id} --force-unlock"),
         )
     elif holds_other_store:
         next_step = hint(
             f"Recovery {requested.recovery_id} holds the lock in another store. Check the progress of both recoveries:",
             ShellCommand("etcd-dr recover status"),
-            f"Agree with {current.by} on which recovery to abort, then add --take-over to the abort command.",
+            f"Agree with {current.by} on which recovery to abort, then add --force-unlock to the abort command.",
         )
     else:
         next_step = hint(

@@ -377,7 +377,7 @@ class StoreJournal:
                 "If you are sure that the recovery is yours, trust it explicitly:",
                 ShellCommand(f"{resume} --trust-unsigned {recovery_id}"),
                 "Otherwise, resume from the local journal on the machine where the recovery was started:",
-                ShellCommand(f"{resume} --without-store"),
+                ShellCommand(f"{resume} --no-store-writes"),
             ),
         )
 

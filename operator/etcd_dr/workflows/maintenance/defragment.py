@@ -123,7 +123,7 @@ class Defragmenter:
                         f"defragmenting {outcome.member} failed: {outcome.failure}",
                         hint(
                             "The remaining members were not defragmented. Check the cluster:",
-                            ShellCommand("etcd-dr health"),
+                            ShellCommand("etcd-dr status health"),
                         ),
                     )
                 retries = 0
@@ -274,7 +274,7 @@ class Defragmenter:
             summary,
             hint(
                 "Try again after that defragmentation has finished. To see its result, run:",
-                ShellCommand("etcd-dr health"),
+                ShellCommand("etcd-dr status health"),
             ),
         )
 
@@ -296,5 +296,5 @@ def _unreachable_obstacle(member: PlannedDefragmentation, error: EtcdError) -> D
     if error.context.get("reason") in _ENDPOINT_REASONS:
         return DefragmentationBlocker(DefragmentationBlockReason.ENDPOINT, summary, SPECIFY_MEMBERS)
     return DefragmentationBlocker(
-        DefragmentationBlockReason.QUORUM, summary, hint("Check the cluster:", ShellCommand("etcd-dr health"))
+        DefragmentationBlockReason.QUORUM, summary, hint("Check the cluster:", ShellCommand("etcd-dr status health"))
     )

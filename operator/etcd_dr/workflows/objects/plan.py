@@ -442,7 +442,7 @@ class _ObjectPlanner:
         return PlannedObject(
             stored,
             ObjectAction.OVERWRITE if should_revert else ObjectAction.CHANGED,
-            summary if should_revert else f"{summary}; use --put-back to revert",
+            summary if should_revert else f"{summary}; use --overwrite to revert",
             keeps_replicas=keeps_replicas,
             compared_version=version,
             differences=changes,

@@ -201,7 +201,7 @@ def _check_checksums(directory: Path) -> Finding:
             detail,
             hint(
                 "If the change was intentional, you can ignore this warning. Otherwise, create the kit again:",
-                ShellCommand("etcd-dr kit create DIRECTORY"),
+                ShellCommand("etcd-dr recover kit create DIRECTORY"),
             ),
         )
     return passed_check("kit", "the kit's files match their checksums")
@@ -404,7 +404,7 @@ def _check_recovery_lock(archive: Archive) -> Iterator[Finding]:
     yield warning_check(
         "lock",
         f"cannot write to the store: {problem}",
-        "With these credentials, a recovery requires --without-store, which disables protection against concurrent "
+        "With these credentials, a recovery requires --no-store-writes, which disables protection against concurrent "
         "recoveries. Keep read-write credentials with the kit. See `etcd-dr docs permissions`.",
     )
 
@@ -432,7 +432,7 @@ def _check_binaries(newest: Snapshot | None, ports: KitPorts, *, is_in_kit: bool
 
 
 _ADD_ARCHIVE_HINT = hint(
-    "Create the kit again with a release archive:", ShellCommand("etcd-dr kit create DIRECTORY --archive FILE")
+    "Create the kit again with a release archive:", ShellCommand("etcd-dr recover kit create DIRECTORY --archive FILE")
 )
 
 

@@ -109,7 +109,7 @@ class ClusterStoreState:
         )
 
     def snapshot_facts(self) -> SnapshotFacts:
-        """Return the input of the store rules, which `health`, `doctor` and `readiness` share."""
+        """Return the input of the store rules, which `status health`, `doctor` and `status readiness` share."""
         settings = readiness_settings(self.target, now=self.now)
         return SnapshotFacts(
             store=self.store_url,

@@ -45,15 +45,15 @@ class RecoveryPlanOptions:
                 "--snapshot": self.snapshot,
                 "--at": self.at,
                 "--revision": self.revision,
-                "--lost": self.lost,
-                "--intact": self.intact,
+                "--assume-lost": self.lost,
+                "--assume-intact": self.intact,
                 "--new-node": self.new_node,
                 "--control-plane-endpoint": self.control_plane_endpoint,
-                "--foreign-snapshot": self.foreign_snapshot,
-                "--other-minor": self.other_minor,
-                "--roll-back": self.roll_back,
+                "--allow-cluster-mismatch": self.foreign_snapshot,
+                "--allow-version-mismatch": self.other_minor,
+                "--allow-data-loss": self.roll_back,
                 "--no-bump": self.no_bump,
-                "--put-back": self.put_back,
+                "--restore-file": self.put_back,
                 "--trust-unsigned": self.trust_unsigned,
             }
         )
@@ -66,7 +66,7 @@ def parse_statements(lost: Sequence[str], intact: Sequence[str]) -> Mapping[str,
         raise UsageError(
             "a member cannot be declared both lost and intact",
             subject=min(both),
-            next_step="Specify the member with either --lost or --intact.",
+            next_step="Specify the member with either --assume-lost or --assume-intact.",
         )
     return dict.fromkeys(lost_names, UserDeclaration.LOST) | dict.fromkeys(intact_names, UserDeclaration.INTACT)
 
@@ -84,7 +84,7 @@ def parse_plan_choice(flags: RecoveryPlanOptions, *, now: datetime) -> RecoveryC
     elif flags.volume:
         method = RecoveryMethod.RESERVE
     if names_snapshot and method not in (None, RecoveryMethod.RESTORE):
-        subject = f"--method {flags.way}" if flags.way else "--volume"
+        subject = f"--method {RecoveryMethod(flags.way).option_value}" if flags.way else "--volume"
         raise UsageError(
             f"{subject} cannot be combined with a snapshot or restore point",
             subject=subject,

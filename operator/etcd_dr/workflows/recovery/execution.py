@@ -313,7 +313,7 @@ class RecoveryExecution:
                 "the plan is for Talos, but the configuration does not specify how to connect to Talos",
                 subject=f"recovery {self.recovery_id}",
                 next_step="Resume with the configuration that was used to create the plan, or specify --talosconfig "
-                "FILE --nodes IP,IP,IP.",
+                "FILE --talos-nodes IP,IP,IP.",
             )
         return self.ports.talos
 
@@ -390,7 +390,7 @@ class RecoveryExecution:
             deadline = min(deadline, clock.monotonic() + seconds)
             if clock.monotonic() >= deadline:
                 next_step = (
-                    hint("Check the members:", ShellCommand("etcd-dr health"))
+                    hint("Check the members:", ShellCommand("etcd-dr status health"))
                     if self.ports.talos is None
                     else hint("Check the nodes:", ShellCommand("etcd-dr doctor"))
                 )

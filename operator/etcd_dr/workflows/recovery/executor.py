@@ -173,7 +173,7 @@ def _step_failed_error(
         advice = hint(
             advice,
             "If the store remains unavailable, continue without it:",
-            ShellCommand(f"etcd-dr recover resume {execution.recovery_id} --without-store"),
+            ShellCommand(f"etcd-dr recover resume {execution.recovery_id} --no-store-writes"),
         )
     if any(fault in error.context for fault in DataFault):  # Resuming would find the same fault again.
         advice = hint(

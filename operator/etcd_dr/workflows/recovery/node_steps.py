@@ -79,7 +79,7 @@ def _check_can_save(execution: RecoveryExecution) -> None:
             error.next_step,
             "Nothing has been changed yet. The recovery must be able to save a new snapshot to the store. To "
             "continue without that snapshot, run:",
-            ShellCommand(f"etcd-dr recover resume {execution.recovery_id} --without-store"),
+            ShellCommand(f"etcd-dr recover resume {execution.recovery_id} --no-store-writes"),
         )
         raise
 

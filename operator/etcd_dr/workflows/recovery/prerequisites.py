@@ -100,15 +100,17 @@ def check_ownership(
     if running is None or not (mismatch := describe_mismatch(snapshot, running)):
         return None
     if allows_foreign:
-        return skipped_check("cluster", f"{mismatch} (allowed by --foreign-snapshot)")
+        return skipped_check("cluster", f"{mismatch} (allowed by --allow-cluster-mismatch)")
     build_check = failed_check if is_rejected else warning_check
-    return build_check("cluster", mismatch, hint(MISMATCH_HINT, "To use this snapshot anyway, add --foreign-snapshot."))
+    return build_check(
+        "cluster", mismatch, hint(MISMATCH_HINT, "To use this snapshot anyway, add --allow-cluster-mismatch.")
+    )
 
 
 def check_snapshot_data(
     snapshot: Snapshot, dry_run: PassedDryRun | None, ports: RestoreCheckPorts
 ) -> tuple[Finding, Snapshot | None]:
-    """Download and verify the snapshot, and record the result together with `dry_run` for `etcd-dr readiness`.
+    """Download and verify the snapshot, and record the result together with `dry_run` for `etcd-dr status readiness`.
 
     The returned snapshot includes the new results, such as the check of its companion files against its data. It is
     None if the snapshot could not be verified.
@@ -259,7 +261,7 @@ def _check_write_access(archive: Archive, *, is_locked: bool) -> Finding:
             hint("Check its progress:", ShellCommand("etcd-dr recover status")),
         )
     if problem := find_write_problem(archive):
-        next_step = "Use credentials with write access, or run the restore with --without-store."
+        next_step = "Use credentials with write access, or run the restore with --no-store-writes."
         return warning_check("journal", f"cannot write to the store: {problem}", next_step)
     return passed_check("journal", "the recovery lock and journal can be written to the store")
 
@@ -278,7 +280,7 @@ def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[Finding
 def _check_for_damage(snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[Finding]:
     """Compare the stored data with its checksum, which distinguishes a damaged header from a wrong key.
 
-    The result is recorded, so that `etcd-dr readiness` and the next restore do not rely on a damaged snapshot.
+    The result is recorded, so that `etcd-dr status readiness` and the next restore do not rely on a damaged snapshot.
     """
     for store in _stores_with_data(snapshot, ports.archive):
         outcome = verify_snapshot(snapshot, up_to=VerificationLevel.STORED, dependencies=ports.dependencies_for(store))
@@ -343,7 +345,7 @@ def _check_etcd_api(assessment: Assessment) -> Finding:
     unreachable = [member.name for member in assessment.members if not member.is_live]
     if unreachable or not assessment.members:
         detail = f"no response from {', '.join(unreachable) or 'any member'}, so the connection could not be tested"
-        return warning_check("etcd API", detail, hint("Check the members:", ShellCommand("etcd-dr health")))
+        return warning_check("etcd API", detail, hint("Check the members:", ShellCommand("etcd-dr status health")))
     return passed_check("etcd API", "every member responds")
 
 

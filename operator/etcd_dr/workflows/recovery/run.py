@@ -215,7 +215,7 @@ def unblock_scheduling(control_plane: ControlPlane | None) -> list[str]:
         return [
             hint(
                 f"Pod scheduling may still be blocked for the StatefulSet ({error.message}). To unblock it, run:",
-                ShellCommand("etcd-dr recover release"),
+                ShellCommand("etcd-dr recover unblock-pods"),
             )
         ]
     warning = hint(
@@ -223,7 +223,7 @@ def unblock_scheduling(control_plane: ControlPlane | None) -> list[str]:
         "missing data. To see which members still need to be recovered, run:",
         ShellCommand("etcd-dr recover assess"),
         "To start the blocked pods with whatever data they have, run:",
-        ShellCommand("etcd-dr recover release"),
+        ShellCommand("etcd-dr recover unblock-pods"),
     )
     return [warning] if blocked_pods else []
 
@@ -312,7 +312,7 @@ def _explain_store_errors() -> Iterator[None]:
             "Nothing was changed. The recovery needs write access to the store for its lock, its journal and a new "
             "snapshot.",
             "To continue without the store, first make sure that no one else is recovering this cluster. Then "
-            "add --without-store to the command.",
+            "add --no-store-writes to the command.",
             "Without the store, you can resume the recovery only on this machine, and you must take a snapshot "
             "yourself afterward.",
         )

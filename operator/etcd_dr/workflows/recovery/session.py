@@ -372,9 +372,9 @@ class RecoverySession:
         )
         if options.put_back and not any(step.kind == "replace-files" for step in plan.steps):
             raise UsageError(
-                "--put-back has no effect because the plan does not overwrite any companion files",
-                subject=f"--put-back {' --put-back '.join(options.put_back)}",
-                next_step="Remove --put-back. It is only needed to overwrite files that differ from the snapshot. "
+                "--restore-file has no effect because the plan does not overwrite any companion files",
+                subject=f"--restore-file {' --restore-file '.join(options.put_back)}",
+                next_step="Remove --restore-file. It is only needed to overwrite files that differ from the snapshot. "
                 "Missing files are restored automatically.",
             )
         self.check_encryption(plan)

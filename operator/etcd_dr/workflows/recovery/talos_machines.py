@@ -195,7 +195,7 @@ def _send_config(step: steps.TalosConfigStep, execution: RecoveryExecution, *, d
             else:
                 advice = hint(
                     "Abort this recovery, and extract the configuration:",
-                    ShellCommand(f"etcd-dr snapshot fetch {step.snapshot_id} --companions companions"),
+                    ShellCommand(f"etcd-dr snapshot download {step.snapshot_id} --control-plane-files companions"),
                     f"Correct companions/{step.file}, apply it with talosctl, and start the recovery again.",
                 )
             raise NodeFault(error.message, subject=step.node, next_step=advice) from error

@@ -200,7 +200,7 @@ def check_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool) -> s
             "the snapshot is not broken: its manifest is readable",
             subject=str(snapshot_id),
             next_step=hint(
-                "Delete the snapshot without --broken:",
+                "Delete the snapshot without --corrupt:",
                 ShellCommand(f"etcd-dr snapshot delete --cluster {archive.cluster} {snapshot_id}"),
             ),
         )

@@ -22,7 +22,7 @@ _K3S_MEMBER_NAME = re.compile(r".+-[0-9a-f]{8}", re.ASCII)
 """k3s and RKE2 name each member after its node, followed by eight hexadecimal digits."""
 _NO_REVISION_BUMP_WARNING = (
     "This restore command does not bump the revision, so Kubernetes controllers would silently miss changes. Fetch "
-    "the file with --raised first."
+    "the file with --with-revision-bump first."
 )
 
 
@@ -60,7 +60,7 @@ def restore_instructions(
     else:
         note = (
             f"etcd {version} cannot bump the revision, so Kubernetes watchers and caches will miss changes. Fetch the "
-            "file with --raised. Alternatively, restore it with etcd 3.4.27, 3.5.10 or later, and add "
+            "file with --with-revision-bump. Alternatively, restore it with etcd 3.4.27, 3.5.10 or later, and add "
             f"--bump-revision {bump} --mark-compacted."
         )
     topology = snapshot.manifest.topology

@@ -411,7 +411,9 @@ class _SnapshotRun:
             f"{len(self.failed_attempts)} members failed to serve a snapshot "
             f"({'; '.join(f'{attempt.member}: {attempt.reason}' for attempt in self.failed_attempts)})",
             subject=self.dependencies.archive.cluster,
-            next_step=hint("No snapshot was stored. Check the health of the members:", ShellCommand("etcd-dr health")),
+            next_step=hint(
+                "No snapshot was stored. Check the health of the members:", ShellCommand("etcd-dr status health")
+            ),
             context={attempt.member: f"{attempt.reason} ({attempt.code})" for attempt in self.failed_attempts},
         )
 
@@ -463,13 +465,13 @@ class _SnapshotRun:
         return snapshot
 
     def _warn_of_rebuild_problems(self, snapshot: Snapshot) -> None:
-        """Warn if the companion files are insufficient. Without any such files, `etcd-dr readiness` reports it."""
+        """Warn if the companion files are insufficient. Without any such files, `etcd-dr status readiness` reports it."""
         if self.companion_files is None or self.expects is None:
             return
         for problem in self.expects.rebuild or ():
             if not problem.is_unknown:
                 self.warnings.append(
-                    hint(f"{problem.summary}. To see the fix, run:", ShellCommand("etcd-dr readiness"))
+                    hint(f"{problem.summary}. To see the fix, run:", ShellCommand("etcd-dr status readiness"))
                 )
                 self.dependencies.archive.emit(
                     "rebuild.incomplete",

@@ -56,7 +56,7 @@ def check_cluster(
             "cannot check the upgrade because no member reports its etcd version",
             next_step=hint(
                 "Find out why no member is responding:",
-                ShellCommand("etcd-dr health"),
+                ShellCommand("etcd-dr status health"),
                 "To check a snapshot instead of the members, run:",
                 ShellCommand(f"etcd-dr upgrade check --to {requested_version} --from latest"),
             ),
@@ -118,7 +118,8 @@ def _reject_older_version(target_release: UpgradeTarget, running: EtcdVersion, *
             f"{target_release.description} is older than the running version, etcd {running}",
             subject=f"--to {requested_version}",
             next_step=hint(
-                "To roll back to an older version, list the rollback paths:", ShellCommand("etcd-dr upgrade back")
+                "To roll back to an older version, list the rollback paths:",
+                ShellCommand("etcd-dr upgrade rollback-plan"),
             ),
         )
 
@@ -146,7 +147,7 @@ def take_rollback_snapshot(
         raise UsageError(
             "no rollback snapshot was taken; fix these critical findings first: "
             f"{', '.join(dict.fromkeys(critical_codes))}",
-            subject="--keep",
+            subject="--pin-snapshot",
             next_step=hint(
                 "Show the findings and how to fix them:",
                 ShellCommand(f"etcd-dr upgrade check --to {survey.requested_version}"),

@@ -190,13 +190,13 @@ def _no_source_error(target_release: UpgradeTarget, *, has_node_access: bool) ->
     if not has_node_access:
         return UsageError(
             "cannot rehearse the upgrade: node access is not configured, and no verified snapshot is available",
-            subject="upgrade rehearse",
+            subject="upgrade test",
             next_step="Configure the nodes (control_plane or talos), or copy the data directory of a stopped member to "
             "this machine and specify it with --from.",
         )
     return UsageError(
         "cannot rehearse the upgrade: failed to copy any member's data, and no verified snapshot is available",
-        subject="upgrade rehearse",
+        subject="upgrade test",
         next_step=hint(
             "Find out why the members' files cannot be read:",
             ShellCommand(f"etcd-dr upgrade check --to {target_release}"),

@@ -184,7 +184,7 @@ def test_native_identity_decrypts_without_running_age(
 def test_post_quantum_keygen_reports_missing_age_keygen(tmp_path: Path) -> None:
     cli = CommandLine(tmp_path)
 
-    result = cli("keygen", "--post-quantum")
+    result = cli("config", "keygen", "--post-quantum")
 
     assert "age-keygen" in result.err
 
@@ -198,7 +198,7 @@ def test_post_quantum_keygen_saves_the_key_from_age_keygen(bin_directory: Path, 
     )
     (bin_directory / "age-keygen").chmod(0o755)
 
-    result = cli("keygen", "--post-quantum", "--to", tmp_path / "key")
+    result = cli("config", "keygen", "--post-quantum", "--to", tmp_path / "key")
 
     assert result.status == 0, result.err
     assert result.out.strip() == POST_QUANTUM

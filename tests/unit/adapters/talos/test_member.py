@@ -32,7 +32,7 @@ def test_linearizable_read_uses_the_members_own_node() -> None:
 
 
 def test_probe_reads_the_quota_and_flags_from_the_etcd_spec() -> None:
-    """The `health` command evaluates both."""
+    """The `status health` command evaluates both."""
     fleet = FakeFleet.healthy(1)
     [address] = fleet.nodes()
     spec = {"name": "talos-1", "extraArgs": {"quota-backend-bytes": "8589934592"}}

@@ -232,7 +232,7 @@ def test_summaries_start_with_their_own_subject() -> None:
 
 
 def test_log_lines_in_a_hint_are_not_commands() -> None:
-    assert hint_commands(format_log_excerpt(["  etcd-dr health", "two"])) == []
+    assert hint_commands(format_log_excerpt(["  etcd-dr status health", "two"])) == []
 
 
 def test_each_line_of_a_filled_in_command_is_a_separate_command() -> None:

@@ -113,7 +113,7 @@ def test_corrects_stored_members_from_the_raft_configuration() -> None:
                 "etcdctl member remove",
             ),
         ),
-        ("3.7.4", ("If the cluster has quorum", "member remove", "upgrade back --to 3.6")),
+        ("3.7.4", ("If the cluster has quorum", "member remove", "upgrade rollback-plan --to 3.6")),
     ],
 )
 def test_hint_for_removed_members_lists_steps_in_a_safe_order(version: str, phrases: tuple[str, ...]) -> None:

@@ -160,7 +160,7 @@ def test_safety_snapshot_is_reported_with_a_command_and_is_not_the_fresh_snapsho
 
     assert report.safety_snapshot["snapshot_id"] == "s2"
     assert report.snapshot == {}
-    assert "etcd-dr snapshot fetch s2 --to discarded.db" in report_markdown(report)
+    assert "etcd-dr snapshot download s2 --to discarded.db" in report_markdown(report)
 
 
 def test_safety_snapshot_that_was_skipped_is_not_reported() -> None:
@@ -170,7 +170,7 @@ def test_safety_snapshot_that_was_skipped_is_not_reported() -> None:
     report = compose_report(plan, with_facts("2", {"skipped": "this recovery does not write to the store"}))
 
     assert report.safety_snapshot == {}
-    assert "snapshot fetch" not in report_markdown(report)
+    assert "snapshot download" not in report_markdown(report)
 
 
 def test_commands_of_a_manual_step_are_a_code_block() -> None:

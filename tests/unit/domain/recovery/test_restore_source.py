@@ -63,7 +63,7 @@ def test_damaged_snapshot_is_reported_as_damaged() -> None:
 def test_snapshot_of_another_cluster_requires_its_id_and_a_confirmation() -> None:
     choice = choose(catalog_of(FOREIGN))
 
-    assert choice.preconditions.required_flags == (f"--snapshot {FOREIGN.id}", "--foreign-snapshot")
+    assert choice.preconditions.required_flags == (f"--snapshot {FOREIGN.id}", "--allow-cluster-mismatch")
 
 
 def test_unverified_snapshot_is_preferred_to_a_newer_snapshot_of_another_cluster() -> None:

@@ -135,7 +135,7 @@ def test_explains_why_starting_members_does_not_help(assessment: Assessment, obs
 
 
 def test_requires_confirmation_if_an_unreachable_member_would_complete_the_quorum() -> None:
-    assert start_candidate(cluster(SURVIVOR_CP1, WIPED_CP2, UNREACHABLE_CP3), RATES).needs == ("--intact cp3",)
+    assert start_candidate(cluster(SURVIVOR_CP1, WIPED_CP2, UNREACHABLE_CP3), RATES).needs == ("--assume-intact cp3",)
 
 
 def test_does_not_stop_a_wiped_voter_while_the_cluster_has_quorum() -> None:

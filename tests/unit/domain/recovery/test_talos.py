@@ -70,7 +70,7 @@ EXTRA_ARGS_SETTING = "cluster.etcd.extraArgs"
         pytest.param(
             assess_nodes(node(1), node(2), UNREACHABLE_NODE),
             RecoveryMethod.RESTORE,
-            ["--lost 10.0.0.3"],
+            ["--assume-lost 10.0.0.3"],
             id="unreachable node could rejoin with old data",
         ),
         pytest.param(
@@ -181,8 +181,8 @@ def test_method_is_possible_without_manual_steps(assessment: Assessment, method:
 @pytest.mark.parametrize(
     ("assessment", "method", "remedy"),
     [
-        pytest.param(SURVIVOR_IN_CONTAINER, RecoveryMethod.REBUILD, "--disaster-copy", id="rebuild"),
-        pytest.param(SURVIVOR_IN_CONTAINER, RecoveryMethod.RESTORE, "--disaster-copy", id="restore"),
+        pytest.param(SURVIVOR_IN_CONTAINER, RecoveryMethod.REBUILD, "--from-data-dir", id="rebuild"),
+        pytest.param(SURVIVOR_IN_CONTAINER, RecoveryMethod.RESTORE, "--from-data-dir", id="restore"),
         pytest.param(
             serving_cluster(*TWO_INTACT_NODES, node(3, HAS_DATA, mode="container"), third=MemberVerdict.DAMAGED),
             RecoveryMethod.REPLACE,
@@ -308,7 +308,7 @@ def test_reports_missing_etcdutl_before_asking_to_declare_a_node_lost() -> None:
     ]
 
     assert restore.obstacle.startswith("cannot find etcdutl for etcd 3.5")
-    assert "--lost" not in restore.obstacle
+    assert "--assume-lost" not in restore.obstacle
     assert "https://github.com/etcd-io/etcd/releases" in restore.manual_steps[0]
 
 

@@ -117,7 +117,7 @@ def test_unnamed_machine_takes_the_configuration_that_fits() -> None:
 
 
 def test_unnamed_machine_does_not_declare_a_member_lost() -> None:
-    assert "--lost cp3" in restore_obstacle(node(1), node(2), blank("10.1.0.3"))
+    assert "--assume-lost cp3" in restore_obstacle(node(1), node(2), blank("10.1.0.3"))
 
 
 def test_generic_configuration_of_another_node_is_used_and_the_old_node_must_be_deleted() -> None:

@@ -100,7 +100,7 @@ def test_uninspected_member_with_a_bound_pvc_may_lose_data(cluster: PodCluster) 
 
     candidate = cluster.candidate()
 
-    assert candidate.needs == ("--volume pv-1", "--roll-back")
+    assert candidate.needs == ("--volume pv-1", "--allow-data-loss")
     assert "etcd-1 may have newer data" in candidate.because[0]
     assert "discards the current data of etcd-1" in candidate.because[1]
 
@@ -193,7 +193,7 @@ def test_member_without_a_node_report_does_not_rule_out_a_bootstrap(cluster: Pod
     del cluster.nodes["etcd-1"]
 
     assert names(cluster.reservation().rebootstrapped_members) == ALL_PODS
-    assert cluster.candidate().needs == ("--roll-back",)
+    assert cluster.candidate().needs == ("--allow-data-loss",)
 
 
 # Members that keep their data
@@ -236,7 +236,7 @@ def test_member_without_a_node_report_is_not_assumed_to_be_empty(cluster: PodClu
     cluster.stop("etcd-1", MemberVerdict.UNKNOWN, revision=None)
     del cluster.nodes["etcd-1"]
 
-    assert "--roll-back" in cluster.candidate().needs
+    assert "--allow-data-loss" in cluster.candidate().needs
 
 
 # Volumes that require confirmation
@@ -250,7 +250,7 @@ def test_unknown_release_time_requires_confirmation(cluster: PodCluster, release
     candidate = cluster.candidate()
 
     assert "cannot determine when pv-1 was released" in candidate.because[0]
-    assert candidate.named == "--method reserve"
+    assert candidate.named == "--method reserve-volumes"
 
 
 def test_volume_released_before_all_other_pvcs_existed_requires_confirmation(cluster: PodCluster) -> None:

@@ -235,7 +235,7 @@ def test_selecting_an_unreadable_snapshot_raises_the_read_error(code: str, error
         select(replace(CATALOG, unreadable=(entry,)), parse_selector("20260101"))
 
     assert type(caught.value) is error_type
-    assert ("delete --broken" in caught.value.next_step) is (code == "manifest.invalid")
+    assert ("delete --corrupt" in caught.value.next_step) is (code == "manifest.invalid")
 
 
 def test_reports_a_folder_without_a_manifest_as_incomplete() -> None:

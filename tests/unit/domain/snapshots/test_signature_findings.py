@@ -111,5 +111,7 @@ def test_does_not_suggest_taking_a_snapshot_if_backups_are_external() -> None:
     unverified = evaluate_newest(SECOND.with_records(verifications=()), FIRST)
 
     assert "etcd-dr snapshot save" in hint_commands(with_external_hint(damaged, is_external=False).next_step)
-    assert hint_commands(with_external_hint(damaged, is_external=True).next_step) == ["etcd-dr watch"]
+    assert hint_commands(with_external_hint(damaged, is_external=True).next_step) == [
+        "etcd-dr snapshot verify-external"
+    ]
     assert with_external_hint(unverified, is_external=True) == unverified

@@ -186,9 +186,11 @@ def test_new_member_is_not_mistaken_for_a_reappeared_member() -> None:
     ("observation", "expected", "unexpected"),
     [
         pytest.param(running(OLD, OLD), "upgrade check --to 3.6", "3.7", id="not started"),
-        pytest.param(running(Versions("3.7.4", "3.7.0", "3.7.0")), "etcd-dr health", "--to 3.8", id="newest version"),
+        pytest.param(
+            running(Versions("3.7.4", "3.7.0", "3.7.0")), "etcd-dr status health", "--to 3.8", id="newest version"
+        ),
         pytest.param(running(UPGRADED, UPGRADED), "upgrade check --to 3.6", "3.7", id="not finalized"),
-        pytest.param(running(DOWNGRADING, OLD), "upgrade back --to 3.5", "Wait", id="downgrading"),
+        pytest.param(running(DOWNGRADING, OLD), "upgrade rollback-plan --to 3.5", "Wait", id="downgrading"),
         pytest.param(with_unreachable(running(OLD), "m1"), "etcd-dr doctor", "--to", id="no member responds"),
     ],
 )
@@ -430,4 +432,4 @@ def test_snapshot_path_reports_the_data_loss_and_rounds_the_restore_time_up() ->
 
     assert "the last 5 h " in path.data_loss
     assert "100 revisions" in path.data_loss
-    assert sum(step.endswith(f" --at {next_second} --roll-back") for step in path.steps) == 2
+    assert sum(step.endswith(f" --at {next_second} --allow-data-loss") for step in path.steps) == 2

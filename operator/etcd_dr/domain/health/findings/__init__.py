@@ -1,4 +1,4 @@
-"""The rules that produce findings for `health`, `doctor`, `readiness`, `upgrade check` and the operator.
+"""The rules that produce findings for `status health`, `doctor`, `status readiness`, `upgrade check` and the operator.
 
 Each rule module covers one topic, such as certificates or disks, on all platforms. A rule is a pure function that
 yields a `RuleMatch` for each problem. Declare it with a decorator from rule.py, and pass one `FindingCode` for each
@@ -11,7 +11,7 @@ code that it can report:
 
 The decorator replaces the function with a `Rule`. It determines the function's arguments and the rule's subject, which
 is the type of input that the rule applies to. evaluation.py finds rules by scanning the modules in `_RULE_MODULES` for
-`Rule` objects at import time. Rules run in module order, and then in definition order. `readiness` and `upgrade check`
+`Rule` objects at import time. Rules run in module order, and then in definition order. `status readiness` and `upgrade check`
 select their rules explicitly instead, in `readiness.ORDERED_RULES` and `upgrades.ORDERED_RULES`.
 
 To add a rule:

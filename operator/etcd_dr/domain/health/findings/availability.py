@@ -61,7 +61,7 @@ def quorum_lost(check: ClusterCheck) -> Iterator[RuleMatch]:
             next_step = hint(
                 "Do not restore. Enough voting members are running. The cause is a leader election, a slow disk, or "
                 "a network failure between the members. Check again in a moment:",
-                ShellCommand("etcd-dr health"),
+                ShellCommand("etcd-dr status health"),
                 "If the problem persists, search the members' logs for 'lost leader' and 'took too long':",
                 ShellCommand(inspect_command),
             )
@@ -300,7 +300,7 @@ def leader_changes(check: ClusterCheck) -> Iterator[RuleMatch]:
             hint(
                 "Check for slow disks and missed heartbeats first. Look for `disk.*` and `peer.*` findings in the "
                 "full report:",
-                ShellCommand("etcd-dr health -o json"),
+                ShellCommand("etcd-dr status health -o json"),
                 "Then check the leader's log:",
                 ShellCommand(check.commands.process_status_commands()),
             ),
@@ -484,7 +484,7 @@ def proxy_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
                 else "the endpoint is a gRPC proxy, so the individual members cannot be checked through it",
                 hint(
                     "Specify the client URL of each member. The proxy's --endpoints flag lists these URLs:",
-                    ShellCommand("etcd-dr health --endpoints URL,URL,URL"),
+                    ShellCommand("etcd-dr status health --endpoints URL,URL,URL"),
                 ),
                 member=endpoint.endpoint,
                 evidence={"endpoint": endpoint.endpoint},

@@ -281,7 +281,7 @@ def missing_or_exposed_files(_: HostsObservation, node: NodeReport) -> Iterator[
                 f"{file.path} does not exist, but etcd or kube-apiserver is configured to use it",
                 hint(
                     "Reissue the file, or restore it from a snapshot's companion files:",
-                    ShellCommand("etcd-dr snapshot fetch --companions NEW-DIRECTORY"),
+                    ShellCommand("etcd-dr snapshot download --control-plane-files NEW-DIRECTORY"),
                     "To list the existing files, run:",
                     ShellCommand(node.command("ls -la " + file.path.rpartition("/")[0])),
                 ),

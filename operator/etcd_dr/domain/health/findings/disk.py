@@ -29,7 +29,7 @@ from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport
 from etcd_dr.hints import ShellCommand, hint
 
 MEASURE_AGAIN_HINT = hint(
-    "To measure the current value, monitor the cluster for a minute:", ShellCommand("etcd-dr health --watch")
+    "To measure the current value, monitor the cluster for a minute:", ShellCommand("etcd-dr status health --watch")
 )
 
 _MIN_WINDOW_SECONDS = 10.0  # A shorter window with few samples does not show that the latency has recovered.

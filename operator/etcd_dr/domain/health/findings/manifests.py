@@ -160,7 +160,7 @@ def _restore_manifest_hint(observation: HostsObservation, node: NodeReport, move
     advice = hint(
         f"If the data exists, restore {path} from a snapshot's companion files. This command saves the manifest as "
         f"./companions/{node.name}{path}:",
-        ShellCommand("etcd-dr snapshot fetch latest-verified --companions ./companions"),
+        ShellCommand("etcd-dr snapshot download latest-verified --control-plane-files ./companions"),
     )
     other = next(
         (candidate for candidate in observation.nodes if candidate is not node and candidate.etcd_manifests), None

@@ -1,6 +1,6 @@
 """Rules for data file problems that surface only when a member is restarted or upgraded.
 
-`upgrade check` reports these problems. `health` and `doctor` also report them, so that users can fix them early.
+`upgrade check` reports these problems. `status health` and `doctor` also report them, so that users can fix them early.
 docs/concepts/upgrade-checks.md explains each problem and lists the tested releases.
 """
 

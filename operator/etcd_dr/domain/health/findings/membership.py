@@ -146,7 +146,7 @@ def _start_or_remove_hint(check: ClusterCheck, member: Member) -> str:
     return hint(
         f"{start} Starting the member restores quorum.",
         "If no machine has that peer address, you can rebuild the cluster from the existing data. Find the member's "
-        "name with the following command, then rerun the command with --lost NAME:",
+        "name with the following command, then rerun the command with --assume-lost NAME:",
         ShellCommand("etcd-dr recover assess"),
     )
 
@@ -281,7 +281,9 @@ def unmonitored(check: ClusterCheck) -> Iterator[RuleMatch]:
     if out_of_reach:
         yield RuleMatch(
             f"{comma_separated(sorted(row.label for row in out_of_reach))}: {LOCAL_ONLY_URL_MESSAGE}",
-            hint("To check these members, run this command on each member's host:", ShellCommand("etcd-dr health")),
+            hint(
+                "To check these members, run this command on each member's host:", ShellCommand("etcd-dr status health")
+            ),
             evidence={
                 "client_urls": comma_separated({url: None for row in out_of_reach for url in row.member.client_urls})
             },
@@ -387,7 +389,7 @@ def node_without_member(observation: HostsObservation, node: NodeReport) -> Iter
         "talos.nodes_unseen",
         "info",
         "`etcd-dr doctor` shows only some of the control-plane nodes.",
-        "A talosconfig often lists only one node. Specify all nodes with --nodes or in talos.nodes.",
+        "A talosconfig often lists only one node. Specify all nodes with --talos-nodes or in talos.nodes.",
         "The member list, compared with the inspected nodes.",
     )
 )
@@ -406,7 +408,7 @@ def uninspected_nodes(observation: TalosObservation) -> Iterator[RuleMatch]:
         + comma_separated(map(_format_member, uninspected)),
         hint(
             "Specify every control-plane node by its own address:",
-            ShellCommand(f"etcd-dr doctor --nodes {','.join(dict.fromkeys([*inspected_hosts, *hosts]))}"),
+            ShellCommand(f"etcd-dr doctor --talos-nodes {','.join(dict.fromkeys([*inspected_hosts, *hosts]))}"),
         ),
         evidence={"looked_at": comma_separated(inspected_hosts)},
     )

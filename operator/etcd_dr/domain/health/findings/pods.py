@@ -1,6 +1,6 @@
 """Health rules that check an etcd StatefulSet and its pods, PVCs and volumes through the Kubernetes API.
 
-Both `health` and `doctor` run these rules, except that `pod.claim_unseen` needs a utility pod and runs only in
+Both `status health` and `doctor` run these rules, except that `pod.claim_unseen` needs a utility pod and runs only in
 `doctor`. Suggested fixes avoid restarting pods or deleting data, and remind the user to update the chart or manifest
 that defines the StatefulSet.
 """
@@ -115,7 +115,7 @@ def unreadable_or_missing(report: StatefulSetReport | None, failure: str) -> Ite
         "warning, info",
         "All pods are Ready, but the data is gone.",
         "The StatefulSet replaces lost PVCs with new ones, and etcd bootstraps an empty cluster with the same IDs. "
-        "Run `etcd-dr recover hold`, and check the old volumes before you restore from the store. This finding is "
+        "Run `etcd-dr recover block-pods`, and check the old volumes before you restore from the store. This finding is "
         "reported for one day. The severity is `info` if the cluster's revision is at least as high as in the last "
         "snapshot of the old data.",
         "PVCs that were created more than ten minutes after the StatefulSet, or whose previous volume is Released.",
@@ -152,7 +152,7 @@ def rebootstrapped(observation: StatefulSetObservation, statefulset: StatefulSet
         hint(
             "New PVCs are expected after a recovery or a scale-up. If the old PVCs were lost, block pod scheduling "
             "and look for remaining copies of the data:",
-            ShellCommand("etcd-dr recover hold"),
+            ShellCommand("etcd-dr recover block-pods"),
             ShellCommand("etcd-dr recover assess"),
         ),
         evidence={
@@ -248,8 +248,8 @@ def claim_not_inspected(_: HostsObservation, node: NodeReport) -> Iterator[RuleM
         "statefulset.held",
         "warning",
         "A new pod stays SchedulingGated.",
-        "A recovery or `etcd-dr recover hold` added a scheduling gate to the pod template. Finish the recovery, or "
-        "run `etcd-dr recover release`.",
+        "A recovery or `etcd-dr recover block-pods` added a scheduling gate to the pod template. Finish the recovery, or "
+        "run `etcd-dr recover unblock-pods`.",
         _API_CHECK,
     )
 )
@@ -262,7 +262,7 @@ def scheduling_blocked(observation: StatefulSetObservation, statefulset: Statefu
                 "If a recovery is in progress, wait for it to finish or resume it. Check its status:",
                 ShellCommand("etcd-dr recover status"),
                 "If no recovery is in progress, unblock pod scheduling:",
-                ShellCommand("etcd-dr recover release"),
+                ShellCommand("etcd-dr recover unblock-pods"),
             ),
         )
 

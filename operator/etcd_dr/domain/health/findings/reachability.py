@@ -351,7 +351,7 @@ def metrics_unreadable(check: ClusterCheck) -> Iterator[RuleMatch]:
                 "etcd serves metrics at the address in --listen-metrics-urls. Set that address in the "
                 f'configuration, for example `health.http_urls: {{"{url}": "{metrics_url}"}}`.',
                 "If the address is reachable only from the member's host, run this command on that host:",
-                ShellCommand("etcd-dr health"),
+                ShellCommand("etcd-dr status health"),
             ),
             evidence={"error_code": without_metrics[0].http.metrics.failure_code},
         )

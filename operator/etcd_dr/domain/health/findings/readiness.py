@@ -1,4 +1,4 @@
-"""The rules for `etcd-dr readiness`, which check whether a restore could succeed now.
+"""The rules for `etcd-dr status readiness`, which check whether a restore could succeed now.
 
 `ORDERED_RULES` selects the store rules that affect a restore, and adds the rules of this module.
 domain/readiness/verdict.py derives the verdict from their findings. A critical finding means that a restore is
@@ -716,7 +716,7 @@ def no_trusted_signer(facts: ReadinessFacts) -> Iterator[RuleMatch]:
     if not facts.settings.trusts_signers and facts.source is not None:
         next_step = hint(
             "Generate a signing key, then add its public key to trust.signers:",
-            ShellCommand("etcd-dr keygen --signing --to signing.key"),
+            ShellCommand("etcd-dr config keygen --signing --to signing.key"),
         )
         if facts.catalog.has_unchecked_signatures:
             next_step = (

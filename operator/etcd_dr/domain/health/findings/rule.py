@@ -175,13 +175,13 @@ cluster = rule_decorator(ClusterCheck)
 member = rule_decorator(ClusterCheck, _member_calls)
 """Calls the rule with `(check, endpoint, status)` for each responding member."""
 store = rule_decorator((ClusterCheck, ControlPlaneObservation, ReadinessFacts), _store_calls)
-"""Calls the rule with `(facts, now)` in both `health` and `doctor`. `readiness` can select the rule as well."""
+"""Calls the rule with `(facts, now)` in both `status health` and `doctor`. `status readiness` can select the rule as well."""
 health_store = rule_decorator((ClusterCheck, ReadinessFacts), _store_calls)
 """Like `store`, but for problems that `doctor` reports under its own codes if it runs no health check."""
 readiness = rule_decorator(ReadinessFacts)
-"""Calls a `readiness` rule with `(facts)`."""
+"""Calls a `status readiness` rule with `(facts)`."""
 restore_source = rule_decorator(ReadinessFacts, _restore_source_calls)
-"""Calls a `readiness` rule with `(facts, source)` if there is a snapshot to restore."""
+"""Calls a `status readiness` rule with `(facts, source)` if there is a snapshot to restore."""
 pods_api = rule_decorator((ClusterCheck, HostsObservation), _pods_api_calls)
 """Calls the rule with `(report, failure)`, even if the StatefulSet query failed."""
 statefulset = rule_decorator((ClusterCheck, HostsObservation), _statefulset_calls)

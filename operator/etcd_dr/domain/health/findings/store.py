@@ -1,4 +1,4 @@
-"""Rules for the snapshot store. `health` and `doctor` run all of them, and readiness.py selects some.
+"""Rules for the snapshot store. `status health` and `doctor` run all of them, and readiness.py selects some.
 
 Most rules delegate to other domain packages, so that all commands report the same result. Only verified snapshots count
 as backups.
@@ -558,7 +558,7 @@ def backup(observation: ControlPlaneObservation) -> Iterator[RuleMatch | Finding
         next_step = hint(
             finding.next_step,
             "If etcd is not responding, copy its database file instead:",
-            ShellCommand("etcd-dr snapshot save --disaster-copy"),
+            ShellCommand("etcd-dr snapshot save --from-data-dir"),
         )
         yield replace(
             finding, code="backup.none", next_step=next_step, evidence={"count": len(facts.catalog.snapshots)}
@@ -621,7 +621,7 @@ def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatc
             f"the snapshot schedule allows up to {format_duration(rpo.max_scheduled_loss)} "
             "of data "
             f"loss even if every snapshot succeeds (RPO: {format_duration(rpo.objective)})",
-            hint(f"{advice} For details, run:", ShellCommand("etcd-dr objectives")),
+            hint(f"{advice} For details, run:", ShellCommand("etcd-dr status objectives")),
             evidence={
                 "schedule_seconds": rpo.max_scheduled_loss.total_seconds(),
                 "objective_seconds": rpo.objective.total_seconds(),
@@ -634,7 +634,7 @@ def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatc
         "objective.rpo_budget_spent",
         "warning",
         "The RPO was missed for longer than `objectives.rpo_share` allows.",
-        "Run `etcd-dr objectives` to see when the RPO was missed.",
+        "Run `etcd-dr status objectives` to see when the RPO was missed.",
     )
 )
 def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
@@ -647,7 +647,7 @@ def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
         f"exhausts the error budget of {format_duration(history.allowed)}",
         hint(
             "Show the RPO history and the longest gap:",
-            ShellCommand("etcd-dr objectives"),
+            ShellCommand("etcd-dr status objectives"),
             "Then check the snapshots for the cause:",
             ShellCommand("etcd-dr snapshot list"),
         ),
@@ -812,7 +812,7 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
         "critical, warning, info",
         "The newest external backups are unusable: they are empty, truncated, or encrypted for a key that is not "
         "available. The severity is `warning` for a single file, and `info` if a newer file is valid.",
-        "Run `etcd-dr watch` to see the problem with each file.",
+        "Run `etcd-dr snapshot verify-external` to see the problem with each file.",
     ),
     FindingCode(
         "watch.several_clusters",
@@ -826,7 +826,7 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
         "warning, info",
         "Restoring a k3s or RKE2 backup requires the server token, and the token in `watch.token_file` does not "
         "match the backup. The severity is `info` if no token was checked.",
-        "Keep a copy of the token outside the cluster, and check it with `etcd-dr watch --token-file FILE`.",
+        "Keep a copy of the token outside the cluster, and check it with `etcd-dr snapshot verify-external --token-file FILE`.",
     ),
 )
 def external_backups(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:

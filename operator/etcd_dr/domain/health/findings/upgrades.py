@@ -110,7 +110,7 @@ def cluster_unhealthy(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
     if problems:
         yield RuleMatch(
             f"the cluster is not healthy enough for a rolling upgrade: {'; '.join(problems)}",
-            hint("Fix these problems before you upgrade. For details, run:", ShellCommand("etcd-dr health")),
+            hint("Fix these problems before you upgrade. For details, run:", ShellCommand("etcd-dr status health")),
             evidence={"voters": quorum.voters, "tolerance": quorum.tolerance},
         )
     # Removed members that remain in a database are counted as voters, which would make the tolerance too low.
@@ -294,7 +294,7 @@ def _replacement_advice(setting: RemovedSetting, *, running: EtcdVersion) -> str
         "upgrade.no_way_back",
         "warning",
         "No verified snapshot of the current release is pinned for a rollback.",
-        "After you fix all other findings, take and pin a snapshot with `etcd-dr upgrade check --to VERSION --keep`.",
+        "After you fix all other findings, take and pin a snapshot with `etcd-dr upgrade check --to VERSION --pin-snapshot`.",
         "The verified, pinned snapshots in the store that match the current minor version and members.",
     )
 )
@@ -319,7 +319,7 @@ def no_rollback_snapshot(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
             + "; if the new release fails to start, a snapshot is the only rollback path",
             hint(
                 "After you fix the findings above, take, verify and pin a snapshot:",
-                ShellCommand(f"etcd-dr upgrade check --to {upgrade.requested_version} --keep"),
+                ShellCommand(f"etcd-dr upgrade check --to {upgrade.requested_version} --pin-snapshot"),
             ),
         )
 

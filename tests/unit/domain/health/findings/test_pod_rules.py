@@ -1,4 +1,4 @@
-"""The findings that `health` and `doctor` report for etcd in a StatefulSet."""
+"""The findings that `status health` and `doctor` report for etcd in a StatefulSet."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def replace_volumes(documents: StatefulSetDocuments, *pods: str) -> None:
 
 
 def evaluate_with_health_and_doctor(documents: StatefulSetDocuments) -> tuple[Finding, ...]:
-    """Return the findings of `health`, and assert that `doctor` reports the same."""
+    """Return the findings of `status health`, and assert that `doctor` reports the same."""
     report = documents.report()
     health_findings = evaluate(ClusterCheck(healthy(), pods=ProbeResult(report)))
     doctor_findings = evaluate(HostsObservation(START_TIME, "pods", (NodeReport("etcd-0", pods=report),)))
@@ -145,7 +145,7 @@ def test_reports_blocked_pod_scheduling() -> None:
     assert outlines(findings) == [warning("statefulset.held"), warning("pod.gated", "etcd-1")]
     assert_finding(findings, "statefulset.held", Severity.WARNING)
     assert_finding(findings, "pod.gated", Severity.WARNING, member="etcd-1")
-    assert "etcd-dr recover release" in findings[0].next_step
+    assert "etcd-dr recover unblock-pods" in findings[0].next_step
 
 
 def test_reports_a_released_volume() -> None:
@@ -167,7 +167,7 @@ def test_reports_that_most_pvcs_are_new() -> None:
 
     assert len(findings) == 1
     assert_finding(findings, "statefulset.began_anew", Severity.WARNING)
-    assert "etcd-dr recover hold" in findings[0].next_step
+    assert "etcd-dr recover block-pods" in findings[0].next_step
 
 
 def test_accepts_one_replaced_pvc() -> None:
