@@ -88,7 +88,7 @@ HELM_VALUES: Mapping[str, Mapping[str, str]] = {
     "metrics.prometheusRule": {
         "databaseFullShare": "databaseFullRatio",
         "sizeAnomalyShare": "sizeAnomalyRatio",
-        "watchStaleMinutes": "externalBackupStaleMinutes",
+        "watchStaleMinutes": "healthCheckStaleMinutes",
     },
     "networkPolicy": {"pageFrom": "statusPageFrom"},
 }
