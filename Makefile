@@ -106,7 +106,7 @@ chart: $(VENV_STAMP) tools ## Regenerate the chart's schema, data files, README,
 	@for module in chart_schema chart_files chart_values_page chart_renderings; do $(BIN)/python -m tools.$$module || exit; done
 
 pages: $(VENV_STAMP) ## Regenerate the reference pages in docs/
-	@for module in configuration_page findings_page metrics_page commands_page errors_page json_output_page records_page alerts_page; do $(BIN)/python -m tools.$$module || exit; done
+	@for module in configuration_page findings_page metrics_page commands_page renamed_page errors_page json_output_page records_page alerts_page; do $(BIN)/python -m tools.$$module || exit; done
 
 bench: $(VENV_STAMP) tools ## Run the benchmarks against etcdctl, etcdutl and other standard tools
 	@for script in tests/bench/bench_*.py; do \

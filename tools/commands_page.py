@@ -34,6 +34,8 @@ etcd-dr snapshot save --store s3://backups/etcd --recipient age1...
 
 ## Global options
 
+`etcd-dr options` lists these options in the terminal.
+
 {global_options}
 
 - You can specify global options before or after the command name. They override the configuration file.
@@ -55,8 +57,8 @@ etcd-dr snapshot save --store s3://backups/etcd --recipient age1...
 ### Skipping certificate verification
 
 With `--insecure-skip-tls-verify`, etcd-dr accepts any server certificate. It still sends the client certificate and the
-password, so any server at that address receives the password. `recover run`, `resume` and `abort` reject this option,
-because they stop etcd and remove members based on what the members report.
+password, so any server at that address receives the password. `restore` and the `recover` commands that
+modify the cluster reject this option, because they stop etcd and remove members based on what the members report.
 
 If a member uses a self-signed certificate, you do not need to skip verification. Download the certificate, compare it
 with the certificate file on the member's host, and specify it as the CA:
@@ -94,6 +96,8 @@ reports the outcome. etcd-dr respects `NO_COLOR` and `TERM=dumb`.
 Commands that change data either support `--dry-run` or show a plan first. Unless you specify `--yes`, they ask you to
 confirm by typing the cluster name. If no terminal is attached, they fail instead of prompting. Press Ctrl-C once to
 stop cleanly, or twice to stop immediately.
+
+Commands and options also accept their [former names](renamed.md).
 
 ## Aliases for other tools
 

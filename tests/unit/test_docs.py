@@ -27,7 +27,7 @@ from etcd_dr.domain.health.findings.evaluation import finding_codes
 from etcd_dr.domain.validation_messages import describe_validation_errors
 from etcd_dr.errors import UsageError
 from scenarios.documented_json import examples
-from tools import alerts_page, chart_files, chart_schema, commands_page, errors_page, json_output_page
+from tools import alerts_page, chart_files, chart_schema, commands_page, errors_page, json_output_page, renamed_page
 from tools.chart_values_page import README, render_readme
 from tools.check_links import links
 from tools.json_key_descriptions import KEY_DESCRIPTIONS
@@ -41,6 +41,7 @@ ROOT = Path(__file__).parents[2]
     [
         pytest.param(commands_page.PAGE, commands_page.render_page, id="commands"),
         pytest.param(json_output_page.PAGE, json_output_page.render_page, id="JSON output"),
+        pytest.param(renamed_page.PAGE, renamed_page.render_page, id="former names"),
         pytest.param(errors_page.PAGE, errors_page.render_page, id="exit statuses"),
         pytest.param(alerts_page.PAGE, alerts_page.render_page, id="alerts"),
         pytest.param(chart_schema.SCHEMA, chart_schema.schema_text, id="chart schema"),
@@ -85,14 +86,14 @@ PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *(ROOT / "ch
 RULES = ROOT / "charts" / "etcd-dr" / "files" / "alerts.yaml"
 PACKAGE = ROOT / "operator" / "etcd_dr"
 SOURCES = sorted(PACKAGE.rglob("*.py"))
-USER_FACING_FILES = [*PAGES, RULES, *SOURCES]
+USER_FACING_FILES = [file for file in (*PAGES, RULES, *SOURCES) if file.stem != "renamed"]
 
 COMMAND_MENTION = re.compile(
     r"(?:(?P<code>`|\$ )|: |, |\(|^)(?:kubectl )?etcd-dr (?P<words>[^`\n;|()\"\\]+)", re.MULTILINE
 )
 COMMAND_LINE = re.compile(rf"etcd-dr (?:{'|'.join(subcommands_of(''))})(?![\w:])")
-NOT_COMMAND_LINES = {"etcd-dr operator request", "etcd-dr recover \0 \0", r"etcd-dr recover (resume|abort) [\w-]+"}
-"""A client name, a command with a variable subcommand, and a pattern."""
+NOT_COMMAND_LINES = {"etcd-dr recover \0 \0", r"etcd-dr recover (resume|abort) [\w-]+"}
+"""A command with a variable subcommand, and a pattern."""
 DOCS_COMMAND = re.compile(r"etcd-dr docs (?![A-Z]+\b)([\w/-]+)(?=[\"`,.);{]| \|)")
 OPTION = re.compile(r"--[a-z][a-z-]*")
 METRIC = re.compile(r"\betcd_dr_[a-z_]+[a-z]\b")
@@ -125,9 +126,10 @@ def command_problem(words: list[str], *, is_code: bool) -> str:
     name = words[0]
     if name not in COMMANDS:
         return f"no command {name}" if is_code else ""
-    subcommand = "".join(words[1:2])
-    if not COMMANDS[name].is_runnable or subcommand in subcommands_of(name):
-        if not re.fullmatch(r"[a-z]+", subcommand):
+    for subcommand in [*words[1:], ""]:
+        if COMMANDS[name].is_runnable and subcommand not in subcommands_of(name):
+            break
+        if not re.fullmatch(r"[a-z][a-z-]*", subcommand):
             return ""
         name += f" {subcommand}"
         if name not in COMMANDS:

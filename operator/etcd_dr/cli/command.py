@@ -11,12 +11,14 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from difflib import get_close_matches
 from importlib import import_module
 from typing import Any
 
 import click
 from click.shell_completion import CompletionItem
 
+from etcd_dr import renamed
 from etcd_dr.cli.aliases import expand_alias, raise_if_foreign_command
 from etcd_dr.cli.command_table import COMMANDS, subcommands_of
 from etcd_dr.cli.former_options import replace_former_options
@@ -166,8 +168,20 @@ class Group(Command, click.Group):
             return super().resolve_command(ctx, args)
         except click.NoSuchCommand:
             raise_if_foreign_command(args, group=self.name)
-            # click suggests only the commands that are already loaded.
-            raise click.NoSuchCommand(args[0], possibilities=self.subcommands, ctx=ctx) from None
+            raise self._no_such_command(args[0], ctx) from None
+
+    def _no_such_command(self, word: str, ctx: click.Context) -> click.NoSuchCommand:
+        """Return an error that suggests similar commands. A match with a former name suggests the current name."""
+        prefix = f"{self.name} ".lstrip()
+        names = {name: name for name in self.subcommands}
+        for former, current in renamed.COMMANDS.items():
+            if former.rpartition(" ")[0] == self.name:
+                names[former.removeprefix(prefix)] = current.removeprefix(prefix)
+        error = click.NoSuchCommand(word, ctx=ctx)
+        suggestions = " or ".join(repr(names[name]) for name in get_close_matches(word, names))
+        if suggestions:
+            error.message += f" Did you mean {suggestions}?"
+        return error
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
         names = [name for name in self.list_commands(ctx) if name.startswith(incomplete)]

@@ -156,7 +156,7 @@ def _submit_request(invocation: Invocation, spec: RequestSpec, resource: Request
     context = invocation.context()
     with closing(
         open_request_api(
-            context, holder="etcd-dr operator request", kubeconfig=file, kube_context=kube_context, namespace=namespace
+            context, holder="etcd-dr request", kubeconfig=file, kube_context=kube_context, namespace=namespace
         )
     ) as api:
         created = api.create(spec)

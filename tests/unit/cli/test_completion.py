@@ -38,14 +38,14 @@ def set_command_line(monkeypatch: pytest.MonkeyPatch, typed: str) -> None:
 @pytest.mark.parametrize(
     ("typed", "expected"),
     [
-        ("", ["snapshot", "drill", "watch"]),
+        ("", ["status", "doctor", "snapshot"]),
         ("snap", ["snapshot"]),
         ("snapshot un", ["unpin", "undelete"]),
         ("restore x", []),
         ("keys ", ["list", "get", "history"]),
         ("keys ls --del", ["--deleted"]),
         ("keys restore --pr", ["--prefix", "--prune"]),
-        ("config ", ["check", "show", "unit"]),
+        ("config ", ["check", "show", "systemd-unit"]),
         ("completion ", ["bash", "zsh", "fish"]),
         ("snapshot download ", []),
         ("snapshots --lim", ["--limit"]),
