@@ -200,6 +200,15 @@ class Machine:
             self._network.run("ip", "link", "delete", self.name)
         _remove_cgroups(self._cgroup)
 
+    def process_id(self, command: str) -> int:
+        """Return the host's ID for the oldest process on this machine whose command line contains this text."""
+        assert self._init is not None, f"{self.name} is off"
+        for process in sorted(self._init.children(recursive=True), key=psutil.Process.create_time):
+            with contextlib.suppress(psutil.NoSuchProcess):
+                if command in " ".join(process.cmdline()):
+                    return process.pid
+        raise LookupError(f"{self.name} does not run {command}")
+
     def run(self, *args: str | Path, stdin: str | IO[bytes] | None = None, seconds: float = 600) -> str:
         """Run a program on the machine as root, and return its standard output. Raises CommandFailed."""
         return run_checked([*self.enter(), *args], stdin=stdin, seconds=seconds)

@@ -13,6 +13,7 @@ from etcd_dr.cli.command import load_command
 from etcd_dr.cli.command_table import COMMANDS, RUNNABLE_COMMANDS
 from etcd_dr.errors import UsageError
 
+ROOT = Path(__file__).parents[3]
 RELEASED_COMMAND_LINES = Path(__file__).with_name("released_command_lines.txt")
 FORMER_COMMANDS = {
     former + name.removeprefix(current): name
@@ -122,6 +123,26 @@ def test_help_shows_no_former_option(name):
     text = command.get_help(command.context_class(command, parent=click.Context(command), info_name=name))
 
     assert set(re.findall(r"--[a-z-]+", text)).isdisjoint(former_options)
+
+
+def test_messages_and_the_manual_use_no_former_option():
+    options_of_other_tools = {"--context", "--nodes", "--keep"}
+    former_options = {former for _, former, _ in FORMER_OPTIONS} - options_of_other_tools
+    files = [
+        ROOT / "README.md",
+        *ROOT.glob("operator/**/*.py"),
+        *ROOT.glob("docs/**/*.md"),
+        *ROOT.glob("charts/**/*.*"),
+    ]
+
+    mentions = {
+        (file.name, option)
+        for file in files
+        if file.stem not in ("renamed", "json-output")
+        for option in former_options.intersection(re.findall(r"--[a-z-]+", file.read_text()))
+    }
+
+    assert mentions == set()
 
 
 @pytest.mark.parametrize("words", ["kit help", "help kit", "kit --help", "recover kit help"])
