@@ -2,11 +2,14 @@
 
 - files/defaults.yaml repeats the default of each section, because a template cannot read values.yaml.
 - files/settings.yaml lists the configuration settings that refer to files, which the chart must mount.
+- files/renamed.yaml lists the former names of values and configuration keys, and the defaults of the renamed values.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import reduce
+from operator import getitem
 from pathlib import Path
 from typing import Any, get_args
 
@@ -15,11 +18,14 @@ import yaml
 from etcd_dr.config.fields import Section
 from etcd_dr.config.helm_values import CREDENTIAL_ASSIGNMENTS, DEFAULT_SECRET_KEYS
 from etcd_dr.config.model import Config
+from etcd_dr import renamed
 from tools.chart_schema import VALUES, find_section_type
+from tools.chart_values_page import values_text
 
 _CHART = Path(__file__).resolve().parents[1] / "charts" / "etcd-dr"
 DEFAULTS = _CHART / "files" / "defaults.yaml"
 SETTINGS = _CHART / "files" / "settings.yaml"
+RENAMED = _CHART / "files" / "renamed.yaml"
 _HEADER = "# Generated from {source} by `python -m tools.chart_files`. Do not edit.\n"
 
 
@@ -29,7 +35,7 @@ class _NoAliasDumper(yaml.SafeDumper):
 
 
 def defaults_text() -> str:
-    values = yaml.safe_load((_CHART / "values.yaml").read_text(encoding="utf-8"))
+    values = yaml.safe_load(values_text())
     return _dump(dict(_sections_with_defaults(values, VALUES)), source="values.yaml")
 
 
@@ -40,6 +46,24 @@ def settings_text() -> str:
         "default_secret_keys": DEFAULT_SECRET_KEYS,
     }
     return _dump(settings, source="the configuration models")
+
+
+def renamed_text() -> str:
+    values = list(_renamed_keys(renamed.HELM_VALUES, root=""))
+    defaults = yaml.safe_load(values_text())
+    for entry in values:
+        section = reduce(getitem, filter(None, entry["section"].split(".")), defaults)
+        entry["default"] = section[entry["current"]]
+    config = list(_renamed_keys(renamed.SETTINGS, root="config"))
+    return _dump({"values": values, "config": config}, source="etcd_dr/renamed.py and values.yaml")
+
+
+def _renamed_keys(table: Mapping[str, Mapping[str, str]], *, root: str) -> Iterator[dict[str, Any]]:
+    """Yield one entry for each former name, parents first."""
+    for path in sorted(table):
+        section = f"{root}.{path}".replace("[]", "").strip(".")
+        for former, current in table[path].items():
+            yield {"section": section, "former": former, "current": current}
 
 
 def _dump(document: Mapping[str, Any], *, source: str) -> str:
@@ -79,3 +103,4 @@ def _is_file(annotation: object) -> bool:
 if __name__ == "__main__":
     DEFAULTS.write_text(defaults_text(), encoding="utf-8")
     SETTINGS.write_text(settings_text(), encoding="utf-8")
+    RENAMED.write_text(renamed_text(), encoding="utf-8")

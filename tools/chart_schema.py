@@ -7,7 +7,8 @@ anything.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from copy import deepcopy
 from dataclasses import fields
 from pathlib import Path
 from typing import Any, get_args, get_origin
@@ -18,6 +19,7 @@ from etcd_dr.config.cluster import HealthSection
 from etcd_dr.config.fields import Section
 from etcd_dr.config.model import Config
 from etcd_dr.domain.thresholds import Thresholds
+from etcd_dr.renamed import HELM_VALUES, SETTINGS
 
 SCHEMA = Path(__file__).resolve().parents[1] / "charts" / "etcd-dr" / "values.schema.json"
 
@@ -40,7 +42,7 @@ _FOREIGN_VALUE_NAMES = {
     "extraArgs": "config, which contains all operator settings",
     "extraEnvFrom": "envFrom",
     "extraEnvVars": "env",
-    "ingress": "page.ingress",
+    "ingress": "statusPage.ingress",
     "installCRDs": "crds.enabled",
     "persistence": "extraVolumes and extraVolumeMounts",
     "replicaCount": "replicas",
@@ -141,7 +143,7 @@ VALUES = _section(
     ),
     serviceAccount=_section(create=_BOOL, name=_STRING, annotations=_STRING_MAP),
     replicas={"anyOf": [{"const": "auto"}, {"type": "integer", "minimum": 1, "maximum": 9}]},
-    spread={"enum": ["preferred", "required"]},
+    podAntiAffinityPreset={"enum": ["preferred", "required"]},
     strategy=_section(type={"enum": ["RollingUpdate", "Recreate"]}, rollingUpdate=_MAP),
     podDisruptionBudget=_section(enabled=_BOOL),
     podAnnotations=_STRING_MAP,
@@ -153,7 +155,7 @@ VALUES = _section(
     tolerations=_LIST,
     affinity=_MAP,
     topologySpreadConstraints=_LIST,
-    fixedUser=_BOOL,
+    setUserAndGroup=_BOOL,
     podSecurityContext=_MAP,
     securityContext=_MAP,
     hostNetwork=_BOOL,
@@ -163,7 +165,7 @@ VALUES = _section(
         ipFamilyPolicy={"enum": ["", "SingleStack", "PreferDualStack", "RequireDualStack"]},
         annotations=_STRING_MAP,
     ),
-    page=_section(
+    statusPage=_section(
         port=_PORT,
         secretName=_STRING,
         existingSecret=_STRING,
@@ -171,7 +173,7 @@ VALUES = _section(
             enabled=_BOOL, className=_STRING, host=_STRING, annotations=_STRING_MAP, tlsSecretName=_STRING
         ),
     ),
-    networkPolicy=_section(enabled=_BOOL, metricsFrom=_LIST, pageFrom=_LIST, egress=_LIST),
+    networkPolicy=_section(enabled=_BOOL, metricsFrom=_LIST, statusPageFrom=_LIST, egress=_LIST),
     metrics=_section(
         serviceMonitor=_MONITOR,
         podMonitor=_MONITOR,
@@ -188,15 +190,15 @@ VALUES = _section(
             drillDays=_NUMBER,
             firstSnapshotMinutes=_COUNT,
             minRestorePoints=_COUNT,
-            sizeAnomalyShare=_NUMBER,
+            sizeAnomalyRatio=_NUMBER,
             sizeAnomalyMinKeys=_COUNT,
             storeWarningMinutes=_COUNT,
             storeCriticalMinutes=_COUNT,
             revisionLag=_COUNT,
-            databaseFullShare=_NUMBER,
+            databaseFullRatio=_NUMBER,
             recoveryFailedMinutes=_COUNT,
             recoveryStuckMinutes=_COUNT,
-            watchStaleMinutes=_COUNT,
+            healthCheckStaleMinutes=_COUNT,
         ),
     ),
     grafana=_section(
@@ -230,13 +232,47 @@ def schema_text() -> str:
             }
     thresholds = definitions[HealthSection.__name__]["properties"]["thresholds"]
     thresholds |= _section(**dict.fromkeys(_THRESHOLDS, thresholds["additionalProperties"]))
+    values = deepcopy(VALUES)
+    for path, names in HELM_VALUES.items():
+        properties = _properties_at(values, path, definitions)
+        properties |= {name: _allow_null(properties[name]) for name in names.values()}
+        _add_former_names(properties, names)
+    for path, names in SETTINGS.items():
+        _add_former_names(_properties_at(config, path, definitions), names)
     schema = {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
-        **VALUES,
-        "properties": {**VALUES["properties"], "config": config},
+        **values,
+        "properties": {**values["properties"], "config": config},
         "$defs": definitions,
     }
     return json.dumps(_explain_unknown_keys(schema), indent=2, ensure_ascii=False) + "\n"
+
+
+def _properties_at(schema: dict[str, Any], path: str, definitions: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the schemas of the keys of the section at a path such as `clusters[].snapshot`."""
+    for name in filter(None, path.replace("[]", "").split(".")):
+        schema = schema["properties"][name]
+        schema = schema.get("then", schema.get("items", schema))
+        if "$ref" in schema:
+            schema = definitions[schema["$ref"].rpartition("/")[2]]
+    properties: dict[str, Any] = schema["properties"]
+    return properties
+
+
+def _add_former_names(properties: dict[str, Any], names: Mapping[str, str]) -> None:
+    properties |= {former: {**properties[current], "deprecated": True} for former, current in names.items()}
+
+
+def _allow_null(schema: Mapping[str, Any]) -> dict[str, Any]:
+    """Accept null for a value and all its keys. Helm does not remove it, because the default is not in values.yaml."""
+    nullable = dict(schema)
+    if "type" in schema:
+        nullable["type"] = [schema["type"], "null"]
+    if "enum" in schema:
+        nullable["enum"] = [*schema["enum"], None]
+    if "properties" in schema:
+        nullable["properties"] = {name: _allow_null(nested) for name, nested in schema["properties"].items()}
+    return nullable
 
 
 def _explain_unknown_keys(schema: Any) -> Any:
@@ -255,7 +291,8 @@ def _explain_unknown_keys(schema: Any) -> Any:
     explained = {keyword: _explain_unknown_keys(value) for keyword, value in schema.items()}
     if schema.get("additionalProperties") is False:
         foreign_keys = {key for key in _FOREIGN_VALUE_NAMES if "if" in schema["properties"].get(key, {})}
-        valid_keys = ", ".join(sorted(schema["properties"].keys() - foreign_keys))
+        former_keys = {key for key, nested in schema["properties"].items() if nested.get("deprecated")}
+        valid_keys = ", ".join(sorted(schema["properties"].keys() - foreign_keys - former_keys))
         explained["additionalProperties"] = {
             "const": f"removed or renamed, because its key is unknown. Valid keys: {valid_keys}"
         }

@@ -35,8 +35,13 @@ def render_readme(text: str) -> str:
     return f"{before}{_START_MARKER}\n\n{table}\n\n{_END_MARKER}{after}"
 
 
+def values_text() -> str:
+    """Return values.yaml, including the defaults that it shows as `#name: value` (see templates/_renamed.tpl)."""
+    return re.sub(r"^( *)#(?=\w+:)", r"\1", (CHART / "values.yaml").read_text(encoding="utf-8"), flags=re.MULTILINE)
+
+
 def values() -> tuple[ChartValue, ...]:
-    text = (CHART / "values.yaml").read_text(encoding="utf-8")
+    text = values_text()
     root = yaml.compose(text)
     assert isinstance(root, yaml.MappingNode)
     return tuple(_walk_values(root, lines=text.splitlines(), parent_path="", parent_comment=""))

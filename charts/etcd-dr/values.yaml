@@ -1,4 +1,6 @@
 # Default values for the etcd-dr chart. values.schema.json rejects unknown keys, including keys under `config`.
+#
+# A line such as `#name: value` shows a default that the templates apply. Remove the `#` to change the value.
 
 image:
   # Registry to prepend if the repository does not include one. global.imageRegistry takes precedence.
@@ -23,8 +25,8 @@ commonLabels: {}
 
 # Contents of etcd-dr.yaml (see docs/reference/configuration.md). The configuration is stored in a ConfigMap, so it
 # refers to secrets only by file path. Keep a copy outside the cluster, because you need it for a recovery. The chart
-# sets operator.listen, scratch_dir and page.listen. It also derives the lease names from the release name, and sets
-# pods.image to the operator's image.
+# sets operator.listen, scratch_dir and status_page.listen. It also derives the lease names from the release name, and
+# sets pods.image to the operator's image.
 config: {}
 #  clusters:
 #    - name: prod
@@ -115,7 +117,7 @@ extraVolumeMounts: []
 scratch:
   # Size limit of the emptyDir. The pod is evicted if it exceeds the limit. Set it to at least the size of the largest
   # database multiplied by config.operator.snapshot_workers. For scheduled drills, add twice the database size plus 200
-  # MB. For each cluster with a change log (config.clusters[].changes), add changes.max_waiting_bytes (default: 1 GiB)
+  # MB. For each cluster with a change log (config.clusters[].change_log), add its max_waiting_bytes (default: 1 GiB)
   # plus 0.5 GiB, to buffer changes while the store is unreachable.
   sizeLimit: 8Gi
   # Set to "Memory" to store the volume in memory instead of on disk. Its contents, including buffered changes, then
@@ -196,7 +198,7 @@ serviceAccount:
 replicas: auto
 # Pod anti-affinity between replicas: preferred or required. With required, the second replica stays pending if only one
 # node is available.
-spread: preferred
+#podAntiAffinityPreset: preferred
 # Update strategy of the Deployment, such as {type: Recreate}. By default, the old pod runs until the new pod is ready,
 # unless the two cannot run at the same time (hostNetwork, or a PVC in extraVolumes).
 strategy: {}
@@ -223,14 +225,14 @@ onControlPlane: true
 nodeSelector: {}
 # Additional tolerations for the pods.
 tolerations: []
-# Affinity rules for the pods. Replaces `spread`. With onControlPlane, a node must match both this affinity and one of
-# the roles.
+# Affinity rules for the pods. Replaces `podAntiAffinityPreset`. With onControlPlane, a node must match both this
+# affinity and one of the roles.
 affinity: {}
 # Topology spread constraints. A constraint without a labelSelector applies to the pods of this release.
 topologySpreadConstraints: []
 # Run as user and group 65532. Set to false on OpenShift, where the restricted-v2 SCC assigns each namespace its own IDs
 # and rejects all others.
-fixedUser: true
+#setUserAndGroup: true
 # Overrides for the default pod security context, which meets the "restricted" Pod Security Standard. Set a field to
 # null to remove it.
 podSecurityContext: {}
@@ -262,26 +264,26 @@ service:
   # Annotations to add to the Service.
   annotations: {}
 
-# Status page (see docs/how-to/use-the-status-page.md). The Service exposes the page on a separate port if config.page.enabled is true
-# and authentication is configured with config.page.token_file or config.page.proxy. Without authentication, the page
-# listens only on the pod's loopback address, for use with `kubectl port-forward`.
-page:
+# Status page (see docs/how-to/use-the-status-page.md). The Service exposes the page on a separate port if
+# config.status_page is enabled and has token_file or proxy for authentication. Without authentication, the page listens
+# only on the pod's loopback address, for use with `kubectl port-forward`.
+statusPage:
   # Service port for the status page.
-  port: 9380
+  #port: 9380
   # Name of a Secret with the key `token`, mounted at /etc/etcd-dr/page (alias: existingSecret).
-  secretName: ""
-  # Ingress for the status page, at the path config.page.base_path.
-  ingress:
+  #secretName: ""
+  # Ingress for the status page, at the path config.status_page.base_path.
+  #ingress:
     # Create an Ingress. Requires authentication to be configured for the status page.
-    enabled: false
+    #enabled: false
     # Ingress class. Defaults to the cluster's default Ingress class.
-    className: ""
+    #className: ""
     # Host name of the status page.
-    host: ""
+    #host: ""
     # Annotations to add to the Ingress.
-    annotations: {}
+    #annotations: {}
     # Name of a Secret with the TLS certificate. If empty, the Ingress does not use TLS.
-    tlsSecretName: ""
+    #tlsSecretName: ""
 
 networkPolicy:
   # Create a NetworkPolicy. Has no effect with hostNetwork.
@@ -290,7 +292,7 @@ networkPolicy:
   metricsFrom: []
   # NetworkPolicyPeers that can access the status page port. If empty, all sources are allowed. The page still requires
   # authentication.
-  pageFrom: []
+  #statusPageFrom: []
   # Egress rules (NetworkPolicyEgressRule). If empty, egress is not restricted, because a store can be at any address.
   # Rules must allow every store, including copies, and the token endpoints of their credentials.
   egress: []
@@ -356,7 +358,7 @@ metrics:
     # total.
     minRestorePoints: 2
     # Maximum deviation of the newest snapshot's key count from the weekly average, as a fraction.
-    sizeAnomalyShare: 0.5
+    #sizeAnomalyRatio: 0.5
     # Minimum average key count for the size anomaly alert. Smaller clusters are ignored.
     sizeAnomalyMinKeys: 1000
     # Minutes that a store can be unreachable before a warning fires.
@@ -366,7 +368,7 @@ metrics:
     # Maximum number of revisions that a member can lag behind the most up-to-date member.
     revisionLag: 10000
     # Fraction of etcd's quota that a database can use before a warning fires.
-    databaseFullShare: 0.8
+    #databaseFullRatio: 0.8
     # Fire a warning if a certificate expires within this many days.
     certificateWarningDays: 30
     # Fire a critical alert if a certificate expires within this many days.
@@ -379,12 +381,12 @@ metrics:
     # longest recovery step.
     recoveryStuckMinutes: 30
     # Maximum time since the last health check started, in minutes.
-    watchStaleMinutes: 10
+    #healthCheckStaleMinutes: 10
 
 grafana:
-  # Grafana dashboards (see docs/how-to/install-dashboards.md).
+  # Grafana dashboards.
   dashboards:
-    # Create a ConfigMap for each dashboard, for Grafana's dashboard sidecar to load (see docs/how-to/install-dashboards.md).
+    # Create a ConfigMap for each dashboard, for Grafana's dashboard sidecar to load (see docs/how-to/set-up-alerts.md).
     enabled: false
     # Namespace of the ConfigMaps. Defaults to the release namespace.
     namespace: ""

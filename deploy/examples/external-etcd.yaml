@@ -19,7 +19,7 @@ config:
         key: /etc/etcd-dr/pki/tls.key
       schedule: {cron: "@hourly", jitter: 5m}
       # Record every change, for point-in-time recovery to any second of the last week (see docs/how-to/record-changes.md).
-      changes: {enabled: true}
+      change_log: {enabled: true}
       retention: {keep_hourly: 48, keep_daily: 30}
     - name: staging
       store: backups

@@ -10,6 +10,8 @@ config:
       store: backups
       schedule: {cron: "@hourly", jitter: 2m}
       retention: {keep_hourly: 24, keep_daily: 14}
+      # Set `required: true` to fail a snapshot if a file cannot be read.
+      control_plane_files: {required: false}
   stores:
     - name: backups
       s3:

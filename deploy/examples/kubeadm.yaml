@@ -21,7 +21,7 @@ config:
       retention: {keep_last: 8, keep_hourly: 24, keep_daily: 14, keep_weekly: 8}
       # Uncomment to record every change, for point-in-time recovery to any second of the last week (see
       # docs/how-to/record-changes.md).
-      # changes: {enabled: true}
+      # change_log: {enabled: true}
   stores:
     - name: backups
       prefix: etcd

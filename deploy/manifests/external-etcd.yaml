@@ -79,7 +79,7 @@ metadata:
 data:
   etcd-dr.yaml: |
     clusters:
-    - changes:
+    - change_log:
         enabled: true
       etcd:
         cacert: /etc/etcd-dr/pki/ca.crt
@@ -746,7 +746,7 @@ spec:
         helm.sh/chart: etcd-dr-0.1.0
       annotations:
         # The configuration is read only at startup. This checksum replaces the pods when it changes.
-        etcd-dr/config: d34ce6dff7807e1a851c7192d513f2d77ab0ecd7c9781c6cce6ca6167368c107
+        etcd-dr/config: 194963febe9bf30fb8cf26489cd1ef6ae0109d664138cd2865223ba7a3d0563d
     spec:
       serviceAccountName: etcd-dr
       # Required for requests, records, events and leases in one namespace. See the permissions in rbac.yaml.
@@ -777,7 +777,7 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "0bb3f5e8f23d9eaa"
+              value: "59b1dcad9ee8713c"
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix

@@ -56,8 +56,9 @@ metadata:
 data:
   etcd-dr.yaml: |
     clusters:
-    - companions:
+    - control_plane_files:
         kubeadm: true
+        required: false
       etcd:
         kubeadm: true
       name: prod
@@ -138,7 +139,7 @@ spec:
         helm.sh/chart: etcd-dr-0.1.0
       annotations:
         # The configuration is read only at startup. This checksum replaces the pods when it changes.
-        etcd-dr/config: 5de4eab76d747995849dd89f20e2b297b0eda48c8a9e157e42e464b0fecba4e2
+        etcd-dr/config: e3b272ac9a4c92c2338e97bad4457de640c478e6d473b2b619d52024a1d19916
     spec:
       serviceAccountName: etcd-dr
       automountServiceAccountToken: false
@@ -167,7 +168,7 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "b698832334f7aebc"
+              value: "0c51853cd50bb35b"
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix

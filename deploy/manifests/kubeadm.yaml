@@ -870,9 +870,9 @@ spec:
         -
           alert: EtcdDRSnapshotStale
           annotations:
-            description: The newest verified snapshot of cluster {{ $labels.cluster }} was taken
-              {{ $value | humanizeDuration }} ago. A restore from this snapshot would lose all
-              later writes.
+            description: The snapshot was taken {{ $value | humanizeDuration }} ago, and a restore
+              from it would lose all later writes. For the cause and the next step, run `etcd-dr
+              status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Newest verified snapshot of etcd cluster {{ $labels.cluster }} is too old.
           expr: time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
@@ -886,9 +886,9 @@ spec:
         -
           alert: EtcdDRSnapshotStaleCritical
           annotations:
-            description: The newest verified snapshot of cluster {{ $labels.cluster }} was taken
-              {{ $value | humanizeDuration }} ago. A restore from this snapshot would lose all
-              later writes.
+            description: The snapshot was taken {{ $value | humanizeDuration }} ago, and a restore
+              from it would lose all later writes. For the cause and the next step, run `etcd-dr
+              status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Newest verified snapshot of etcd cluster {{ $labels.cluster }} is critically
               old.
@@ -900,8 +900,9 @@ spec:
         -
           alert: EtcdDRSnapshotNeverSucceeded
           annotations:
-            description: Snapshots of cluster {{ $labels.cluster }} are scheduled, but store
-              {{ $labels.store }} has no verified snapshot to restore.
+            description: Snapshots are scheduled, but store {{ $labels.store }} has nothing
+              to restore. For the next step, run `etcd-dr status --cluster {{ $labels.cluster
+              }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: etcd cluster {{ $labels.cluster }} has no verified snapshot.
           expr: max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) == 0 and
@@ -912,8 +913,9 @@ spec:
         -
           alert: EtcdDRSnapshotFailing
           annotations:
-            description: The last {{ $value }} snapshot runs of cluster {{ $labels.cluster }}
-              failed. For the causes, see the snapshot.failed events in the operator log.
+            description: The last {{ $value }} runs failed. The snapshot.failed events in the
+              operator log have the causes. To see how much data is at risk, run `etcd-dr status
+              --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Snapshots of etcd cluster {{ $labels.cluster }} are failing.
           expr: max by (cluster, store) (etcd_dr_snapshot_failures_in_a_row) >= 2
@@ -922,8 +924,9 @@ spec:
         -
           alert: EtcdDRTooFewRestorePoints
           annotations:
-            description: The number of verified snapshots of cluster {{ $labels.cluster }} in
-              store {{ $labels.store }} is {{ $value }}, below the minimum of 2.
+            description: Store {{ $labels.store }} has {{ $value }}, and the minimum is 2. To
+              see whether you could recover, run `etcd-dr status --cluster {{ $labels.cluster
+              }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: etcd cluster {{ $labels.cluster }} has too few verified snapshots.
           expr: max by (cluster, store) (etcd_dr_restorable_points) < 2 and on (cluster, store)
@@ -935,9 +938,10 @@ spec:
         -
           alert: EtcdDRStoredObjectDamaged
           annotations:
-            description: Store {{ $labels.store }} contains damaged objects of cluster {{ $labels.cluster
-              }} ({{ $value }} in total). These objects cannot be parsed, or do not match the
-              uploaded data or the members' data.
+            description: Store {{ $labels.store }} contains objects that cannot be parsed, or
+              that do not match the uploaded data or the members' data ({{ $value }} in total).
+              To see whether you could recover, run `etcd-dr status --cluster {{ $labels.cluster
+              }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Stored snapshot of etcd cluster {{ $labels.cluster }} is damaged.
           expr: max by (cluster, store) (etcd_dr_catalog_corrupt_objects) > 0
@@ -946,10 +950,10 @@ spec:
         -
           alert: EtcdDRSnapshotUnsigned
           annotations:
-            description: Store {{ $labels.store }} contains snapshots of cluster {{ $labels.cluster
-              }} without a trusted signature ({{ $value }} in total). Either the process that
-              took them has no trusted signing key, or another party has write access to the
-              store.
+            description: Store {{ $labels.store }} is affected ({{ $value }} in total). Either
+              the process that took the snapshots has no trusted signing key, or another party
+              has write access to the store. For the next step, run `etcd-dr status --cluster
+              {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/signatures.md
             summary: New snapshots of etcd cluster {{ $labels.cluster }} have no trusted signature.
           expr: sum by (cluster, store) (max by (cluster, store, reason) (etcd_dr_snapshots_unsigned{reason=~"missing|untrusted"}))
@@ -960,9 +964,9 @@ spec:
         -
           alert: EtcdDRSnapshotVanished
           annotations:
-            description: Snapshots of cluster {{ $labels.cluster }} are missing from store {{
-              $labels.store }} ({{ $value }} in total). The snapshots are listed in signed records,
-              and etcd-dr has no record of deleting them.
+            description: Signed records in store {{ $labels.store }} list these snapshots ({{
+              $value }} in total), and etcd-dr has no record of deleting them. For the next
+              step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/signatures.md
             summary: Snapshots of etcd cluster {{ $labels.cluster }} are missing from the store.
           expr: max by (cluster, store) (etcd_dr_snapshots_vanished) > 0
@@ -971,8 +975,9 @@ spec:
         -
           alert: EtcdDRHashMismatch
           annotations:
-            description: The newest snapshot of cluster {{ $labels.cluster }} and a live member
-              have different HashKV values at the same revision and compact revision.
+            description: The snapshot and a member have different HashKV values at the same
+              revision and compact revision. For the next step, run `etcd-dr status --cluster
+              {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/divergence.md
             summary: Newest snapshot of etcd cluster {{ $labels.cluster }} does not match the
               live members.
@@ -982,8 +987,9 @@ spec:
         -
           alert: EtcdDRSnapshotSizeAnomaly
           annotations:
-            description: The number of live keys in the newest snapshot of cluster {{ $labels.cluster
-              }} differs from the weekly average by {{ $value | humanizePercentage }}.
+            description: The number of live keys differs from the weekly average by {{ $value
+              | humanizePercentage }}. To check for a mass deletion, run `etcd-dr status --cluster
+              {{ $labels.cluster }}`. The runbook covers other causes.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/contents.md
             summary: Newest snapshot of etcd cluster {{ $labels.cluster }} has an unusual number
               of keys.
@@ -996,11 +1002,10 @@ spec:
         -
           alert: EtcdDRMassDeletion
           annotations:
-            description: A large share of the keys in cluster {{ $labels.cluster }} has been
-              deleted. The last good snapshot is pinned, and a new snapshot of the remaining
-              data was taken. To see what was deleted and the command that restores it, open
-              the status page or run `etcd-dr status health --cluster {{ $labels.cluster }}`. Do not
-              roll back the cluster until you have read the runbook.
+            description: The last good snapshot is pinned, and a new snapshot of the remaining
+              data was taken. Do not roll back the cluster until you have read the runbook.
+              To see what was deleted and how to restore it, run `etcd-dr status --cluster {{
+              $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/mass-deletion.md
             summary: Mass deletion of keys detected in etcd cluster {{ $labels.cluster }}.
           expr: max by (cluster, store) (etcd_dr_mass_deletion) == 1
@@ -1009,11 +1014,11 @@ spec:
         -
           alert: EtcdDRCompanionsMissing
           annotations:
-            description: The newest snapshot of cluster {{ $labels.cluster }} does not include
-              all configured companion files, such as certificates, manifests or the encryption
-              configuration. A recovery needs these files in addition to the database.
+            description: A recovery needs the configured certificates, manifests and encryption
+              configuration in addition to the database. For the next step, run `etcd-dr status
+              --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: Newest snapshot of etcd cluster {{ $labels.cluster }} is missing companion
+            summary: Newest snapshot of etcd cluster {{ $labels.cluster }} is missing control-plane
               files.
           expr: max by (cluster, store) (etcd_dr_recoverable_reason{code="companions.missing"})
             > 0
@@ -1023,10 +1028,10 @@ spec:
         -
           alert: EtcdDRNotRebuildable
           annotations:
-            description: The newest snapshot of cluster {{ $labels.cluster }} lacks files that
-              a new control plane needs, such as the CA keys or the encryption configuration,
-              or the files do not match its data. To see the cause and the fix, open the status
-              page or run `etcd-dr status readiness --cluster {{ $labels.cluster }}`.
+            description: The newest snapshot lacks files that a new control plane needs, such
+              as the CA keys or the encryption configuration, or the files do not match its
+              data. For the cause and the next step, run `etcd-dr status --cluster {{ $labels.cluster
+              }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Backup of etcd cluster {{ $labels.cluster }} does not survive the loss
               of all machines.
@@ -1038,8 +1043,8 @@ spec:
         -
           alert: EtcdDRNotRecoverable
           annotations:
-            description: Store {{ $labels.store }} has no verified snapshot from which to recover
-              cluster {{ $labels.cluster }}. For details, run `etcd-dr status readiness`.
+            description: Store {{ $labels.store }} has no verified snapshot. For the cause and
+              the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: etcd cluster {{ $labels.cluster }} is not currently recoverable.
           expr: min by (cluster, store) (etcd_dr_recoverable{answer="no"}) == 1 unless on (cluster,
@@ -1050,9 +1055,9 @@ spec:
         -
           alert: EtcdDRStoreUnreachable
           annotations:
-            description: At least one etcd-dr replica cannot use store {{ $labels.store }}.
-              That replica cannot upload or verify snapshots of cluster {{ $labels.cluster }}
-              in this store.
+            description: At least one etcd-dr replica cannot upload or verify snapshots in this
+              store. For the cause and the next step, run `etcd-dr status --cluster {{ $labels.cluster
+              }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Snapshot store {{ $labels.store }} of etcd cluster {{ $labels.cluster }}
               is unreachable.
@@ -1063,9 +1068,9 @@ spec:
         -
           alert: EtcdDRStoreUnreachableCritical
           annotations:
-            description: No etcd-dr replica can use store {{ $labels.store }}. Unless cluster
-              {{ $labels.cluster }} has a working copy, new snapshots cannot be uploaded, and
-              existing snapshots cannot be downloaded for a recovery.
+            description: Unless the cluster has a working copy, new snapshots cannot be uploaded,
+              and existing snapshots cannot be downloaded for a recovery. For the cause and
+              the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Snapshot store {{ $labels.store }} of etcd cluster {{ $labels.cluster }}
               is unreachable from all replicas.
@@ -1076,9 +1081,9 @@ spec:
         -
           alert: EtcdDRRetentionBlocked
           annotations:
-            description: Store {{ $labels.store }} rejects the deletion of expired snapshots
-              of cluster {{ $labels.cluster }}. An object lock lasts longer than the retention
-              policy, so storage usage is growing.
+            description: An object lock lasts longer than the retention policy, so storage usage
+              is growing. To check that backups are still current, run `etcd-dr status --cluster
+              {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Expired snapshots of etcd cluster {{ $labels.cluster }} cannot be deleted
               from store {{ $labels.store }}.
@@ -1090,9 +1095,9 @@ spec:
         -
           alert: EtcdDRCopyLagging
           annotations:
-            description: Store {{ $labels.store }} is {{ $value | humanizeDuration }} behind
-              the other stores of cluster {{ $labels.cluster }}. A recovery from this store
-              alone would lose more data than usual.
+            description: This store is {{ $value | humanizeDuration }} behind the others. A
+              recovery from it alone would lose more data than usual. For the next step, run
+              `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
             summary: Store {{ $labels.store }} lacks recent backups of etcd cluster {{ $labels.cluster
               }}.
@@ -1103,9 +1108,8 @@ spec:
         -
           alert: EtcdDRCopyFailing
           annotations:
-            description: The operator cannot read store {{ $labels.store }}, or cannot copy
-              a backup of cluster {{ $labels.cluster }} to it. For the cause, run `etcd-dr snapshot
-              copy --to {{ $labels.store }}`.
+            description: The operator cannot read this store, or cannot write to it. For the
+              next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
             summary: Backups of etcd cluster {{ $labels.cluster }} cannot be copied to store
               {{ $labels.store }}.
@@ -1117,8 +1121,8 @@ spec:
         -
           alert: EtcdDRCopyDamaged
           annotations:
-            description: Store {{ $labels.store }} contains damaged objects of cluster {{ $labels.cluster
-              }} ({{ $value }} in total) that could not be repaired from another store.
+            description: The objects ({{ $value }} in total) could not be repaired from another
+              store. For the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
             summary: Store {{ $labels.store }} has damaged backups of etcd cluster {{ $labels.cluster
               }}.
@@ -1131,9 +1135,9 @@ spec:
         -
           alert: EtcdDRChangesStopped
           annotations:
-            description: No replica is writing the change log of cluster {{ $labels.cluster
-              }} to store {{ $labels.store }}. A restore would lose the writes since the last
-              snapshot.
+            description: No replica is writing the change log to store {{ $labels.store }}.
+              A restore would lose the writes since the last snapshot. For the next step, run
+              `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Changes to etcd cluster {{ $labels.cluster }} are not being recorded.
           expr: (max by (cluster, store) (etcd_dr_changes_recording) == 0 or max by (cluster,
@@ -1145,9 +1149,9 @@ spec:
         -
           alert: EtcdDRChangesBehind
           annotations:
-            description: The change log of cluster {{ $labels.cluster }} in store {{ $labels.store
-              }} is {{ $value | humanizeDuration }} behind. Newer changes are either buffered
-              on the operator's disk or not recorded.
+            description: The change log in store {{ $labels.store }} is {{ $value | humanizeDuration
+              }} behind. Newer changes are either buffered on the operator's disk or not recorded.
+              For the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Change log of etcd cluster {{ $labels.cluster }} is lagging.
           expr: (time() - (max by (cluster, store) (etcd_dr_changes_covered_until_timestamp_seconds)
@@ -1159,8 +1163,9 @@ spec:
         -
           alert: EtcdDRChangesGap
           annotations:
-            description: The change log of cluster {{ $labels.cluster }} has a gap of {{ $value
-              | humanizeDuration }}. For that period, snapshots are the only restore points.
+            description: For a period of {{ $value | humanizeDuration }}, snapshots are the
+              only restore points. For details, run `etcd-dr status --cluster {{ $labels.cluster
+              }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Change log of etcd cluster {{ $labels.cluster }} has a gap.
           expr: max by (cluster, store) (etcd_dr_changes_gap_seconds) and on (cluster, store)
@@ -1171,9 +1176,9 @@ spec:
         -
           alert: EtcdDRChangesDisagree
           annotations:
-            description: Part of the change log of cluster {{ $labels.cluster }} in store {{
-              $labels.store }} differs from the newest snapshot and will not be used for recovery.
-              The snapshot's verification results are not affected.
+            description: The affected part of the change log in store {{ $labels.store }} will
+              not be used for recovery. The snapshot's verification results are not affected.
+              For the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Change log of etcd cluster {{ $labels.cluster }} does not match the newest
               snapshot.
@@ -1185,9 +1190,10 @@ spec:
         -
           alert: EtcdDRQuorumLost
           annotations:
-            description: etcd-dr cannot confirm that cluster {{ $labels.cluster }} has quorum.
-              Without quorum, writes and linearizable reads fail. Do not delete any data or
-              remove any member. Follow the runbook.
+            description: Without quorum, writes and linearizable reads fail. Do not delete any
+              data or remove any member. Run `etcd-dr restore --cluster {{ $labels.cluster }}`,
+              which checks the members, offers the least destructive recovery method first,
+              and changes nothing until you confirm.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/quorum.md
             summary: etcd cluster {{ $labels.cluster }} has lost quorum or is unreachable.
           expr: max by (cluster) (etcd_dr_quorum_verdict{verdict=~"lost-may-return|cannot-tell"})
@@ -1199,9 +1205,9 @@ spec:
         -
           alert: EtcdDRNoFaultTolerance
           annotations:
-            description: A member of cluster {{ $labels.cluster }} is down or lagging, and one
-              more failure would cause a loss of quorum. Repair or replace the member before
-              you make any other change.
+            description: A member is down or lagging. Repair or replace it before you make any
+              other change. To find the cause, run `etcd-dr doctor --cluster {{ $labels.cluster
+              }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/quorum.md
             summary: etcd cluster {{ $labels.cluster }} cannot tolerate another member failure.
           expr: max by (cluster) (etcd_dr_quorum_verdict{verdict="held-without-tolerance"})
@@ -1213,9 +1219,9 @@ spec:
         -
           alert: EtcdDRMemberDown
           annotations:
-            description: Member {{ $labels.member }} of cluster {{ $labels.cluster }} is down,
-              was never started, is unreachable from etcd-dr, or rejects etcd-dr's credentials
-              or certificate.
+            description: The member is down, was never started, is unreachable from etcd-dr,
+              or rejects etcd-dr's credentials or certificate. To find the cause, run `etcd-dr
+              doctor --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is not
               responding or denies access.
@@ -1226,8 +1232,8 @@ spec:
         -
           alert: EtcdDRLearnerStuck
           annotations:
-            description: Member {{ $labels.member }} of cluster {{ $labels.cluster }} is still
-              a learner. Learners do not vote, so this member adds no fault tolerance.
+            description: Learners do not vote, so this member adds no fault tolerance. For the
+              next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
             summary: Learner {{ $labels.member }} of etcd cluster {{ $labels.cluster }} has
               not been promoted.
@@ -1238,9 +1244,9 @@ spec:
         -
           alert: EtcdDRRevisionLag
           annotations:
-            description: Member {{ $labels.member }} of cluster {{ $labels.cluster }} is {{
-              $value }} revisions behind the most up-to-date member. Serializable reads from
-              this member return stale data.
+            description: The member is {{ $value }} revisions behind the most up-to-date member,
+              so its serializable reads return stale data. To find the cause, run `etcd-dr doctor
+              --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is lagging.
           expr: max by (cluster) (etcd_dr_member_revision) - on (cluster) group_right () max
@@ -1251,8 +1257,9 @@ spec:
         -
           alert: EtcdDRMembersDiverged
           annotations:
-            description: Members of cluster {{ $labels.cluster }} have different data at the
-              same revision. Read results depend on which member serves the request.
+            description: The data differs at the same revision, so read results depend on which
+              member serves the request. For the next step, run `etcd-dr status --cluster {{
+              $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/divergence.md
             summary: Members of etcd cluster {{ $labels.cluster }} have inconsistent data.
           expr: max by (cluster) (etcd_dr_finding{code="members.diverged", severity="critical"})
@@ -1262,9 +1269,10 @@ spec:
         -
           alert: EtcdDRAlarmActive
           annotations:
-            description: Member {{ $labels.member }} of cluster {{ $labels.cluster }} has raised
-              a {{ $labels.type }} alarm. NOSPACE means that the cluster rejects writes. CORRUPT
-              means that a member's data cannot be trusted.
+            description: NOSPACE means that the cluster rejects writes. CORRUPT means that a
+              member's data cannot be trusted. Run `etcd-dr restore --cluster {{ $labels.cluster
+              }}`, which offers the least destructive recovery method first, and changes nothing
+              until you confirm.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/space.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} has an
               active {{ $labels.type }} alarm.
@@ -1274,9 +1282,9 @@ spec:
         -
           alert: EtcdDRDatabaseNearQuota
           annotations:
-            description: The database of member {{ $labels.member }} of cluster {{ $labels.cluster
-              }} uses {{ $value | humanizePercentage }} of its quota. When it reaches the quota,
-              the entire cluster rejects writes.
+            description: The database uses {{ $value | humanizePercentage }} of the quota. At
+              100%, the entire cluster rejects writes. For the next step, run `etcd-dr status
+              --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/space.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is approaching
               its database quota.
@@ -1288,8 +1296,9 @@ spec:
         -
           alert: EtcdDRCertificateExpiry
           annotations:
-            description: The {{ $labels.role }} certificate {{ $labels.subject }} ({{ $labels.source
-              }}) of cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
+            description: The certificate {{ $labels.subject }} ({{ $labels.source }}) expires
+              in {{ $value | humanizeDuration }}. For the next step, run `etcd-dr status --cluster
+              {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/certificates.md
             summary: The {{ $labels.role }} certificate of etcd cluster {{ $labels.cluster }}
               expires soon.
@@ -1302,8 +1311,9 @@ spec:
         -
           alert: EtcdDRCertificateExpiryCritical
           annotations:
-            description: The {{ $labels.role }} certificate {{ $labels.subject }} ({{ $labels.source
-              }}) of cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
+            description: The certificate {{ $labels.subject }} ({{ $labels.source }}) expires
+              in {{ $value | humanizeDuration }}. For the next step, run `etcd-dr status --cluster
+              {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/certificates.md
             summary: The {{ $labels.role }} certificate of etcd cluster {{ $labels.cluster }}
               is about to expire.
@@ -1315,9 +1325,8 @@ spec:
         -
           alert: EtcdDRFindingCritical
           annotations:
-            description: A health check of cluster {{ $labels.cluster }} found a problem that
-              is causing a failure now or will cause one within days. For evidence and the next
-              step, run `etcd-dr status health`.
+            description: The problem is causing a failure now, or will cause one within days.
+              For the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
             summary: etcd cluster {{ $labels.cluster }} has the critical finding {{ $labels.code
               }}{{ with $labels.member }} on member {{ . }}{{ end }}.
@@ -1329,8 +1338,8 @@ spec:
         -
           alert: EtcdDRFindingWarning
           annotations:
-            description: A health check of cluster {{ $labels.cluster }} found a problem that
-              needs attention soon. For evidence and the next step, run `etcd-dr status health`.
+            description: The problem needs attention soon. For the next step, run `etcd-dr status
+              --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
             summary: etcd cluster {{ $labels.cluster }} has the warning {{ $labels.code }}{{
               with $labels.member }} on member {{ . }}{{ end }}.
@@ -1344,9 +1353,9 @@ spec:
         -
           alert: EtcdDRDrillFailed
           annotations:
-            description: The last drill of cluster {{ $labels.cluster }} failed. Either the
-              temporary etcd rejected the restored data, or the restored data did not match
-              the snapshot.
+            description: Either the temporary etcd rejected the restored data, or that data
+              did not match the snapshot. To see whether you could recover, run `etcd-dr status
+              --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
             summary: Restore drill of etcd cluster {{ $labels.cluster }} failed.
           expr: min by (cluster, store) (etcd_dr_drill_last_result) == 0
@@ -1355,8 +1364,8 @@ spec:
         -
           alert: EtcdDRDrillStale
           annotations:
-            description: The last successful drill of cluster {{ $labels.cluster }} was {{ $value
-              | humanizeDuration }} ago.
+            description: The last successful drill was {{ $value | humanizeDuration }} ago.
+              For the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
             summary: Restore drill of etcd cluster {{ $labels.cluster }} is overdue.
           expr: time() - (max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds)
@@ -1369,8 +1378,9 @@ spec:
         -
           alert: EtcdDRDrillNever
           annotations:
-            description: Drills are configured for cluster {{ $labels.cluster }}, but no drill
-              has successfully restored a snapshot from store {{ $labels.store }} yet.
+            description: Drills are configured, but none has restored a snapshot from store
+              {{ $labels.store }} yet. For the next step, run `etcd-dr status --cluster {{ $labels.cluster
+              }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
             summary: No restore drill of etcd cluster {{ $labels.cluster }} has ever passed.
           expr: max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) == 0
@@ -1384,9 +1394,10 @@ spec:
         -
           alert: EtcdDRRecoveryFailed
           annotations:
-            description: Recovery {{ $labels.recovery }} of cluster {{ $labels.cluster }} has
-              a failed step and has made no progress for {{ $value | humanizeDuration }}. The
-              cluster may be only partially recovered. Resume or abort the recovery.
+            description: There has been no progress for {{ $value | humanizeDuration }}, and
+              the cluster may be only partially recovered. To decide whether to resume or abort,
+              run `etcd-dr recover status {{ $labels.recovery }} --cluster {{ $labels.cluster
+              }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/recovery.md
             summary: Recovery of etcd cluster {{ $labels.cluster }} has a failed step.
           expr: time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
@@ -1398,9 +1409,9 @@ spec:
         -
           alert: EtcdDRRecoveryStuck
           annotations:
-            description: Recovery {{ $labels.recovery }} of cluster {{ $labels.cluster }} has
-              not written to its journal for {{ $value | humanizeDuration }}. It has neither
-              finished nor been aborted.
+            description: The journal has not been written for {{ $value | humanizeDuration }},
+              or the recovery did not release its lock. For the next step, run `etcd-dr recover
+              status {{ $labels.recovery }} --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/recovery.md
             summary: Recovery of etcd cluster {{ $labels.cluster }} is not making progress.
           expr: time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
@@ -1414,9 +1425,9 @@ spec:
         -
           alert: EtcdDRRPOExceeded
           annotations:
-            description: Writes to cluster {{ $labels.cluster }} in the last {{ $value | humanizeDuration
-              }} cannot be restored from store {{ $labels.store }}. This exceeds the recovery
-              point objective.
+            description: The writes of the last {{ $value | humanizeDuration }} cannot be restored
+              from store {{ $labels.store }}. For the cause and the next step, run `etcd-dr
+              status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RPO of etcd cluster {{ $labels.cluster }} is exceeded.
           expr: min by (cluster, store) (etcd_dr_rpo_seconds) > on (cluster, store) max by (cluster,
@@ -1427,9 +1438,9 @@ spec:
         -
           alert: EtcdDRRPOAtRisk
           annotations:
-            description: Cluster {{ $labels.cluster }} will miss its recovery point objective
-              unless you intervene. The next snapshot is scheduled too late, recent snapshots
-              failed, or no snapshot is verified.
+            description: The next snapshot is scheduled too late, recent snapshots failed, or
+              no snapshot is verified. For the cause and the next step, run `etcd-dr status
+              --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RPO of etcd cluster {{ $labels.cluster }} is at risk.
           expr: max by (cluster, store) (etcd_dr_objective_status{objective="rpo", status=~"at-risk|broken"})
@@ -1440,9 +1451,9 @@ spec:
         -
           alert: EtcdDRRPOBudgetSpent
           annotations:
-            description: Cluster {{ $labels.cluster }} has exceeded its recovery point objective
-              for more time than objectives.rpo_share allows. The remaining error budget is
-              {{ $value | humanizePercentage }}.
+            description: The recovery point objective was exceeded for more time than objectives.rpo_target_ratio
+              allows. The remaining budget is {{ $value | humanizePercentage }}. For the next
+              step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RPO error budget of etcd cluster {{ $labels.cluster }} is exhausted.
           expr: max by (cluster, store) (etcd_dr_rpo_budget_left_ratio) < 0
@@ -1452,9 +1463,10 @@ spec:
         -
           alert: EtcdDRRTOAtRisk
           annotations:
-            description: The estimated recovery time of cluster {{ $labels.cluster }} is close
-              to or above its recovery time objective. The estimate is based on the last successful
-              drill and the growth of the database since then.
+            description: The estimated recovery time is close to or above the objective. The
+              estimate is based on the last successful drill and the growth of the database
+              since then. For the next step, run `etcd-dr status --cluster {{ $labels.cluster
+              }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RTO of etcd cluster {{ $labels.cluster }} is at risk.
           expr: max by (cluster, store) (etcd_dr_objective_status{objective="rto", status=~"at-risk|broken"})
@@ -1467,8 +1479,8 @@ spec:
         -
           alert: EtcdDRMetricsAbsent
           annotations:
-            description: Prometheus has received no metrics from etcd-dr for 15 minutes, so
-              no other etcd-dr alert can fire.
+            description: No metrics have arrived for 15 minutes, so no other etcd-dr alert can
+              fire. To check etcd and its backups without Prometheus, run `etcd-dr status`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
             summary: etcd-dr has disappeared from Prometheus.
           expr: absent_over_time(etcd_dr_build_info[10m])
@@ -1478,9 +1490,9 @@ spec:
         -
           alert: EtcdDRWatchStale
           annotations:
-            description: The last health check of cluster {{ $labels.cluster }} started {{ $value
-              | humanizeDuration }} ago. The reported quorum status has not been updated since
-              then.
+            description: The last check started {{ $value | humanizeDuration }} ago, so the
+              reported quorum status is out of date. For the current status, run `etcd-dr status
+              --cluster {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
             summary: Health checks of etcd cluster {{ $labels.cluster }} have stalled.
           expr: time() - max by (cluster) (etcd_dr_health_round_timestamp_seconds) > 10 * 60
@@ -1490,8 +1502,9 @@ spec:
         -
           alert: EtcdDRNoLeader
           annotations:
-            description: No etcd-dr replica is the leader for cluster {{ $labels.cluster }}.
-              The cluster is still monitored, but no snapshots are being taken or verified.
+            description: The cluster is still monitored, but no snapshots are being taken or
+              verified. To see how much data is at risk, run `etcd-dr status --cluster {{ $labels.cluster
+              }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
             summary: No etcd-dr replica is the leader for cluster {{ $labels.cluster }}.
           expr: max by (cluster) (etcd_dr_leader) == 0 unless on () max by (mode) (etcd_dr_leadership_mode{mode="survival"})
@@ -1502,9 +1515,9 @@ spec:
         -
           alert: EtcdDRSeveralLeaders
           annotations:
-            description: '{{ $value }} etcd-dr replicas are the leader for cluster {{ $labels.cluster
-              }} and duplicate each other''s work. They run without leases (config.kubernetes
-              is not set) or in different namespaces.'
+            description: '{{ $value }} replicas duplicate each other''s work. They run without
+              leases (config.kubernetes is not set) or in different namespaces. To check that
+              backups are still current, run `etcd-dr status --cluster {{ $labels.cluster }}`.'
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
             summary: Multiple etcd-dr replicas are the leader for cluster {{ $labels.cluster
               }}.
@@ -1515,9 +1528,9 @@ spec:
         -
           alert: EtcdDRSurvivalMode
           annotations:
-            description: etcd-dr is running without the Kubernetes API. Health checks, metrics
-              and scheduled snapshots continue. Verification, drills and requests made with
-              kubectl are paused.
+            description: Health checks, metrics and scheduled snapshots continue. Verification,
+              drills and requests made with kubectl are paused. To see whether etcd is the cause,
+              run `etcd-dr status`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
             summary: etcd-dr cannot reach the Kubernetes API.
           expr: max by (mode) (etcd_dr_leadership_mode{mode="survival"}) == 1
@@ -1527,9 +1540,9 @@ spec:
         -
           alert: EtcdDRJobFailing
           annotations:
-            description: The {{ $labels.task }} task of cluster {{ $labels.cluster }} failed.
-              For the cause and the next step, see the {{ $labels.task }}.failed event in the
-              operator log.
+            description: The {{ $labels.task }}.failed event in the operator log has the cause
+              and the next step. To see whether you could recover, run `etcd-dr status --cluster
+              {{ $labels.cluster }}`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
             summary: The {{ $labels.task }} task for etcd cluster {{ $labels.cluster }} is failing.
           expr: max by (cluster, task) (etcd_dr_job_failing{task!~"snapshot|catalogue|health"}
@@ -1540,9 +1553,9 @@ spec:
         -
           alert: EtcdDRNotificationsFailing
           annotations:
-            description: Notifications to receiver {{ $labels.receiver }} could not be delivered
-              ({{ $value }} in the last 30 minutes). For the cause, see the notification.failed
-              events in the operator log.
+            description: The notification.failed events in the operator log have the cause ({{
+              $value }} in the last 30 minutes). To see the problems that you may have missed,
+              run `etcd-dr status`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/notifications.md
             summary: etcd-dr is failing to send notifications to {{ $labels.receiver }}.
           expr: sum by (receiver) (increase(etcd_dr_notifications_total{result=~"failed|dropped"}[30m]))

@@ -16,27 +16,27 @@ ONE_REPLICA_RECORDING = {in_pod("a", RECORDING): 1, in_pod("b", RECORDING): 0}
 
 
 def firing(summary: str, description: str) -> Firing:
-    return Firing(STORE_LABELS, text=f"{summary} {description}")
+    return Firing(STORE_LABELS, text=f"{summary} {description} run `etcd-dr status --cluster prod`.")
 
 
 STOPPED_ALERT = firing(
     "Changes to etcd cluster prod are not being recorded.",
-    "No replica is writing the change log of cluster prod to store main. A restore would lose the writes since the "
-    "last snapshot.",
+    "No replica is writing the change log to store main. A restore would lose the writes since the last snapshot. "
+    "For the next step,",
 )
 LAG_ALERT = firing(
     "Change log of etcd cluster prod is lagging.",
-    "The change log of cluster prod in store main is 9m 59s behind. Newer changes are either buffered on the "
-    "operator's disk or not recorded.",
+    "The change log in store main is 9m 59s behind. Newer changes are either buffered on the operator's disk or "
+    "not recorded. For the next step,",
 )
 GAP_ALERT = firing(
     "Change log of etcd cluster prod has a gap.",
-    "The change log of cluster prod has a gap of 8m 0s. For that period, snapshots are the only restore points.",
+    "For a period of 8m 0s, snapshots are the only restore points. For details,",
 )
 MISMATCH_ALERT = firing(
     "Change log of etcd cluster prod does not match the newest snapshot.",
-    "Part of the change log of cluster prod in store main differs from the newest snapshot and will not be used for "
-    "recovery. The snapshot's verification results are not affected.",
+    "The affected part of the change log in store main will not be used for recovery. The snapshot's verification "
+    "results are not affected. For the next step,",
 )
 
 CASES = [

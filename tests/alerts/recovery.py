@@ -29,8 +29,8 @@ def _failed_for(duration: str) -> Firing:
     return Firing(
         RECOVERY_LABELS,
         text="Recovery of etcd cluster prod has a failed step. "
-        f"Recovery {_ID} of cluster prod has a failed step and has made no progress for {duration}. The cluster may be "
-        "only partially recovered. Resume or abort the recovery.",
+        f"There has been no progress for {duration}, and the cluster may be only partially recovered. To decide "
+        f"whether to resume or abort, run `etcd-dr recover status {_ID} --cluster prod`.",
     )
 
 
@@ -38,8 +38,8 @@ def _stuck_for(duration: str) -> Firing:
     return Firing(
         RECOVERY_LABELS,
         text="Recovery of etcd cluster prod is not making progress. "
-        f"Recovery {_ID} of cluster prod has not written to its journal for {duration}. It has neither finished nor been "
-        "aborted.",
+        f"The journal has not been written for {duration}, or the recovery did not release its lock. For the next "
+        f"step, run `etcd-dr recover status {_ID} --cluster prod`.",
     )
 
 

@@ -17,6 +17,7 @@ PROJECT = Path(__file__).resolve().parents[2]
 CHART = PROJECT / "charts" / "etcd-dr"
 EXAMPLES = {path.stem: path for path in sorted((PROJECT / "deploy" / "examples").glob("*.yaml"))}
 ALL_VALUES = PROJECT / "tests" / "real" / "chart" / "everything.yaml"
+RELEASED_VALUES = yaml.load(ALL_VALUES.with_name("released-values.yaml").read_text("utf-8"), yaml.CSafeLoader)
 KUBEADM = EXAMPLES["kubeadm"]
 RECOMMENDED = EXAMPLES["kubeadm-recommended"]
 HOST_CERTIFICATES = EXAMPLES["kubeadm-host-certificates"]

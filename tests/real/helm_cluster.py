@@ -14,7 +14,7 @@ from real.peers.kube_apiserver import KubeApiserver
 
 @dataclass(frozen=True, slots=True)
 class HelmCluster:
-    """A cluster in which to install the chart. Each method asserts that its command succeeds.
+    """A cluster in which to install the chart. Each method except `try_helm` asserts that its command succeeds.
 
     Every test needs its own server, because CRDs are cluster-scoped.
     """
@@ -24,9 +24,12 @@ class HelmCluster:
     kubectl_path: Path
 
     def helm(self, *arguments: str | Path) -> str:
-        result = self.chart.run(*arguments, "--kubeconfig", self.server.admin_kubeconfig, "--namespace", "etcd-dr")
+        result = self.try_helm(*arguments)
         assert result.returncode == 0, result.stderr
         return result.stdout
+
+    def try_helm(self, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
+        return self.chart.run(*arguments, "--kubeconfig", self.server.admin_kubeconfig, "--namespace", "etcd-dr")
 
     def kubectl(self, *arguments: str | Path, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
         command = [self.kubectl_path, f"--kubeconfig={self.server.admin_kubeconfig}", *arguments]

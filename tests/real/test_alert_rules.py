@@ -14,6 +14,7 @@ import pytest
 
 from alerts import CASES, cases_for
 from alerts.case import promtool_test_group
+from builders.repetition import repeated_statements
 from real.alert_rules import PROJECT, chart_rules, dashboard_queries, load_dashboards
 from real.programs import run_checked
 from tools.dashboards import DASHBOARDS, DIRECTORY, dashboard_text
@@ -93,6 +94,21 @@ def test_alert_names_are_unique_and_prefixed() -> None:
     """The prefix avoids conflicts with the etcd alerts in kube-prometheus-stack."""
     assert len(set(ALERTS)) == len(ALERTS)
     assert all(name.startswith("EtcdDR") for name in ALERTS)
+
+
+def test_every_alert_recommends_one_command_and_repeats_nothing(rules: dict[str, Any]) -> None:
+    commands = {}
+    for alert, rule in rules.items():
+        text = "{summary}\n{description}".format_map(rule["annotations"])
+        [commands[alert]] = re.findall(r"`etcd-dr ([a-z ]+?)(?: --| {{|`)", text)
+        assert repeated_statements(text) == [], alert
+
+    assert {alert: command for alert, command in commands.items() if command not in ("status", "doctor")} == {
+        "EtcdDRQuorumLost": "restore",
+        "EtcdDRAlarmActive": "restore",
+        "EtcdDRRecoveryFailed": "recover status",
+        "EtcdDRRecoveryStuck": "recover status",
+    }
 
 
 def test_documented_alertmanager_configuration_is_valid(stock_program: Callable[[str], Path], tmp_path: Path) -> None:

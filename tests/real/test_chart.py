@@ -16,9 +16,10 @@ import pytest
 import yaml
 
 from builders.command_line import CommandLine
+from builders.repetition import repeated_statements
 from etcd_dr import __version__
 from etcd_dr.config.load import parse_config
-from etcd_dr.config.model import PageSection
+from etcd_dr.config.model import StatusPageSection
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
 from real.helm_chart import (
@@ -124,7 +125,7 @@ def test_operator_reads_its_configuration_environment_and_files(chart: Chart, va
     assert {path.startswith(mounts) for path in re.findall(r" (/etc/\S+)", text)} == {True}
     assert config.operator.listen == "[::]:9379"
     assert f"{config.scratch_dir}/" in mounts
-    assert config.page.is_on_loopback is (config.page == PageSection())
+    assert config.status_page.is_on_loopback is (config.status_page == StatusPageSection())
 
 
 @pytest.mark.quick
@@ -321,6 +322,15 @@ def test_notes_are_short_and_list_what_to_keep(chart: Chart) -> None:
 
     assert len(text.splitlines()) <= 22
     assert all(part in text for part in ("helm test", "s3://company-backups/etcd", "etcd-dr-store", "private key"))
+    assert "-- etcd-dr status\n" in text
+    assert repeated_statements(text) == []
+
+
+def test_notes_run_only_commands_in_the_pod_that_a_pinned_image_has(chart: Chart) -> None:
+    text = release_notes(chart, ALL_VALUES)
+
+    assert re.findall(r" exec .* -- etcd-dr (\w+ \w+)", text) == ["snapshot list", "snapshot sign"]
+    assert repeated_statements(text) == []
 
 
 def test_notes_warn_if_an_upgrade_stops_the_only_pod(chart: Chart) -> None:

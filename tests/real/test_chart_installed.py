@@ -119,7 +119,7 @@ def test_plain_manifests_are_accepted(cluster: HelmCluster) -> None:
         )
 
         warnings = [line for line in result.stderr.splitlines() if line.startswith("Warning")]
-        # The node affinity includes this deprecated label on purpose, and the chart's README explains the warning.
+        # A manifest that is rendered without a cluster must also select nodes that have only this deprecated label.
         warnings = [line for line in warnings if "node-role.kubernetes.io/master" not in line]
         assert len(warnings) == (1 if rendering.values in (HOST_CERTIFICATES, RECOMMENDED) else 0), result.stderr
         assert all("restricted volume types" in line for line in warnings), result.stderr

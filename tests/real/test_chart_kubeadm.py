@@ -36,7 +36,7 @@ def test_the_cli_reads_the_values_as_the_chart_does(chart: Chart) -> None:
     from_values = parse_config(RECOMMENDED.read_text(), {}, subject="values")
 
     assert rendered.clusters[0].etcd.kubeadm
-    assert rendered.clusters[0].companions.kubeadm
+    assert rendered.clusters[0].control_plane_files.kubeadm
     assert from_values.clusters == rendered.clusters
 
 

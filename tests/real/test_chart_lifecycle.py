@@ -7,6 +7,7 @@ import shlex
 import shutil
 import subprocess
 from collections.abc import Callable
+from copy import deepcopy
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ import yaml
 from etcd_dr.adapters.kubernetes.leases import KubernetesLeases
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.domain.operator.leadership import LeaseRecord
-from real.helm_chart import CHART, KUBEADM, PODS, PROJECT, Chart
+from real.helm_chart import CHART, KUBEADM, PODS, PROJECT, RELEASED_VALUES, Chart
 from real.helm_cluster import HelmCluster
 from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver
@@ -88,19 +89,26 @@ def test_monitoring_objects_are_skipped_in_a_cluster_without_their_crds(
     assert "No ServiceMonitor is installed" in notes
 
 
-def test_upgrade_reuses_values_that_lack_the_approvers(cluster: HelmCluster, release: tuple[str | Path, ...]) -> None:
-    """`--reuse-values` also reuses the defaults of the installed chart."""
+def test_upgrade_reuses_the_values_of_an_older_chart(cluster: HelmCluster, release: tuple[str | Path, ...]) -> None:
+    """`--reuse-values` also reuses the defaults of the installed chart, including those with former names."""
     values_file = Path(release[1]) / "values.yaml"
-    older_defaults = yaml.safe_load(values_file.read_text())
+    older_defaults = deepcopy(RELEASED_VALUES["default values"]["values"])
     del older_defaults["recovery"]["approvers"]
     values_file.write_text(yaml.safe_dump(older_defaults))
-    cluster.helm("install", *release, "--values", PODS)
+    cluster.helm("install", *release, "--values", PODS, "--set=page.port=81")
     shutil.copy(CHART / "values.yaml", values_file)
 
     cluster.helm("upgrade", *release, "--reuse-values")
 
     labels = cluster.get("clusterrole", "etcd-dr-etcd-dr-approve")["metadata"]["labels"]
     assert labels["rbac.authorization.k8s.io/aggregate-to-admin"] == "true"
+
+    notes = cluster.helm("upgrade", *release, "--reuse-values", "--set=setUserAndGroup=false", "--no-hooks")
+    conflict = cluster.try_helm("upgrade", *release, "--reuse-values", "--set=statusPage.port=82", "--no-hooks")
+
+    assert "runAsUser" not in cluster.get("deployment", "etcd-dr")["spec"]["template"]["spec"]["securityContext"]
+    assert "setUserAndGroup overrides its former name fixedUser" in notes
+    assert "page is the former name of statusPage" in conflict.stderr
 
 
 def test_documented_commands_delete_everything_that_uninstall_leaves(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from pathlib import Path
 
@@ -22,6 +23,8 @@ from real.helm_cluster import HelmCluster
 from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver
 
+CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
+MASTER = "node-role.kubernetes.io/master"
 LEASES = {"config.kubernetes": {}}
 PVC = {"extraVolumes": [{"name": "a", "persistentVolumeClaim": {"claimName": "a"}}]}
 SHAPES_THAT_STOP_AN_OLD_POD_FIRST = [
@@ -31,7 +34,7 @@ SHAPES_THAT_STOP_AN_OLD_POD_FIRST = [
     pytest.param(HOST_CERTIFICATES, {"strategy": {"type": "Recreate"}}, id="Recreate"),
     pytest.param(HOST_CERTIFICATES, {"strategy": {"type": "RollingUpdate"}}, id="Kubernetes' default strategy"),
     pytest.param(HOST_CERTIFICATES, {**LEASES, "hostNetwork": True}, id="two replicas with host network"),
-    pytest.param(HOST_CERTIFICATES, {**LEASES, "spread": "required"}, id="required anti-affinity"),
+    pytest.param(HOST_CERTIFICATES, {**LEASES, "podAntiAffinityPreset": "required"}, id="required anti-affinity"),
 ]
 SHAPES_THAT_START_A_NEW_POD_FIRST = [
     pytest.param(HOST_CERTIFICATES, {}, id="single replica"),
@@ -124,17 +127,32 @@ def cluster(
     return cluster
 
 
-def test_upgrade_keeps_the_config_map_of_old_pods_until_they_are_gone(cluster: HelmCluster) -> None:
+def add_node(cluster: HelmCluster, name: str, *labels: str) -> None:
+    node = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": dict.fromkeys(labels, "")}}
+    cluster.kubectl("create", "-f", "-", stdin=json.dumps(node))
+
+
+def test_upgrade_keeps_the_config_map_of_old_pods_and_selects_the_master_label_only_if_needed(
+    cluster: HelmCluster,
+) -> None:
+    """The API server warns about the deprecated label."""
     release = ("etcd-dr", CHART, "--values", KUBEADM)
     changed = (*release, "--set=config.log.level=debug")
-    cluster.helm("install", *release)
+    add_node(cluster, "cp1", CONTROL_PLANE)
+    add_node(cluster, "cp2", CONTROL_PLANE, MASTER)
+    add_node(cluster, "worker")
+    install = cluster.try_helm("install", *release)
+    hooks = cluster.kubectl("create", "--dry-run=server", "-f", "-", stdin=cluster.helm("get", "hooks", "etcd-dr"))
     wait_for("the ReplicaSet", lambda: bool(cluster.get("replicasets")["items"]), seconds=120)
     [old_set] = cluster.get("replicasets")["items"]
     name = old_set["spec"]["template"]["spec"]["volumes"][0]["configMap"]["name"]
     data = cluster.get("configmap", name)["data"]
 
-    cluster.helm("upgrade", *changed, "--no-hooks")
+    upgrade = cluster.try_helm("upgrade", *changed, "--no-hooks")
 
+    assert install.returncode == upgrade.returncode == 0, install.stderr + upgrade.stderr
+    assert "pod/etcd-dr-test" in hooks.stdout
+    assert MASTER not in install.stderr + hooks.stderr + upgrade.stderr
     assert cluster.get("configmap", name)["data"] == data
 
     cluster.kubectl("delete", "--namespace=etcd-dr", "replicaset", old_set["metadata"]["name"])
@@ -143,3 +161,11 @@ def test_upgrade_keeps_the_config_map_of_old_pods_until_they_are_gone(cluster: H
     [job] = [manifest for manifest in manifests(cluster.helm("get", "hooks", "etcd-dr")) if manifest["kind"] == "Job"]
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "test", "this upgrade replaces no pod"
     assert name not in [config_map["metadata"]["name"] for config_map in cluster.get("configmaps")["items"]]
+
+    add_node(cluster, "cp3", MASTER)
+    upgrade = cluster.try_helm("upgrade", *changed, "--no-hooks")
+
+    affinity = cluster.get("deployment", "etcd-dr")["spec"]["template"]["spec"]["affinity"]
+    terms = affinity["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"]
+    assert {"matchExpressions": [{"key": MASTER, "operator": "Exists"}]} in terms
+    assert MASTER in upgrade.stderr, "this test must be able to see the warning"

@@ -59,7 +59,7 @@ def rejection(chart: Chart, values: Path, overrides: Overrides) -> str:
 INVALID_VALUES = [
     ({"config.clusters": [TALOS_ONLY] * 2}, "config: duplicate cluster name: prod"),
     (
-        {"config.clusters": [{**TALOS_ONLY, "changes": {"enabled": True}}]},
+        {"config.clusters": [{**TALOS_ONLY, "change_log": {"enabled": True}}]},
         f"{CLUSTER}: the change log cannot be recorded through the Talos machine API",
     ),
     (
@@ -123,8 +123,14 @@ INVALID_VALUES = [
     ({f"{CLUSTER}.retention": {"keep_within": "5min"}}, f"{CLUSTER}: keep_within (5min) is shorter"),
     ({f"{CLUSTER}.etcd.endpoints": "https://fd00::5:2379"}, "an IPv6 address must be enclosed in brackets"),
     ({f"{CLUSTER}.etcd.endpoints": "https://a:1,https://a:1"}, f"{CLUSTER}.etcd: an endpoint is listed more than once"),
-    ({f"{CLUSTER}.tripwire": {"interval": "1h"}}, f"{CLUSTER}.tripwire: `within` (1h) must be at least twice"),
-    ({f"{CLUSTER}.companions": {"node_files": ["/a"]}}, f"{CLUSTER}: companions.node_files requires node access"),
+    (
+        {f"{CLUSTER}.mass_deletion": {"interval": "1h"}},
+        f"{CLUSTER}.mass_deletion: `within` (1h) must be at least twice",
+    ),
+    (
+        {f"{CLUSTER}.control_plane_files": {"node_files": ["/a"]}},
+        f"{CLUSTER}: control_plane_files.node_files requires node access",
+    ),
     (
         {f"{CLUSTER}.control_plane": {"platform": "static-pod"}},
         f"{CLUSTER}.control_plane: control_plane.nodes must list",
@@ -146,8 +152,8 @@ INVALID_VALUES = [
         "config.kubernetes.leases: renew_deadline (20s) must be at least twice",
     ),
     (
-        {"config.page": {"enabled": True, "listen": "0.0.0.0:9380"}},
-        "config.page: the listen address 0.0.0.0:9380 would expose",
+        {"config.status_page": {"enabled": True, "listen": "0.0.0.0:9380"}},
+        "config.status_page: the listen address 0.0.0.0:9380 would expose",
     ),
     (
         {"config.encryption.recipients": ["ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ"]},
@@ -155,9 +161,15 @@ INVALID_VALUES = [
     ),
     ({f"{CLUSTER}.store": ""}, f"{CLUSTER}: a store is required"),
     ({f"{CLUSTER}.etcd": {}}, f"{CLUSTER}: etcd.endpoints is required"),
-    ({f"{CLUSTER}.watch.store": "backups", f"{CLUSTER}.schedule": None}, "`store` must differ from `watch.store`"),
+    (
+        {f"{CLUSTER}.external_backups.store": "backups", f"{CLUSTER}.schedule": None},
+        "`store` must differ from `external_backups.store`",
+    ),
     ({f"{CLUSTER}.control_plane.platform": "pods"}, f"{CLUSTER}.control_plane: pods.statefulset (NAMESPACE/NAME) is"),
-    ({"config.page.proxy.trusted_addresses": ["0.0.0.0/0"]}, "config.page.proxy.trusted_addresses[0]: '0.0.0.0/0'"),
+    (
+        {"config.status_page.proxy.trusted_addresses": ["0.0.0.0/0"]},
+        "config.status_page.proxy.trusted_addresses[0]: '0.0.0.0/0'",
+    ),
     ({"env": {"ETCD_DR_LOG__LEVEL": "loud"}}, "config.log.level"),
 ]
 
@@ -183,7 +195,7 @@ INVALID_COPIES = [
         {"config.stores[1]": {"name": "offsite", "gcs": {"bucket": "gs://backups"}}},
         "config.stores[1].gcs.bucket: must contain only the bucket name",
     ),
-    ({"config.clusters[0].watch.store": "offsite"}, f"{CLUSTER}: external backups cannot be copied"),
+    ({"config.clusters[0].external_backups.store": "offsite"}, f"{CLUSTER}: external backups cannot be copied"),
     (
         {"config.stores[1].azure.sas_token_file": "/etc/etcd-dr/credentials/offsite/sas-token"},
         "config.stores[1].azure: specify only one of account_key_file, sas_token_file",
@@ -248,7 +260,7 @@ NEWER_SETTINGS = [
     "topologySpreadConstraints",
 ]
 VALID_VALUES = [
-    {"config.encryption": {"enabled": False}, f"{CLUSTER}.changes.enabled": True},
+    {"config.encryption": {"enabled": False}, f"{CLUSTER}.change_log.enabled": True},
     {"config.encryption.recipients": [f" {RECIPIENT.upper()} "], f"{CLUSTER}.retention": {"keep_within": "180d"}},
     {"config.encryption": {"recipients_files": ["/usr/share/keys.txt"]}, f"{CLUSTER}.schedule": {"cron": "@every 6h"}},
     {"config.encryption": {"recipients": []}, "env": [{"name": "ETCD_DR_ENCRYPTION__ENABLED", "value": "false"}]},

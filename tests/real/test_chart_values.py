@@ -149,7 +149,7 @@ def test_image_values_follow_chart_conventions(chart: Chart, overrides: Override
 
 def test_secret_values_follow_chart_conventions(chart: Chart) -> None:
     """`existingSecret` is an alias of `secretName`. Pull secrets can be names or objects, and can be global."""
-    sections = ["etcdCertificates", "storeCredentials", "page"]
+    sections = ["etcdCertificates", "storeCredentials", "statusPage"]
     overrides = {f"{section}.secretName": "" for section in sections} | {
         f"{section}.existingSecret": section for section in sections
     }
@@ -193,7 +193,7 @@ def test_spread_constraints_and_affinity_are_configurable(chart: Chart) -> None:
     zone = {"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
     custom = {**zone, "labelSelector": {"matchLabels": {"a": "b"}}}
 
-    rendered = chart.render(KUBEADM, {"topologySpreadConstraints": [zone, custom], "spread": "required"})
+    rendered = chart.render(KUBEADM, {"topologySpreadConstraints": [zone, custom], "podAntiAffinityPreset": "required"})
 
     selector = rendered["Deployment"][0]["spec"]["selector"]
     assert rendered.pod["topologySpreadConstraints"] == [{**zone, "labelSelector": selector}, custom]
@@ -204,12 +204,12 @@ def test_spread_constraints_and_affinity_are_configurable(chart: Chart) -> None:
 
 
 def test_security_contexts_are_merged_with_the_defaults(chart: Chart) -> None:
-    """`fixedUser: false` is for OpenShift, whose restricted-v2 policy rejects a fixed user or group."""
+    """`setUserAndGroup: false` is for OpenShift, whose restricted-v2 policy rejects a fixed user or group."""
     overrides = {"podSecurityContext": {"runAsUser": None, "fsGroup": 2000}, "securityContext": {"runAsNonRoot": True}}
 
     default = chart.render(KUBEADM)
     rendered = chart.render(KUBEADM, overrides)
-    openshift = chart.render(KUBEADM, {"fixedUser": False})
+    openshift = chart.render(KUBEADM, {"setUserAndGroup": False})
 
     strict = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
     assert rendered.pod["securityContext"] == strict | {"runAsGroup": 65532, "fsGroup": 2000}
@@ -253,7 +253,7 @@ ONE_POD_PER_NODE = {"requiredDuringSchedulingIgnoredDuringExecution": [{"topolog
             START_NEW_POD_FIRST,
             id="shareable volume",
         ),
-        pytest.param({**LEASES, "spread": "required"}, 2, STOP_OLD_POD_FIRST, id="required spread"),
+        pytest.param({**LEASES, "podAntiAffinityPreset": "required"}, 2, STOP_OLD_POD_FIRST, id="required spread"),
         pytest.param(
             {**LEASES, "affinity": {"podAntiAffinity": ONE_POD_PER_NODE}},
             2,
@@ -292,7 +292,7 @@ def test_chooses_the_replica_count_and_update_strategy(
     [pytest.param("", ["metrics"], id="no token"), pytest.param("etcd-dr-page", ["metrics", "page"], id="a token")],
 )
 def test_status_page_is_exposed_only_with_authentication(chart: Chart, secret: str, ports: list[str]) -> None:
-    rendered = chart.render(KUBEADM, {"config.page": {"enabled": True}, "page.secretName": secret})
+    rendered = chart.render(KUBEADM, {"config.status_page": {"enabled": True}, "statusPage.secretName": secret})
 
     assert [port["name"] for port in rendered["Service"][0]["spec"]["ports"]] == ports
     assert secret or len(rendered["NetworkPolicy"][0]["spec"]["ingress"]) == 1
@@ -322,9 +322,12 @@ TALOS_ONLY = {"name": "prod", "store": "backups", "talos": {}}
     [
         pytest.param({"replicas": 0, "service.port": 70000, "metrics.prometheusRule.staleIntervals": 0}, id="ranges"),
         pytest.param(
-            {"replicas": "two", "page.ingress.enabled": "yes", "metrics.podMonitor.labels.release": 3}, id="types"
+            {"replicas": "two", "statusPage.ingress.enabled": "yes", "metrics.podMonitor.labels.release": 3}, id="types"
         ),
-        pytest.param({"spread": "always", "image.pullPolicy": "Sometimes", "talos.roles": ["os:admin"]}, id="choices"),
+        pytest.param(
+            {"podAntiAffinityPreset": "always", "image.pullPolicy": "Sometimes", "talos.roles": ["os:admin"]},
+            id="choices",
+        ),
         pytest.param({"image.digest": "latest", "etcdCertificates.hostPath": "etc/pki"}, id="patterns"),
         pytest.param(
             {"etcdCertificates.hostpath": "/a", "grafana.dashboard": {}, "metrics.serviceMonitor.enable": True},
@@ -340,7 +343,9 @@ TALOS_ONLY = {"name": "prod", "store": "backups", "talos": {}}
             {f"{CLUSTER}.scheduel": {}, f"{CLUSTER}.schedule.corn": "", f"{CLUSTER}.etcd.endpoint": ""},
             id="typos in a cluster",
         ),
-        pytest.param({f"{STORE}.s3.bukcet": "b", "config.kubernetes.records": -1}, id="deep in the configuration"),
+        pytest.param(
+            {f"{STORE}.s3.bukcet": "b", "config.kubernetes.snapshot_history_limit": -1}, id="deep in the configuration"
+        ),
     ],
 )
 def test_schema_error_lists_every_invalid_key(chart: Chart, overrides: Overrides) -> None:
@@ -379,7 +384,7 @@ def test_lint_fails_for_an_unknown_key(chart: Chart) -> None:
 
 INVALID_VALUES = [
     ({"etcdCertificates.hostPath": "/etc/pki"}, "not both"),
-    ({"page.ingress.enabled": True}, "requires a status page with authentication"),
+    ({"statusPage.ingress.enabled": True}, "requires a status page with authentication"),
     ({"image.tag": 1.1}, "must be a string; quote it"),
     ({"image.repository": "registry.example.com/etcd-dr:1.0"}, "use image.tag"),
     ({"fullnameOverride": "Etcd_DR"}, 'fullnameOverride results in the invalid Kubernetes name "Etcd_DR"'),
@@ -394,11 +399,11 @@ INVALID_VALUES = [
     ({f"{CLUSTER}.etcd.cacert": ""}, f"{CLUSTER}.etcd.cacert is empty"),
     ({"etcdCertificates.secretName": ""}, "set etcdCertificates.secretName"),
     ({"storeCredentials.secretName": ""}, "set storeCredentials.secretName"),
-    ({"config.page": {"token_file": "/etc/etcd-dr/page/token"}}, "set page.secretName"),
+    ({"config.status_page": {"token_file": "/etc/etcd-dr/page/token"}}, "set statusPage.secretName"),
     ({f"{CLUSTER}.health": {"thresholds": {"ca_warning": 90}}}, "ca_warning"),
     ({f"{CLUSTER}.etcd.cacert": "/certs/ca.crt"}, 'cacert "/certs/ca.crt" is not mounted in the pod'),
     ({f"{CLUSTER}.etcd.cacert": "ca.crt"}, 'cacert "ca.crt" is not mounted in the pod'),
-    ({f"{CLUSTER}.companions": {"kubeadm": True}}, "set the top-level value kubeadm: true"),
+    ({f"{CLUSTER}.control_plane_files": {"kubeadm": True}}, "set the top-level value kubeadm: true"),
     ({STORE: {"name": "backups", "directory": {"path": "/tmp/x"}}}, 'path "/tmp/x" is not mounted in the pod'),
 ]
 
@@ -429,13 +434,13 @@ def test_misplaced_secrets_are_rejected_and_not_printed(chart: Chart) -> None:
     ("overrides", "error"),
     [
         pytest.param({"scratch.sizeLimit": "1Gi"}, "use at least 2Gi plus", id="small volume"),
-        pytest.param({f"{CLUSTER}.changes.max_waiting_bytes": 9 << 30}, "use at least 10Gi plus", id="large buffer"),
+        pytest.param({f"{CLUSTER}.change_log.max_waiting_bytes": 9 << 30}, "use at least 10Gi plus", id="large buffer"),
         pytest.param({"scratch.medium": "Memory"}, "set a limit above 2Gi", id="memory-backed volume"),
     ],
 )
 def test_requires_enough_scratch_space_for_buffered_changes(chart: Chart, overrides: Overrides, error: str) -> None:
     """A pod that exceeds its volume or memory limit is terminated, which loses the buffered changes."""
-    assert error in chart.render_error(KUBEADM, {f"{CLUSTER}.changes.enabled": True, **overrides})
+    assert error in chart.render_error(KUBEADM, {f"{CLUSTER}.change_log.enabled": True, **overrides})
     assert chart.template(KUBEADM, overrides).returncode == 0, "the values must be valid if recording is disabled"
 
 

@@ -47,6 +47,7 @@ ROOT = Path(__file__).parents[2]
         pytest.param(chart_schema.SCHEMA, chart_schema.schema_text, id="chart schema"),
         pytest.param(chart_files.DEFAULTS, chart_files.defaults_text, id="chart defaults"),
         pytest.param(chart_files.SETTINGS, chart_files.settings_text, id="chart settings"),
+        pytest.param(chart_files.RENAMED, chart_files.renamed_text, id="chart former names"),
         pytest.param(README, lambda: render_readme(README.read_text(encoding="utf-8")), id="chart values"),
     ],
 )

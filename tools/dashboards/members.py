@@ -5,7 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .panels import GREEN, ORANGE, RED, Panel, Query, Row
-from .queries import MEMBER_LEGEND, QUORUM_MAPPINGS, QUORUM_QUERY, UP_IS_GOOD, YES_NO, max_by, min_by
+from .queries import (
+    MEMBER_LEGEND,
+    QUORUM_DESCRIPTION,
+    QUORUM_MAPPINGS,
+    QUORUM_QUERY,
+    UP_IS_GOOD,
+    YES_NO,
+    max_by,
+    min_by,
+)
 
 MEMBERS: Sequence[Row | Panel] = (
     Row("Quorum"),
@@ -13,6 +22,7 @@ MEMBERS: Sequence[Row | Panel] = (
         "Quorum status",
         "state-timeline",
         (Query(QUORUM_QUERY, "{{cluster}}"),),
+        QUORUM_DESCRIPTION,
         width=12,
         value_mappings=QUORUM_MAPPINGS,
         steps=UP_IS_GOOD,
@@ -43,7 +53,7 @@ MEMBERS: Sequence[Row | Panel] = (
         "Findings",
         "table",
         (Query(max_by("finding", "cluster, severity, code, member"), instant=True, format="table"),),
-        "The codes are described in docs/reference/findings.md. For evidence and next steps, run `etcd-dr status health`.",
+        "The codes are described in docs/reference/findings.md. For evidence and next steps, run `etcd-dr status`.",
         width=16,
         height=7,
         columns={"cluster": "cluster", "severity": "severity", "code": "code", "member": "member"},

@@ -48,6 +48,10 @@ def _selector(labels: dict[str, str]) -> str:
     return "{" + ", ".join(['cluster=~"$cluster"', *(f'{key}="{value}"' for key, value in labels.items())]) + "}"
 
 
+QUORUM_DESCRIPTION = (
+    "If quorum is lost, run `etcd-dr restore`. It offers the least destructive recovery method first, and changes "
+    "nothing until you confirm."
+)
 QUORUM_MAPPINGS = {
     "3": ("has quorum", GREEN),
     "2": ("has quorum, no fault tolerance", ORANGE),

@@ -5,7 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .panels import GREEN, ORANGE, RED, Panel, Query, Row
-from .queries import QUORUM_MAPPINGS, QUORUM_QUERY, STORE_LEGEND, UP_IS_GOOD, ZERO_IS_GOOD, age, max_by, min_by
+from .queries import (
+    QUORUM_DESCRIPTION,
+    QUORUM_MAPPINGS,
+    QUORUM_QUERY,
+    STORE_LEGEND,
+    UP_IS_GOOD,
+    ZERO_IS_GOOD,
+    age,
+    max_by,
+    min_by,
+)
 
 _RECOVERABLE_MAPPINGS = {
     "3": ("yes", GREEN),
@@ -23,7 +33,7 @@ READINESS: Sequence[Row | Panel] = (
         "Recoverable now",
         "stat",
         (Query(_RECOVERABLE_QUERY, STORE_LEGEND, instant=True),),
-        "The verdict of `etcd-dr status readiness` (see docs/concepts/recovery-readiness.md).",
+        "Whether the cluster could be recovered from its store. For the reasons, run `etcd-dr status`.",
         value_mappings=_RECOVERABLE_MAPPINGS,
         steps=((None, RED), (1, ORANGE), (3, GREEN)),
     ),
@@ -45,6 +55,7 @@ READINESS: Sequence[Row | Panel] = (
         "Quorum",
         "stat",
         (Query(QUORUM_QUERY, "{{cluster}}", instant=True),),
+        QUORUM_DESCRIPTION,
         value_mappings=QUORUM_MAPPINGS,
         steps=UP_IS_GOOD,
     ),

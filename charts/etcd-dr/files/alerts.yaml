@@ -16,6 +16,10 @@ break a join. If it matters how disagreeing replicas are combined, a comment in 
 {{- $value := "{{ $value }}" -}}
 {{- $duration := "{{ $value | humanizeDuration }}" -}}
 {{- $percent := "{{ $value | humanizePercentage }}" -}}
+{{- /* Each description recommends one command, and does not repeat the summary. */ -}}
+{{- $status := printf "`etcd-dr status --cluster %s`" $cluster -}}
+{{- $doctor := printf "`etcd-dr doctor --cluster %s`" $cluster -}}
+{{- $restore := printf "`etcd-dr restore --cluster %s`" $cluster -}}
 groups:
   - name: etcd-dr.snapshots
     rules:
@@ -33,8 +37,8 @@ groups:
         annotations:
           summary: Newest verified snapshot of etcd cluster {{ $cluster }} is too old.
           description: >-
-            The newest verified snapshot of cluster {{ $cluster }} was taken {{ $duration }} ago. A restore from this
-            snapshot would lose all later writes.
+            The snapshot was taken {{ $duration }} ago, and a restore from it would lose all later writes. For the cause
+            and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When the newest verified snapshot has been older than 3 schedule intervals for 15 minutes
       - alert: EtcdDRSnapshotStaleCritical
@@ -47,8 +51,8 @@ groups:
         annotations:
           summary: Newest verified snapshot of etcd cluster {{ $cluster }} is critically old.
           description: >-
-            The newest verified snapshot of cluster {{ $cluster }} was taken {{ $duration }} ago. A restore from this
-            snapshot would lose all later writes.
+            The snapshot was taken {{ $duration }} ago, and a restore from it would lose all later writes. For the cause
+            and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When snapshots are scheduled, but there has been no verified snapshot for 30 minutes
       - alert: EtcdDRSnapshotNeverSucceeded
@@ -60,8 +64,8 @@ groups:
         annotations:
           summary: etcd cluster {{ $cluster }} has no verified snapshot.
           description: >-
-            Snapshots of cluster {{ $cluster }} are scheduled, but store {{ $store }} has no verified snapshot to
-            restore.
+            Snapshots are scheduled, but store {{ $store }} has nothing to restore. For the next step, run
+            {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When two consecutive snapshot runs have failed
       - alert: EtcdDRSnapshotFailing
@@ -70,8 +74,8 @@ groups:
         annotations:
           summary: Snapshots of etcd cluster {{ $cluster }} are failing.
           description: >-
-            The last {{ $value }} snapshot runs of cluster {{ $cluster }} failed. For the causes, see the
-            snapshot.failed events in the operator log.
+            The last {{ $value }} runs failed. The snapshot.failed events in the operator log have the causes. To see
+            how much data is at risk, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When the store has at least two snapshots, but fewer than two are verified
       - alert: EtcdDRTooFewRestorePoints
@@ -85,8 +89,8 @@ groups:
         annotations:
           summary: etcd cluster {{ $cluster }} has too few verified snapshots.
           description: >-
-            The number of verified snapshots of cluster {{ $cluster }} in store {{ $store }} is {{ $value }}, below the
-            minimum of {{ $settings.minRestorePoints }}.
+            Store {{ $store }} has {{ $value }}, and the minimum is {{ $settings.minRestorePoints }}. To see whether you
+            could recover, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When a stored object differs from the uploaded data or from the members' data, or a record cannot be parsed
       - alert: EtcdDRStoredObjectDamaged
@@ -95,8 +99,8 @@ groups:
         annotations:
           summary: Stored snapshot of etcd cluster {{ $cluster }} is damaged.
           description: >-
-            Store {{ $store }} contains damaged objects of cluster {{ $cluster }} ({{ $value }} in total). These objects
-            cannot be parsed, or do not match the uploaded data or the members' data.
+            Store {{ $store }} contains objects that cannot be parsed, or that do not match the uploaded data or the
+            members' data ({{ $value }} in total). To see whether you could recover, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When a snapshot taken after signing was enabled has had no trusted signature for 5 minutes
       - alert: EtcdDRSnapshotUnsigned
@@ -107,9 +111,8 @@ groups:
         annotations:
           summary: New snapshots of etcd cluster {{ $cluster }} have no trusted signature.
           description: >-
-            Store {{ $store }} contains snapshots of cluster {{ $cluster }} without a trusted signature ({{ $value }} in
-            total). Either the process that took them has no trusted signing key, or another party has write access to
-            the store.
+            Store {{ $store }} is affected ({{ $value }} in total). Either the process that took the snapshots has no
+            trusted signing key, or another party has write access to the store. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/signatures.md
       # When a snapshot that is listed in a signed record is missing, and its deletion was not recorded
       - alert: EtcdDRSnapshotVanished
@@ -118,8 +121,8 @@ groups:
         annotations:
           summary: Snapshots of etcd cluster {{ $cluster }} are missing from the store.
           description: >-
-            Snapshots of cluster {{ $cluster }} are missing from store {{ $store }} ({{ $value }} in total). The
-            snapshots are listed in signed records, and etcd-dr has no record of deleting them.
+            Signed records in store {{ $store }} list these snapshots ({{ $value }} in total), and etcd-dr has no record
+            of deleting them. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/signatures.md
       # When the data in the newest snapshot differs from the data on the live members
       - alert: EtcdDRHashMismatch
@@ -128,8 +131,8 @@ groups:
         annotations:
           summary: Newest snapshot of etcd cluster {{ $cluster }} does not match the live members.
           description: >-
-            The newest snapshot of cluster {{ $cluster }} and a live member have different HashKV values at the same
-            revision and compact revision.
+            The snapshot and a member have different HashKV values at the same revision and compact revision. For the
+            next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/divergence.md
       # When the number of live keys differs from the weekly average by more than 50%
       - alert: EtcdDRSnapshotSizeAnomaly
@@ -138,7 +141,7 @@ groups:
         expr: >-
           abs(max by (cluster, store) (etcd_dr_live_keys)
           / (avg_over_time(max by (cluster, store) (etcd_dr_live_keys)[7d:1h]) > {{ $settings.sizeAnomalyMinKeys }}) - 1)
-          > {{ $settings.sizeAnomalyShare }}
+          > {{ $settings.sizeAnomalyRatio }}
           and on (cluster, store)
           count_over_time(max by (cluster, store) (etcd_dr_live_keys)[7d:1h]) >= 24
         for: 10m
@@ -146,8 +149,8 @@ groups:
         annotations:
           summary: Newest snapshot of etcd cluster {{ $cluster }} has an unusual number of keys.
           description: >-
-            The number of live keys in the newest snapshot of cluster {{ $cluster }} differs from the weekly average by
-            {{ $percent }}.
+            The number of live keys differs from the weekly average by {{ $percent }}. To check for a mass deletion, run
+            {{ $status }}. The runbook covers other causes.
           runbook_url: {{ $runbooks }}/contents.md
       # When a large share of all keys has been deleted ([mass-deletion detection](how-to/detect-mass-deletion.md))
       - alert: EtcdDRMassDeletion
@@ -156,22 +159,19 @@ groups:
         annotations:
           summary: Mass deletion of keys detected in etcd cluster {{ $cluster }}.
           description: >-
-            A large share of the keys in cluster {{ $cluster }} has been deleted. The last good snapshot is pinned, and
-            a new snapshot of the remaining data was taken. To see what was deleted and the command that restores it,
-            open the status page or run `etcd-dr status health --cluster {{ $cluster }}`. Do not roll back the cluster until
-            you have read the runbook.
+            The last good snapshot is pinned, and a new snapshot of the remaining data was taken. Do not roll back the
+            cluster until you have read the runbook. To see what was deleted and how to restore it, run {{ $status }}.
           runbook_url: {{ $runbooks }}/mass-deletion.md
-      # When configured companion files are missing from the newest snapshot
+      # When configured control-plane files are missing from the newest snapshot
       - alert: EtcdDRCompanionsMissing
         expr: max by (cluster, store) (etcd_dr_recoverable_reason{code="companions.missing"}) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: Newest snapshot of etcd cluster {{ $cluster }} is missing companion files.
+          summary: Newest snapshot of etcd cluster {{ $cluster }} is missing control-plane files.
           description: >-
-            The newest snapshot of cluster {{ $cluster }} does not include all configured companion files, such as
-            certificates, manifests or the encryption configuration. A recovery needs these files in addition to the
-            database.
+            A recovery needs the configured certificates, manifests and encryption configuration in addition to the
+            database. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When the newest snapshot has been [insufficient for a rebuild](concepts/recovery-readiness.md#loss-of-all-machines) for
       # 30 minutes
@@ -185,9 +185,8 @@ groups:
         annotations:
           summary: Backup of etcd cluster {{ $cluster }} does not survive the loss of all machines.
           description: >-
-            The newest snapshot of cluster {{ $cluster }} lacks files that a new control plane needs, such as the CA keys
-            or the encryption configuration, or the files do not match its data. To see the cause and the fix, open the
-            status page or run `etcd-dr status readiness --cluster {{ $cluster }}`.
+            The newest snapshot lacks files that a new control plane needs, such as the CA keys or the encryption
+            configuration, or the files do not match its data. For the cause and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When the [readiness verdict](concepts/recovery-readiness.md#results) has been "no" for 30 minutes, and no snapshots are
       # scheduled
@@ -201,8 +200,7 @@ groups:
         annotations:
           summary: etcd cluster {{ $cluster }} is not currently recoverable.
           description: >-
-            Store {{ $store }} has no verified snapshot from which to recover cluster {{ $cluster }}. For details, run
-            `etcd-dr status readiness`.
+            Store {{ $store }} has no verified snapshot. For the cause and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When at least one replica has been unable to read the store for 15 minutes
       - alert: EtcdDRStoreUnreachable
@@ -213,8 +211,8 @@ groups:
         annotations:
           summary: Snapshot store {{ $store }} of etcd cluster {{ $cluster }} is unreachable.
           description: >-
-            At least one etcd-dr replica cannot use store {{ $store }}. That replica cannot upload or verify snapshots
-            of cluster {{ $cluster }} in this store.
+            At least one etcd-dr replica cannot upload or verify snapshots in this store. For the cause and the next
+            step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/store.md
       # When no replica has been able to read the store for two hours
       - alert: EtcdDRStoreUnreachableCritical
@@ -225,8 +223,8 @@ groups:
         annotations:
           summary: Snapshot store {{ $store }} of etcd cluster {{ $cluster }} is unreachable from all replicas.
           description: >-
-            No etcd-dr replica can use store {{ $store }}. Unless cluster {{ $cluster }} has a working copy, new
-            snapshots cannot be uploaded, and existing snapshots cannot be downloaded for a recovery.
+            Unless the cluster has a working copy, new snapshots cannot be uploaded, and existing snapshots cannot be
+            downloaded for a recovery. For the cause and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/store.md
       # When an object lock has blocked deletions for a day
       - alert: EtcdDRRetentionBlocked
@@ -236,8 +234,8 @@ groups:
         annotations:
           summary: Expired snapshots of etcd cluster {{ $cluster }} cannot be deleted from store {{ $store }}.
           description: >-
-            Store {{ $store }} rejects the deletion of expired snapshots of cluster {{ $cluster }}. An object lock lasts
-            longer than the retention policy, so storage usage is growing.
+            An object lock lasts longer than the retention policy, so storage usage is growing. To check that backups
+            are still current, run {{ $status }}.
           runbook_url: {{ $runbooks }}/store.md
       # When a store has been more than 30 minutes behind another store of the same cluster for 10 minutes
       - alert: EtcdDRCopyLagging
@@ -248,8 +246,8 @@ groups:
         annotations:
           summary: Store {{ $store }} lacks recent backups of etcd cluster {{ $cluster }}.
           description: >-
-            Store {{ $store }} is {{ $duration }} behind the other stores of cluster {{ $cluster }}. A recovery from
-            this store alone would lose more data than usual.
+            This store is {{ $duration }} behind the others. A recovery from it alone would lose more data than usual.
+            For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/copies.md
       # When one of a cluster's stores has been unreadable or has failed to receive backups for 30 minutes
       - alert: EtcdDRCopyFailing
@@ -262,8 +260,7 @@ groups:
         annotations:
           summary: Backups of etcd cluster {{ $cluster }} cannot be copied to store {{ $store }}.
           description: >-
-            The operator cannot read store {{ $store }}, or cannot copy a backup of cluster {{ $cluster }} to it. For
-            the cause, run `etcd-dr snapshot copy --to {{ $store }}`.
+            The operator cannot read this store, or cannot write to it. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/copies.md
       # When a damaged object in one of a cluster's stores has not been repaired for 30 minutes
       - alert: EtcdDRCopyDamaged
@@ -273,12 +270,12 @@ groups:
         annotations:
           summary: Store {{ $store }} has damaged backups of etcd cluster {{ $cluster }}.
           description: >-
-            Store {{ $store }} contains damaged objects of cluster {{ $cluster }} ({{ $value }} in total) that could not
-            be repaired from another store.
+            The objects ({{ $value }} in total) could not be repaired from another store. For the next step, run
+            {{ $status }}.
           runbook_url: {{ $runbooks }}/copies.md
   - name: etcd-dr.changes
     rules:
-      # When `changes.enabled` is set, but no replica has recorded changes for 5 minutes
+      # When `change_log.enabled` is set, but no replica has recorded changes for 5 minutes
       - alert: EtcdDRChangesStopped
         expr: >-
           (max by (cluster, store) (etcd_dr_changes_recording) == 0
@@ -289,8 +286,8 @@ groups:
         annotations:
           summary: Changes to etcd cluster {{ $cluster }} are not being recorded.
           description: >-
-            No replica is writing the change log of cluster {{ $cluster }} to store {{ $store }}. A restore would lose
-            the writes since the last snapshot.
+            No replica is writing the change log to store {{ $store }}. A restore would lose the writes since the last
+            snapshot. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/changes.md
       # When the change log has lagged for 2 minutes by more than six upload intervals (at least three minutes)
       - alert: EtcdDRChangesBehind
@@ -304,8 +301,8 @@ groups:
         annotations:
           summary: Change log of etcd cluster {{ $cluster }} is lagging.
           description: >-
-            The change log of cluster {{ $cluster }} in store {{ $store }} is {{ $duration }} behind. Newer changes are
-            either buffered on the operator's disk or not recorded.
+            The change log in store {{ $store }} is {{ $duration }} behind. Newer changes are either buffered on the
+            operator's disk or not recorded. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/changes.md
       # When a gap in the change log ended within the last hour
       - alert: EtcdDRChangesGap
@@ -318,8 +315,7 @@ groups:
         annotations:
           summary: Change log of etcd cluster {{ $cluster }} has a gap.
           description: >-
-            The change log of cluster {{ $cluster }} has a gap of {{ $duration }}. For that period, snapshots are the
-            only restore points.
+            For a period of {{ $duration }}, snapshots are the only restore points. For details, run {{ $status }}.
           runbook_url: {{ $runbooks }}/changes.md
       # When the change log differs from the newest snapshot that it was compared with
       - alert: EtcdDRChangesDisagree
@@ -328,8 +324,8 @@ groups:
         annotations:
           summary: Change log of etcd cluster {{ $cluster }} does not match the newest snapshot.
           description: >-
-            Part of the change log of cluster {{ $cluster }} in store {{ $store }} differs from the newest snapshot and
-            will not be used for recovery. The snapshot's verification results are not affected.
+            The affected part of the change log in store {{ $store }} will not be used for recovery. The snapshot's
+            verification results are not affected. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/changes.md
   - name: etcd-dr.members
     rules:
@@ -344,8 +340,9 @@ groups:
         annotations:
           summary: etcd cluster {{ $cluster }} has lost quorum or is unreachable.
           description: >-
-            etcd-dr cannot confirm that cluster {{ $cluster }} has quorum. Without quorum, writes and linearizable reads
-            fail. Do not delete any data or remove any member. Follow the runbook.
+            Without quorum, writes and linearizable reads fail. Do not delete any data or remove any member. Run
+            {{ $restore }}, which checks the members, offers the least destructive recovery method first, and changes
+            nothing until you confirm.
           runbook_url: {{ $runbooks }}/quorum.md
       # When the cluster has been one member failure away from losing quorum for 10 minutes
       - alert: EtcdDRNoFaultTolerance
@@ -358,8 +355,8 @@ groups:
         annotations:
           summary: etcd cluster {{ $cluster }} cannot tolerate another member failure.
           description: >-
-            A member of cluster {{ $cluster }} is down or lagging, and one more failure would cause a loss of quorum.
-            Repair or replace the member before you make any other change.
+            A member is down or lagging. Repair or replace it before you make any other change. To find the cause, run
+            {{ $doctor }}.
           runbook_url: {{ $runbooks }}/quorum.md
       # When a member has not responded, or has denied access, for 10 minutes
       - alert: EtcdDRMemberDown
@@ -369,8 +366,8 @@ groups:
         annotations:
           summary: Member {{ $member }} of etcd cluster {{ $cluster }} is not responding or denies access.
           description: >-
-            Member {{ $member }} of cluster {{ $cluster }} is down, was never started, is unreachable from etcd-dr, or
-            rejects etcd-dr's credentials or certificate.
+            The member is down, was never started, is unreachable from etcd-dr, or rejects etcd-dr's credentials or
+            certificate. To find the cause, run {{ $doctor }}.
           runbook_url: {{ $runbooks }}/members.md
       # When a learner has not been promoted for 15 minutes ([thresholds](health-thresholds.md))
       - alert: EtcdDRLearnerStuck
@@ -380,8 +377,7 @@ groups:
         annotations:
           summary: Learner {{ $member }} of etcd cluster {{ $cluster }} has not been promoted.
           description: >-
-            Member {{ $member }} of cluster {{ $cluster }} is still a learner. Learners do not vote, so this member adds
-            no fault tolerance.
+            Learners do not vote, so this member adds no fault tolerance. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/members.md
       # When a member is more than 10,000 revisions behind
       - alert: EtcdDRRevisionLag
@@ -394,8 +390,8 @@ groups:
         annotations:
           summary: Member {{ $member }} of etcd cluster {{ $cluster }} is lagging.
           description: >-
-            Member {{ $member }} of cluster {{ $cluster }} is {{ $value }} revisions behind the most up-to-date member.
-            Serializable reads from this member return stale data.
+            The member is {{ $value }} revisions behind the most up-to-date member, so its serializable reads return
+            stale data. To find the cause, run {{ $doctor }}.
           runbook_url: {{ $runbooks }}/members.md
       # When two checks have found that members have different data at the same revision
       - alert: EtcdDRMembersDiverged
@@ -404,8 +400,8 @@ groups:
         annotations:
           summary: Members of etcd cluster {{ $cluster }} have inconsistent data.
           description: >-
-            Members of cluster {{ $cluster }} have different data at the same revision. Read results depend on which
-            member serves the request.
+            The data differs at the same revision, so read results depend on which member serves the request. For the
+            next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/divergence.md
       # When etcd has raised a NOSPACE or CORRUPT alarm
       - alert: EtcdDRAlarmActive
@@ -414,22 +410,23 @@ groups:
         annotations:
           summary: Member {{ $member }} of etcd cluster {{ $cluster }} has an active {{ "{{ $labels.type }}" }} alarm.
           description: >-
-            Member {{ $member }} of cluster {{ $cluster }} has raised a {{ "{{ $labels.type }}" }} alarm. NOSPACE means
-            that the cluster rejects writes. CORRUPT means that a member's data cannot be trusted.
+            NOSPACE means that the cluster rejects writes. CORRUPT means that a member's data cannot be trusted. Run
+            {{ $restore }}, which offers the least destructive recovery method first, and changes nothing until you
+            confirm.
           runbook_url: {{ $runbooks }}/space.md
       # When a database uses more than 80% of its quota
       - alert: EtcdDRDatabaseNearQuota
         expr: >-
           max by (cluster, member) (etcd_dr_member_db_size_bytes)
           / on (cluster, member) max by (cluster, member) (etcd_dr_member_db_quota_bytes)
-          > {{ $settings.databaseFullShare }}
+          > {{ $settings.databaseFullRatio }}
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: Member {{ $member }} of etcd cluster {{ $cluster }} is approaching its database quota.
           description: >-
-            The database of member {{ $member }} of cluster {{ $cluster }} uses {{ $percent }} of its quota. When it
-            reaches the quota, the entire cluster rejects writes.
+            The database uses {{ $percent }} of the quota. At 100%, the entire cluster rejects writes. For the next
+            step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/space.md
       # When a certificate of etcd or etcd-dr expires within 30 days
       - alert: EtcdDRCertificateExpiry
@@ -444,8 +441,8 @@ groups:
         annotations:
           summary: The {{ "{{ $labels.role }}" }} certificate of etcd cluster {{ $cluster }} expires soon.
           description: >-
-            The {{ "{{ $labels.role }}" }} certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) of
-            cluster {{ $cluster }} expires in {{ $duration }}.
+            The certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) expires in {{ $duration }}. For
+            the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/certificates.md
       # When a certificate of etcd or etcd-dr expires within 7 days
       - alert: EtcdDRCertificateExpiryCritical
@@ -458,8 +455,8 @@ groups:
         annotations:
           summary: The {{ "{{ $labels.role }}" }} certificate of etcd cluster {{ $cluster }} is about to expire.
           description: >-
-            The {{ "{{ $labels.role }}" }} certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) of
-            cluster {{ $cluster }} expires in {{ $duration }}.
+            The certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) expires in {{ $duration }}. For
+            the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/certificates.md
       # When a [health rule](findings.md) without a dedicated alert has reported a critical finding for 5 minutes
       - alert: EtcdDRFindingCritical
@@ -472,8 +469,7 @@ groups:
         annotations:
           summary: etcd cluster {{ $cluster }} has the critical finding {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} on member {{ "{{ . }}" }}{{ "{{ end }}" }}.
           description: >-
-            A health check of cluster {{ $cluster }} found a problem that is causing a failure now or will cause one
-            within days. For evidence and the next step, run `etcd-dr status health`.
+            The problem is causing a failure now, or will cause one within days. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/findings.md
       # When a [health rule](findings.md) without a dedicated alert has reported a warning for 30 minutes
       - alert: EtcdDRFindingWarning
@@ -486,8 +482,7 @@ groups:
         annotations:
           summary: etcd cluster {{ $cluster }} has the warning {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} on member {{ "{{ . }}" }}{{ "{{ end }}" }}.
           description: >-
-            A health check of cluster {{ $cluster }} found a problem that needs attention soon. For evidence and the
-            next step, run `etcd-dr status health`.
+            The problem needs attention soon. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/findings.md
   - name: etcd-dr.drills
     rules:
@@ -498,8 +493,8 @@ groups:
         annotations:
           summary: Restore drill of etcd cluster {{ $cluster }} failed.
           description: >-
-            The last drill of cluster {{ $cluster }} failed. Either the temporary etcd rejected the restored data, or
-            the restored data did not match the snapshot.
+            Either the temporary etcd rejected the restored data, or that data did not match the snapshot. To see
+            whether you could recover, run {{ $status }}.
           runbook_url: {{ $runbooks }}/drills.md
       # When the last successful drill is older than `drill.max_age` (default: two intervals of `drill.cron`, or 8 days
       # if neither is set)
@@ -515,7 +510,7 @@ groups:
         annotations:
           summary: Restore drill of etcd cluster {{ $cluster }} is overdue.
           description: >-
-            The last successful drill of cluster {{ $cluster }} was {{ $duration }} ago.
+            The last successful drill was {{ $duration }} ago. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/drills.md
       # When drills are configured, but no drill has ever passed
       - alert: EtcdDRDrillNever
@@ -527,8 +522,8 @@ groups:
         annotations:
           summary: No restore drill of etcd cluster {{ $cluster }} has ever passed.
           description: >-
-            Drills are configured for cluster {{ $cluster }}, but no drill has successfully restored a snapshot from
-            store {{ $store }} yet.
+            Drills are configured, but none has restored a snapshot from store {{ $store }} yet. For the next step, run
+            {{ $status }}.
           runbook_url: {{ $runbooks }}/drills.md
   - name: etcd-dr.recovery
     rules:
@@ -546,8 +541,8 @@ groups:
         annotations:
           summary: Recovery of etcd cluster {{ $cluster }} has a failed step.
           description: >-
-            Recovery {{ $recovery }} of cluster {{ $cluster }} has a failed step and has made no progress for
-            {{ $duration }}. The cluster may be only partially recovered. Resume or abort the recovery.
+            There has been no progress for {{ $duration }}, and the cluster may be only partially recovered. To decide
+            whether to resume or abort, run `etcd-dr recover status {{ $recovery }} --cluster {{ $cluster }}`.
           runbook_url: {{ $runbooks }}/recovery.md
       # When an unfinished recovery has not written to its journal for 30 minutes, or a recovery did not release its
       # lock
@@ -564,8 +559,8 @@ groups:
         annotations:
           summary: Recovery of etcd cluster {{ $cluster }} is not making progress.
           description: >-
-            Recovery {{ $recovery }} of cluster {{ $cluster }} has not written to its journal for {{ $duration }}. It
-            has neither finished nor been aborted.
+            The journal has not been written for {{ $duration }}, or the recovery did not release its lock. For the next
+            step, run `etcd-dr recover status {{ $recovery }} --cluster {{ $cluster }}`.
           runbook_url: {{ $runbooks }}/recovery.md
   - name: etcd-dr.objectives
     rules:
@@ -580,8 +575,8 @@ groups:
         annotations:
           summary: RPO of etcd cluster {{ $cluster }} is exceeded.
           description: >-
-            Writes to cluster {{ $cluster }} in the last {{ $duration }} cannot be restored from store {{ $store }}.
-            This exceeds the recovery point objective.
+            The writes of the last {{ $duration }} cannot be restored from store {{ $store }}. For the cause and the
+            next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/objectives.md
       # When the RPO will be exceeded unless you intervene
       - alert: EtcdDRRPOAtRisk
@@ -592,10 +587,10 @@ groups:
         annotations:
           summary: RPO of etcd cluster {{ $cluster }} is at risk.
           description: >-
-            Cluster {{ $cluster }} will miss its recovery point objective unless you intervene. The next snapshot is
-            scheduled too late, recent snapshots failed, or no snapshot is verified.
+            The next snapshot is scheduled too late, recent snapshots failed, or no snapshot is verified. For the cause
+            and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/objectives.md
-      # When the RPO has been exceeded for more time than `objectives.rpo_share` allows
+      # When the RPO has been exceeded for more time than `objectives.rpo_target_ratio` allows
       - alert: EtcdDRRPOBudgetSpent
         expr: max by (cluster, store) (etcd_dr_rpo_budget_left_ratio) < 0
         for: 30m
@@ -603,8 +598,8 @@ groups:
         annotations:
           summary: RPO error budget of etcd cluster {{ $cluster }} is exhausted.
           description: >-
-            Cluster {{ $cluster }} has exceeded its recovery point objective for more time than objectives.rpo_share
-            allows. The remaining error budget is {{ $percent }}.
+            The recovery point objective was exceeded for more time than objectives.rpo_target_ratio allows. The
+            remaining budget is {{ $percent }}. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/objectives.md
       # When the estimated recovery time is close to or above `objectives.rto`
       - alert: EtcdDRRTOAtRisk
@@ -614,8 +609,8 @@ groups:
         annotations:
           summary: RTO of etcd cluster {{ $cluster }} is at risk.
           description: >-
-            The estimated recovery time of cluster {{ $cluster }} is close to or above its recovery time objective. The
-            estimate is based on the last successful drill and the growth of the database since then.
+            The estimated recovery time is close to or above the objective. The estimate is based on the last successful
+            drill and the growth of the database since then. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/objectives.md
   - name: etcd-dr.itself
     rules:
@@ -628,20 +623,21 @@ groups:
         annotations:
           summary: etcd-dr has disappeared from Prometheus.
           description: >-
-            Prometheus has received no metrics from etcd-dr for 15 minutes, so no other etcd-dr alert can fire.
+            No metrics have arrived for 15 minutes, so no other etcd-dr alert can fire. To check etcd and its backups
+            without Prometheus, run `etcd-dr status`.
           runbook_url: {{ $runbooks }}/operator.md
       # When the last health check started more than 10 minutes ago
       - alert: EtcdDRWatchStale
         # Gauges keep their last value, so a hung health check would look healthy. The `for` duration gives a machine
         # that resumes from sleep time to run a new check.
-        expr: time() - max by (cluster) (etcd_dr_health_round_timestamp_seconds) > {{ $settings.watchStaleMinutes }} * 60
+        expr: time() - max by (cluster) (etcd_dr_health_round_timestamp_seconds) > {{ $settings.healthCheckStaleMinutes }} * 60
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: Health checks of etcd cluster {{ $cluster }} have stalled.
           description: >-
-            The last health check of cluster {{ $cluster }} started {{ $duration }} ago. The reported quorum status has
-            not been updated since then.
+            The last check started {{ $duration }} ago, so the reported quorum status is out of date. For the current
+            status, run {{ $status }}.
           runbook_url: {{ $runbooks }}/operator.md
       # When no replica has been the leader for a cluster for 10 minutes
       - alert: EtcdDRNoLeader
@@ -654,8 +650,8 @@ groups:
         annotations:
           summary: No etcd-dr replica is the leader for cluster {{ $cluster }}.
           description: >-
-            No etcd-dr replica is the leader for cluster {{ $cluster }}. The cluster is still monitored, but no
-            snapshots are being taken or verified.
+            The cluster is still monitored, but no snapshots are being taken or verified. To see how much data is at
+            risk, run {{ $status }}.
           runbook_url: {{ $runbooks }}/replicas.md
       # When several replicas have been the leader for the same cluster for 15 minutes
       - alert: EtcdDRSeveralLeaders
@@ -665,8 +661,8 @@ groups:
         annotations:
           summary: Multiple etcd-dr replicas are the leader for cluster {{ $cluster }}.
           description: >-
-            {{ $value }} etcd-dr replicas are the leader for cluster {{ $cluster }} and duplicate each other's work.
-            They run without leases (config.kubernetes is not set) or in different namespaces.
+            {{ $value }} replicas duplicate each other's work. They run without leases (config.kubernetes is not set) or
+            in different namespaces. To check that backups are still current, run {{ $status }}.
           runbook_url: {{ $runbooks }}/replicas.md
       # When the Kubernetes API has been unreachable for 10 minutes
       - alert: EtcdDRSurvivalMode
@@ -676,8 +672,8 @@ groups:
         annotations:
           summary: etcd-dr cannot reach the Kubernetes API.
           description: >-
-            etcd-dr is running without the Kubernetes API. Health checks, metrics and scheduled snapshots continue.
-            Verification, drills and requests made with kubectl are paused.
+            Health checks, metrics and scheduled snapshots continue. Verification, drills and requests made with kubectl
+            are paused. To see whether etcd is the cause, run `etcd-dr status`.
           runbook_url: {{ $runbooks }}/replicas.md
       # When retention, verification, a drill or the cleanup of interrupted uploads has failed
       - alert: EtcdDRJobFailing
@@ -691,8 +687,8 @@ groups:
         annotations:
           summary: The {{ "{{ $labels.task }}" }} task for etcd cluster {{ $cluster }} is failing.
           description: >-
-            The {{ "{{ $labels.task }}" }} task of cluster {{ $cluster }} failed. For the cause and the next step, see
-            the {{ "{{ $labels.task }}" }}.failed event in the operator log.
+            The {{ "{{ $labels.task }}" }}.failed event in the operator log has the cause and the next step. To see
+            whether you could recover, run {{ $status }}.
           runbook_url: {{ $runbooks }}/operator.md
       # When the operator cannot deliver its webhook notifications
       - alert: EtcdDRNotificationsFailing
@@ -701,6 +697,6 @@ groups:
         annotations:
           summary: etcd-dr is failing to send notifications to {{ "{{ $labels.receiver }}" }}.
           description: >-
-            Notifications to receiver {{ "{{ $labels.receiver }}" }} could not be delivered ({{ $value }} in the last 30
-            minutes). For the cause, see the notification.failed events in the operator log.
+            The notification.failed events in the operator log have the cause ({{ $value }} in the last 30 minutes). To
+            see the problems that you may have missed, run `etcd-dr status`.
           runbook_url: {{ $runbooks }}/notifications.md

@@ -80,7 +80,7 @@ service:
   ipFamilyPolicy: ''
   annotations: {}
 service.annotations: {}
-page:
+statusPage:
   port: 9380
   secretName: ''
   ingress:
@@ -89,20 +89,20 @@ page:
     host: ''
     annotations: {}
     tlsSecretName: ''
-page.ingress:
+statusPage.ingress:
   enabled: false
   className: ''
   host: ''
   annotations: {}
   tlsSecretName: ''
-page.ingress.annotations: {}
+statusPage.ingress.annotations: {}
 networkPolicy:
   enabled: true
   metricsFrom: []
-  pageFrom: []
+  statusPageFrom: []
   egress: []
 networkPolicy.metricsFrom: []
-networkPolicy.pageFrom: []
+networkPolicy.statusPageFrom: []
 networkPolicy.egress: []
 metrics:
   serviceMonitor:
@@ -133,18 +133,18 @@ metrics:
     staleIntervals: 1.5
     firstSnapshotMinutes: 30
     minRestorePoints: 2
-    sizeAnomalyShare: 0.5
+    sizeAnomalyRatio: 0.5
     sizeAnomalyMinKeys: 1000
     storeWarningMinutes: 15
     storeCriticalMinutes: 120
     revisionLag: 10000
-    databaseFullShare: 0.8
+    databaseFullRatio: 0.8
     certificateWarningDays: 30
     certificateCriticalDays: 7
     drillDays: 8
     recoveryFailedMinutes: 5
     recoveryStuckMinutes: 30
-    watchStaleMinutes: 10
+    healthCheckStaleMinutes: 10
 metrics.serviceMonitor:
   enabled: false
   namespace: ''
@@ -179,18 +179,18 @@ metrics.prometheusRule:
   staleIntervals: 1.5
   firstSnapshotMinutes: 30
   minRestorePoints: 2
-  sizeAnomalyShare: 0.5
+  sizeAnomalyRatio: 0.5
   sizeAnomalyMinKeys: 1000
   storeWarningMinutes: 15
   storeCriticalMinutes: 120
   revisionLag: 10000
-  databaseFullShare: 0.8
+  databaseFullRatio: 0.8
   certificateWarningDays: 30
   certificateCriticalDays: 7
   drillDays: 8
   recoveryFailedMinutes: 5
   recoveryStuckMinutes: 30
-  watchStaleMinutes: 10
+  healthCheckStaleMinutes: 10
 metrics.prometheusRule.labels: {}
 metrics.prometheusRule.additionalRuleLabels: {}
 metrics.prometheusRule.disabled: {}

@@ -5,12 +5,12 @@ file_settings:
 - config.clusters.etcd.key
 - config.clusters.etcd.password_file
 - config.clusters.talos.config_file
-- config.clusters.watch.token_file
+- config.clusters.external_backups.token_file
 - config.clusters.control_plane.ssh.identity_file
 - config.clusters.control_plane.ssh.config_file
 - config.clusters.control_plane.local.root
 - config.clusters.control_plane.pods.kubeconfig
-- config.clusters.companions.encryption_config
+- config.clusters.control_plane_files.encryption_config
 - config.stores.s3.ca_file
 - config.stores.s3.credentials_file
 - config.stores.s3.access_key_file
@@ -31,7 +31,7 @@ file_settings:
 - config.scratch_dir
 - config.state_dir
 - config.tools.directories
-- config.page.token_file
+- config.status_page.token_file
 - config.notifications.url_file
 - config.notifications.routing_key_file
 - config.notifications.headers_file

@@ -7,10 +7,9 @@ Do not validate the settings in `config` here. The operator does that, at startu
 
 {{- /* Rejects secrets and unmounted files in `config`. Sections that an ETCD_DR_… variable overrides are skipped. */}}
 {{- define "etcd-dr.validateConfig" -}}
-{{- $variables := include "etcd-dr.envNames" . }}
 {{- $context := dict "values" .Values "fileSettings" (.Files.Get "files/settings.yaml" | fromYaml).file_settings }}
 {{- range $key, $value := include "etcd-dr.config" . | fromYaml }}
-{{- if not (regexMatch (printf " ETCD_DR_%s(__| )" (upper $key)) $variables) }}
+{{- if not (include "etcd-dr.hasOverride" (list $ $key "(__[^ ]*)?")) }}
 {{- include "etcd-dr.validateField" (dict "value" $value "field" (printf "config.%s" $key) "context" $context) }}
 {{- end }}
 {{- end }}
@@ -52,7 +51,7 @@ Do not validate the settings in `config` here. The operator does that, at startu
 - recovery.enabled requires the Kubernetes API; set config.kubernetes: {}
 {{ end }}
 {{- if not (contains "\"platform\":\"pods\"" (toJson $values.config)) }}
-- recovery.enabled requires a cluster with control_plane: {platform: pods}; to recover other clusters, run `etcd-dr recover run` outside the cluster
+- recovery.enabled requires a cluster with control_plane: {platform: pods}; to recover other clusters, run `etcd-dr restore` outside the cluster
 {{ end }}
 {{- else if or $values.recovery.bind $values.recovery.identitySecretName (include "etcd-dr.valueAt" (list $values.config "kubernetes.recoveries")) }}
 - recovery.bind, recovery.identitySecretName and config.kubernetes.recoveries have no effect on their own; set recovery.enabled: true
@@ -66,13 +65,13 @@ Do not validate the settings in `config` here. The operator does that, at startu
 {{- /* If the scratch volume fills up, the pod is evicted and its buffered changes are lost. */}}
 {{- $bufferBytes := 0 }}
 {{- range default list (include "etcd-dr.config" . | fromYaml).clusters }}
-{{- if and (kindIs "map" .) (eq (dig "changes" "enabled" "" . | toString) "true") (ne (toString .scratch) "false") }}
-{{- $bufferBytes = add $bufferBytes 536870912 (dig "changes" "max_waiting_bytes" 1073741824 . | int64) }}
+{{- if and (kindIs "map" .) (eq (dig "change_log" "enabled" "" . | toString) "true") (ne (toString .scratch) "false") }}
+{{- $bufferBytes = add $bufferBytes 536870912 (dig "change_log" "max_waiting_bytes" 1073741824 . | int64) }}
 {{- end }}
 {{- end }}
 {{- $scratchBytes := include "etcd-dr.bytes" $values.scratch.sizeLimit | int64 }}
 {{- if and $scratchBytes (gt $bufferBytes $scratchBytes) }}
-- scratch.sizeLimit {{ $values.scratch.sizeLimit }} is too small to buffer changes while the store is unreachable; use at least {{ ceil (divf $bufferBytes 1073741824) }}Gi plus the size of the largest database, or reduce config.clusters[].changes.max_waiting_bytes
+- scratch.sizeLimit {{ $values.scratch.sizeLimit }} is too small to buffer changes while the store is unreachable; use at least {{ ceil (divf $bufferBytes 1073741824) }}Gi plus the size of the largest database, or reduce config.clusters[].change_log.max_waiting_bytes
 {{ end }}
 {{- $memory := include "etcd-dr.bytes" (dig "limits" "memory" "" (default dict $values.resources)) | int64 }}
 {{- if and $memory (eq $values.scratch.medium "Memory") (gt $bufferBytes $memory) }}
@@ -88,11 +87,11 @@ Do not validate the settings in `config` here. The operator does that, at startu
 {{- $config := include "etcd-dr.config" . | fromYaml }}
 {{- range $i, $cluster := $config.clusters }}
 {{- if and $.Values.kubeadm (eq $i 0) }}
-{{- if or (kindIs "map" .talos) .watch .control_plane }}
-- kubeadm applies to the first cluster in config.clusters, which must not have talos, watch or control_plane; list the kubeadm cluster first, without these sections
+{{- if or (kindIs "map" .talos) .external_backups .control_plane }}
+- kubeadm applies to the first cluster in config.clusters, which must not have talos, external_backups or control_plane; list the kubeadm cluster first, without these sections
 {{ end }}
 {{- else if and (not $.Values.kubeadm) (not (contains "/etc/kubernetes" (toJson $.Values.extraVolumeMounts))) }}
-{{- if or (include "etcd-dr.valueAt" (list . "etcd.kubeadm")) (and (include "etcd-dr.valueAt" (list . "companions.kubeadm")) (not .control_plane)) }}
+{{- if or (include "etcd-dr.valueAt" (list . "etcd.kubeadm")) (and (include "etcd-dr.valueAt" (list . "control_plane_files.kubeadm")) (not .control_plane)) }}
 - config.clusters[{{ $i }}] reads kubeadm's files, which are not mounted in the pod; set the top-level value kubeadm: true
 {{ end }}
 {{- end }}
@@ -205,8 +204,8 @@ Files that only a recovery reads are also allowed, because the recovery may run 
 {{- $isMounted = $values.recovery.identitySecretName }}
 {{- $hint = "set recovery.identitySecretName to the Secret that contains it" }}
 {{- else if hasPrefix "/etc/etcd-dr/page/" $path }}
-{{- $isMounted = include "etcd-dr.secret" $values.page }}
-{{- $hint = "set page.secretName to the Secret that contains it" }}
+{{- $isMounted = include "etcd-dr.secret" $values.statusPage }}
+{{- $hint = "set statusPage.secretName to the Secret that contains it" }}
 {{- else if hasPrefix "/var/run/secrets/talos.dev/" $path }}
 {{- $isMounted = $values.talos.serviceAccount }}
 {{- $hint = "set talos.serviceAccount: true" }}

@@ -1,8 +1,9 @@
 {{- /*
-Restores the defaults of sections that are null. YAML parses a section as null if all of its lines are commented out.
-Every template must include this first.
+Resolves former names, and restores the defaults of sections that are null. YAML parses a section as null if all of its
+lines are commented out. Every template must include this first.
 */}}
 {{- define "etcd-dr.applyDefaults" -}}
+{{- if not .Values._renamed }}{{ include "etcd-dr.resolveFormerNames" . }}{{ end }}
 {{- $values := .Values }}
 {{- range $path, $defaults := .Files.Get "files/defaults.yaml" | fromYaml }}
 {{- $parent := $values }}
@@ -15,7 +16,7 @@ Every template must include this first.
 {{- end }}
 
 {{- /*
-Returns the value at a dotted path such as `companions.kubeadm` as a string, or an empty string if it is unset, empty or
+Returns the value at a dotted path such as `etcd.kubeadm` as a string, or an empty string if it is unset, empty or
 false. The arguments are the mapping and the path.
 */}}
 {{- define "etcd-dr.valueAt" -}}
@@ -108,6 +109,11 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- end }}
 
+{{- /* Returns "true" if the values select the image's version, which can be older than the chart. */}}
+{{- define "etcd-dr.hasPinnedImage" -}}
+{{- if or .Values.image.tag .Values.image.digest }}true{{ end }}
+{{- end }}
+
 {{- /* The image pull secrets as a YAML list. Users can specify each Secret as a name or as `{name: NAME}`. */}}
 {{- define "etcd-dr.pullSecrets" -}}
 {{- $secrets := list }}
@@ -140,6 +146,16 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 
 {{- /* The names of the user's environment variables, each surrounded by spaces. */}}
 {{- define "etcd-dr.envNames" }} {{ range include "etcd-dr.env" . | fromYamlArray }}{{ .name }} {{ end }}{{ end }}
+
+{{- /*
+Returns "true" if one of the user's variables overrides a setting, under its current or its former name. The arguments are
+the chart's context, a top-level key of `config`, and a regular expression for the rest of the variable's name.
+*/}}
+{{- define "etcd-dr.hasOverride" -}}
+{{- $key := index . 1 }}
+{{- $names := printf "%s|%s" $key (include "etcd-dr.formerConfigKey" (list (first .) $key)) | upper }}
+{{- if regexMatch (printf " ETCD_DR_(%s)%s " $names (last .)) (include "etcd-dr.envNames" (first .)) }}true{{ end }}
+{{- end }}
 
 {{- /* The Secret name from a section of the values. `existingSecret` is an alias that is common in other charts. */}}
 {{- define "etcd-dr.secret" -}}
@@ -191,7 +207,7 @@ mount directory, its defaults are not added, because the user may have different
 {{- end }}
 {{- if and .Values.kubeadm $config.clusters }}
 {{- $cluster := first $config.clusters }}
-{{- range $key := list "etcd" "companions" }}
+{{- range $key := list "etcd" "control_plane_files" }}
 {{- $section := default dict (get $cluster $key) }}
 {{- if not (hasKey $section "kubeadm") }}{{ $_ := set $cluster $key (set $section "kubeadm" true) }}{{ end }}
 {{- end }}
@@ -222,8 +238,8 @@ mount directory, its defaults are not added, because the user may have different
 {{- end }}
 {{- end }}
 {{- end }}
-{{- with $config.page }}
-{{- if and .enabled (include "etcd-dr.secret" $.Values.page) (not (or .token_file .proxy (contains "/etc/etcd-dr/page" $valuesJson))) }}
+{{- with $config.status_page }}
+{{- if and .enabled (include "etcd-dr.secret" $.Values.statusPage) (not (or .token_file .proxy (contains "/etc/etcd-dr/page" $valuesJson))) }}
 {{- $_ := set . "token_file" "/etc/etcd-dr/page/token" }}
 {{- end }}
 {{- end }}
@@ -248,7 +264,7 @@ mount directory, its defaults are not added, because the user may have different
 {{- /* The data of a ConfigMap that contains the configuration. */}}
 {{- define "etcd-dr.configData" -}}
 etcd-dr.yaml: |
-  {{- include "etcd-dr.config" . | nindent 2 }}
+  {{- include "etcd-dr.configFile" . | nindent 2 }}
 {{- end }}
 
 {{- /* Returns "true" unless `immutableConfig` is false. After `--reuse-values`, the value can be missing. */}}
@@ -348,7 +364,7 @@ the recovery volume
 
 {{- /* Returns "true" if the status page has authentication and is therefore exposed outside the pod. */}}
 {{- define "etcd-dr.exposesPage" -}}
-{{- $page := default dict (include "etcd-dr.config" . | fromYaml).page -}}
+{{- $page := default dict (include "etcd-dr.config" . | fromYaml).status_page -}}
 {{- if and $page.enabled (or $page.token_file $page.proxy) -}}true{{- end -}}
 {{- end }}
 
@@ -413,7 +429,7 @@ logs. If an emptyDir has no size limit, no limit is set.
 
 {{- define "etcd-dr.defaultPodSecurity" -}}
 runAsNonRoot: true
-{{- if .Values.fixedUser }}
+{{- if .Values.setUserAndGroup }}
 runAsUser: 65532
 runAsGroup: 65532
 fsGroup: 65532

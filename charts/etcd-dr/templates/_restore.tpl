@@ -40,7 +40,7 @@ on any machine that can reach the cluster
 {{- range $config.stores }}
 {{- if eq .name (default "" $cluster.store) }}
 {{- /* A URL selects a single store, and variables that override a configured store do not apply to it. */}}
-{{- if or $cluster.watch $cluster.copies $hasOverrides (include "etcd-dr.storeNeedsValues" (list $root .)) }}
+{{- if or $cluster.external_backups $cluster.copies $hasOverrides (include "etcd-dr.storeNeedsValues" (list $root .)) }}
 {{- $words = append $words "--config values.yaml" }}
 {{- else }}
 {{- $words = append $words (printf "--store %s" (include "etcd-dr.storeUrl" .)) }}

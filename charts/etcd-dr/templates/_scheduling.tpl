@@ -10,14 +10,43 @@ Only the keys are compared, because the value is empty on kubeadm and OpenShift,
 {{- end }}
 
 {{- /*
+Returns "true" unless the cluster is known to have no node whose only control-plane label is `master`. The API server
+warns about every pod template that selects this deprecated label.
+
+A denied lookup fails the release. The nodes are therefore listed only for releases that an administrator installs: those
+in kube-system, and those with CRDs. The result is cached, because the list can be large.
+*/}}
+{{- define "etcd-dr.needsMasterLabel" -}}
+{{- if not (hasKey .Values "_needsMasterLabel") }}
+{{- $nodes := list }}
+{{- if or (eq .Release.Namespace "kube-system") (and .Values.crds.enabled (hasKey .Values.config "kubernetes")) }}
+{{- $nodes = (lookup "v1" "Node" "" "").items }}
+{{- end }}
+{{- $roles := include "etcd-dr.controlPlaneRoles" . | fromYamlArray }}
+{{- $isNeeded := empty $nodes }}
+{{- range $node := $nodes }}
+{{- $nodeRoles := list }}
+{{- range $roles }}{{ if hasKey (default dict $node.metadata.labels) . }}{{ $nodeRoles = append $nodeRoles . }}{{ end }}{{ end }}
+{{- if eq (join "," $nodeRoles) "node-role.kubernetes.io/master" }}{{ $isNeeded = true }}{{ end }}
+{{- end }}
+{{- $_ := set .Values "_needsMasterLabel" $isNeeded }}
+{{- end }}
+{{- if .Values._needsMasterLabel }}true{{ end }}
+{{- end }}
+
+{{- /*
 The `affinity` value, restricted to control-plane nodes if `onControlPlane` or `kubeadm` is set.
 Kubernetes ORs node selector terms and ANDs the expressions of one term, so each term of the user is repeated for each role.
 */}}
 {{- define "etcd-dr.affinity" -}}
 {{- $affinity := deepCopy .Values.affinity }}
 {{- if or .Values.onControlPlane .Values.kubeadm }}
-{{- /* kubeadm needs only one role. Selecting `master` would make the API server print a deprecation warning. */}}
-{{- $roles := ternary (list "node-role.kubernetes.io/control-plane") (include "etcd-dr.controlPlaneRoles" . | fromYamlArray) (not (empty .Values.kubeadm)) }}
+{{- $roles := include "etcd-dr.controlPlaneRoles" . | fromYamlArray }}
+{{- if .Values.kubeadm }}
+{{- $roles = list "node-role.kubernetes.io/control-plane" }}
+{{- else if not (include "etcd-dr.needsMasterLabel" .) }}
+{{- $roles = without $roles "node-role.kubernetes.io/master" }}
+{{- end }}
 {{- $nodeAffinity := default dict $affinity.nodeAffinity }}
 {{- $required := default dict $nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution }}
 {{- $terms := list }}
@@ -44,7 +73,7 @@ Kubernetes ORs node selector terms and ANDs the expressions of one term, so each
 {{- $affinity := include "etcd-dr.affinity" . | fromYaml }}
 {{- if and (not .Values.affinity) (gt (include "etcd-dr.replicas" . | int) 1) }}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "etcd-dr.selector" . | fromYaml)) }}
-{{- if eq .Values.spread "required" }}
+{{- if eq .Values.podAntiAffinityPreset "required" }}
 {{- $_ := set $affinity "podAntiAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term)) }}
 {{- else }}
 {{- $_ := set $affinity "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $term))) }}

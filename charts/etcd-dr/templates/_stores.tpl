@@ -74,7 +74,7 @@ optional, because a missing Secret would otherwise keep the pod from starting an
 {{- $copies := list }}
 {{- $required := list }}
 {{- range (include "etcd-dr.config" . | fromYaml).clusters }}
-{{- $required = concat $required (list .store (include "etcd-dr.valueAt" (list . "watch.store"))) }}
+{{- $required = concat $required (list .store (include "etcd-dr.valueAt" (list . "external_backups.store"))) }}
 {{- range .copies }}{{ $copies = append $copies .store }}{{ end }}
 {{- end }}
 {{- $volumes := list }}

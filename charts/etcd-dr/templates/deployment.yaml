@@ -45,7 +45,7 @@ spec:
       labels: {{- include "etcd-dr.labelsWith" (list . $podLabels) | nindent 8 }}
       annotations:
         # The configuration is read only at startup. This checksum replaces the pods when it changes.
-        etcd-dr/config: {{ include "etcd-dr.config" . | sha256sum }}
+        etcd-dr/config: {{ include "etcd-dr.configFile" . | sha256sum }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -102,8 +102,10 @@ spec:
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
               value: {{ include "etcd-dr.podTemplateDigest" . | quote }}
-            {{- if include "etcd-dr.exposesPage" . }}
-            - name: ETCD_DR_PAGE__LISTEN
+            {{- if and (include "etcd-dr.exposesPage" .) (not (include "etcd-dr.hasOverride" (list . "status_page" "__LISTEN"))) }}
+            {{- $key := "status_page" }}
+            {{- if include "etcd-dr.writesFormerKeys" . }}{{ $key = include "etcd-dr.formerConfigKey" (list . $key) }}{{ end }}
+            - name: ETCD_DR_{{ upper $key }}__LISTEN
               value: "[::]:9380"
             {{- end }}
             {{- if .Values.recovery.enabled }}
@@ -177,7 +179,7 @@ spec:
             {{- /* If each node has its own key, mount only the key of the pod's node. */}}
             - {name: signing, mountPath: /etc/etcd-dr/signing, readOnly: true{{ if .Values.signing.nodes }}, subPathExpr: $(NODE_NAME){{ end }}}
             {{- end }}
-            {{- if include "etcd-dr.secret" .Values.page }}
+            {{- if include "etcd-dr.secret" .Values.statusPage }}
             - {name: page, mountPath: /etc/etcd-dr/page, readOnly: true}
             {{- end }}
             {{- if .Values.talos.serviceAccount }}
@@ -237,7 +239,7 @@ spec:
               {{- end }}
             {{- end }}
         {{- end }}
-        {{- with include "etcd-dr.secret" .Values.page }}
+        {{- with include "etcd-dr.secret" .Values.statusPage }}
         - name: page
           secret: {secretName: {{ . }}, defaultMode: 0440}
         {{- end }}

@@ -1,9 +1,9 @@
 {{- include "etcd-dr.applyDefaults" . }}
-{{- if .Values.page.ingress.enabled }}
+{{- if .Values.statusPage.ingress.enabled }}
 {{- if not (include "etcd-dr.exposesPage" .) }}
-{{- fail "page.ingress requires a status page with authentication; set config.page.enabled, and either config.page.token_file or config.page.proxy" }}
+{{- fail "statusPage.ingress requires a status page with authentication; set config.status_page.enabled, and either config.status_page.token_file or config.status_page.proxy" }}
 {{- end }}
-{{- with .Values.page.ingress }}
+{{- with .Values.statusPage.ingress }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
@@ -18,10 +18,10 @@ spec:
   ingressClassName: {{ . }}
   {{- end }}
   rules:
-    - host: {{ required "page.ingress.host is required; specify the host name of the status page" .host }}
+    - host: {{ required "statusPage.ingress.host is required; specify the host name of the status page" .host }}
       http:
         paths:
-          - path: {{ default "/" (include "etcd-dr.config" $ | fromYaml).page.base_path }}
+          - path: {{ default "/" (include "etcd-dr.config" $ | fromYaml).status_page.base_path }}
             pathType: Prefix
             backend:
               service:
@@ -29,7 +29,7 @@ spec:
                 port: {name: page}
   {{- with .tlsSecretName }}
   tls:
-    - hosts: [{{ $.Values.page.ingress.host }}]
+    - hosts: [{{ $.Values.statusPage.ingress.host }}]
       secretName: {{ . }}
   {{- end }}
 {{- end }}

@@ -29,7 +29,7 @@ spec:
     {{- if include "etcd-dr.exposesPage" . }}
     - ports:
         - {port: page, protocol: TCP}
-      {{- with .Values.networkPolicy.pageFrom }}
+      {{- with .Values.networkPolicy.statusPageFrom }}
       from: {{- toYaml . | nindent 8 }}
       {{- end }}
     {{- end }}

@@ -21,6 +21,6 @@ spec:
       targetPort: metrics
     {{- if include "etcd-dr.exposesPage" . }}
     - name: page
-      port: {{ .Values.page.port }}
+      port: {{ .Values.statusPage.port }}
       targetPort: page
     {{- end }}

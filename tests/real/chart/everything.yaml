@@ -12,8 +12,8 @@ config:
   encryption:
     recipients: [age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2]
   trust: {signing_key: /etc/etcd-dr/signing/signing.key}
-  page: {enabled: true, token_file: /etc/etcd-dr/page/token, base_path: /etcd-dr}
-  kubernetes: {requests: true, records: 10}
+  status_page: {enabled: true, token_file: /etc/etcd-dr/page/token, base_path: /etcd-dr}
+  kubernetes: {requests: true, snapshot_history_limit: 10}
 image: {repository: registry.example.com/etcd-dr, digest: "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"}
 imagePullSecrets: [{name: registry}]
 etcdCertificates: {secretName: etcd-client}
@@ -24,19 +24,19 @@ env: [{name: HTTPS_PROXY, value: "http://proxy.example.com:3128"}]
 extraVolumes: [{name: store-ca, configMap: {name: store-ca}}]
 extraVolumeMounts: [{name: store-ca, mountPath: /etc/etcd-dr/store-ca, readOnly: true}]
 replicas: 3
-spread: required
+podAntiAffinityPreset: required
 podAnnotations: {example.com/team: platform}
 podLabels: {example.com/tier: control-plane}
 nodeSelector: {kubernetes.io/os: linux}
 tolerations: [{key: dedicated, operator: Equal, value: etcd, effect: NoSchedule}]
 service: {port: 80, annotations: {example.com/scrape: "yes"}}
-page:
+statusPage:
   port: 81
   secretName: etcd-dr-page
   ingress: {enabled: true, className: nginx, host: etcd-dr.example.com, tlsSecretName: etcd-dr-tls}
 networkPolicy:
   metricsFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
-  pageFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: ingress}}}]
+  statusPageFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: ingress}}}]
   egress: [{ports: [{protocol: TCP, port: 443}]}]
 metrics:
   podMonitor: {enabled: true, namespace: monitoring, labels: {release: kps}, relabelings: [{action: labeldrop, regex: pod}]}
