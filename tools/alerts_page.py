@@ -22,7 +22,7 @@ _INTRODUCTION = """\
 <!-- Generated from the chart's rules by `python -m tools.alerts_page`. -->
 
 To see the runbook for an alert, run `etcd-dr docs` with the alert name, such as `etcd-dr docs EtcdDRQuorumLost`. To
-install the alerts, see [Set up Prometheus alerts](../how-to/set-up-alerts.md). To change the thresholds, set the Helm
+install the alerts, see [Set up alerts and dashboards](../how-to/set-up-alerts.md). To change the thresholds, set the Helm
 values under `metrics.prometheusRule`. The PromQL expressions are in the chart's `files/alerts.yaml`.
 
 | Alert | Runbook | Severity | Fires when | Threshold |

@@ -15,10 +15,10 @@ from typing import Any, get_args
 
 import yaml
 
+from etcd_dr import renamed
 from etcd_dr.config.fields import Section
 from etcd_dr.config.helm_values import CREDENTIAL_ASSIGNMENTS, DEFAULT_SECRET_KEYS
 from etcd_dr.config.model import Config
-from etcd_dr import renamed
 from tools.chart_schema import VALUES, find_section_type
 from tools.chart_values_page import values_text
 

@@ -26,7 +26,7 @@ The `cluster` and `store` labels contain the names from the configuration. Count
 and each counter has a `…_created` series that records its start time. At startup, the operator creates a time series
 for each combination of `cluster` and `result` label values, so `increase()` also detects the first failure. However, a
 series with a `code` label is created only when that error first occurs. The chart includes
-[alerts](../how-to/set-up-alerts.md) and [dashboards](../how-to/install-dashboards.md) for these metrics.
+[alerts and dashboards](../how-to/set-up-alerts.md) for these metrics.
 
 To read the metrics of a Helm installation without Prometheus, run the following command. Replace `POD` with the name of
 an operator pod.

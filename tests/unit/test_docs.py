@@ -219,7 +219,7 @@ def test_commands_are_not_embedded_in_sentences() -> None:
 def test_every_mentioned_command_and_option_exists() -> None:
     assert list(command_problems("`etcd-dr heal`\netcd-dr snapshot verify-external --so")) == [
         "no command heal",
-        "watch has no --so",
+        "snapshot verify-external has no --so",
     ]
     assert find_problems(USER_FACING_FILES, command_problems) == []
 
