@@ -212,7 +212,10 @@ def test_rejects_invalid_copies(chart: Chart, overrides: Overrides, error: str) 
 @pytest.mark.parametrize(
     ("overrides", "error"),
     [
-        ({"config.encryption": {"enabled": False}}, "companion files contain private keys, but encryption is disabled"),
+        (
+            {"config.encryption": {"enabled": False}},
+            "control-plane files contain private keys, but encryption is disabled",
+        ),
         ({"kubeadm": False}, f"{CLUSTER}: no connection to the cluster is configured"),
     ],
     ids=str,
