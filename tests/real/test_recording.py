@@ -26,7 +26,7 @@ from real.snapshot_harness import compact_with_retries
 from real.store_settings import s3_section
 
 FreshCluster = Callable[..., LocalCluster]
-BUCKET_MOVE_GUIDE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "move-to-another-bucket.md"
+BUCKET_MOVE_GUIDE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "copy-to-a-second-store.md"
 
 
 def stop_and_assert_no_gap(harness: LiveRecordingHarness, operator: OperatorUnderTest) -> None:
