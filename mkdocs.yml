@@ -25,6 +25,20 @@ extra:
   social:
     - {icon: fontawesome/brands/github, link: "https://github.com/etcd-dr/etcd-dr", name: etcd-dr on GitHub}
 
+plugins:
+  - search
+  - redirects:
+      # The addresses of removed pages. Add their names to docs/aliases.toml too.
+      redirect_maps:
+        concepts/recovery-process.md: concepts/recovery-methods.md#how-a-recovery-works
+        how-to/check-a-restore.md: how-to/restore-a-cluster.md#check-that-a-restore-can-start
+        how-to/clean-up-after-a-recovery.md: how-to/restore-a-cluster.md#clean-up-after-a-recovery
+        how-to/clone-a-cluster.md: how-to/restore-to-new-machines.md#clone-a-cluster
+        how-to/install-dashboards.md: how-to/set-up-alerts.md#install-the-alerts-and-dashboards
+        how-to/migrate-from-talos-backup.md: how-to/import-snapshots.md#migrate-from-talos-backup
+        how-to/move-to-another-bucket.md: how-to/copy-to-a-second-store.md#move-to-another-bucket
+        how-to/restore-an-external-backup.md: how-to/import-snapshots.md#restore-an-external-backup
+
 markdown_extensions:
   - tables
   - toc:
@@ -58,11 +72,8 @@ nav:
           - how-to/restore-keys.md
           - how-to/resume-a-recovery.md
           - how-to/resolve-environment-differences.md
-          - how-to/clean-up-after-a-recovery.md
           - how-to/restore-to-new-machines.md
-          - how-to/clone-a-cluster.md
           - how-to/recover-from-a-lost-key.md
-          - how-to/restore-an-external-backup.md
           - how-to/restore-without-etcd-dr.md
       - Recovery on Talos:
           - how-to/recover-talos.md
@@ -74,7 +85,6 @@ nav:
           - how-to/pause-statefulset-owners.md
           - how-to/recover-with-kubectl.md
       - Disaster preparation:
-          - how-to/check-a-restore.md
           - how-to/set-up-node-access.md
           - how-to/run-drills.md
           - how-to/create-a-break-glass-kit.md
@@ -87,7 +97,6 @@ nav:
           - how-to/back-up-companion-files.md
           - how-to/use-custom-resources.md
           - how-to/import-snapshots.md
-          - how-to/migrate-from-talos-backup.md
       - Storage:
           - how-to/configure-a-store.md
           - how-to/use-azure-blob-storage.md
@@ -95,12 +104,10 @@ nav:
           - how-to/copy-to-a-second-store.md
           - how-to/use-object-lock.md
           - how-to/undelete-snapshots.md
-          - how-to/move-to-another-bucket.md
       - Monitoring:
           - how-to/check-health.md
           - how-to/run-doctor.md
           - how-to/set-up-alerts.md
-          - how-to/install-dashboards.md
           - how-to/send-notifications.md
           - how-to/use-the-status-page.md
           - how-to/set-objectives.md
@@ -151,7 +158,6 @@ nav:
       - concepts/verification-levels.md
       - concepts/recovery-methods.md
       - concepts/machine-replacement.md
-      - concepts/recovery-process.md
       - concepts/point-in-time-recovery.md
       - concepts/etcd-in-pods.md
       - concepts/security-model.md
@@ -175,6 +181,7 @@ nav:
           - reference/status-api.md
           - reference/webhook-payload.md
           - reference/permissions.md
+          - reference/renamed.md
       - Monitoring:
           - reference/alerts.md
           - reference/metrics.md

@@ -72,7 +72,7 @@ class Manual:
         self.pages: Sequence[ManualPage] = sorted(pages, key=lambda page: "/" in page.name)
         aliases_file = directory / _ALIASES_FILE
         aliases = tomllib.loads(aliases_file.read_text("utf-8")) if aliases_file.is_file() else {}
-        self.former_names: Mapping[str, str] = aliases.get("names", {})
+        self.former_names: Mapping[str, str] = _with_short_names(aliases.get("names", {}))
         self.keywords: Mapping[str, str] = aliases.get("keywords", {})
 
     @classmethod
@@ -240,6 +240,16 @@ class Manual:
             return f"{location}{link['place'] or ''}"
 
         return _LINK.sub(target, text)
+
+
+def _with_short_names(former_names: Mapping[str, str]) -> Mapping[str, str]:
+    """Add each name without its folder, because the folder is optional in the names of current pages too."""
+    short_names = {}
+    for name, target in former_names.items():
+        folder, _, short_name = name.partition("/")
+        if folder in _FOLDERS:
+            short_names[short_name] = target
+    return {**short_names, **former_names}
 
 
 def _importance(page: ManualPage, section: ManualSection) -> float:

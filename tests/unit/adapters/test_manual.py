@@ -230,6 +230,36 @@ def test_former_section_is_found_on_another_page(name: str) -> None:
     assert section.page_title == installed_manual().page("resume-a-recovery").title
 
 
+MERGED_PAGES = [
+    "concepts/recovery-process",
+    "how-to/check-a-restore",
+    "how-to/clean-up-after-a-recovery",
+    "how-to/clone-a-cluster",
+    "how-to/install-dashboards",
+    "how-to/migrate-from-talos-backup",
+    "how-to/move-to-another-bucket",
+    "how-to/restore-an-external-backup",
+    "how-to/run-doctor",
+]
+
+
+@pytest.mark.parametrize("name", MERGED_PAGES)
+def test_merged_page_is_found_with_and_without_its_folder(name: str) -> None:
+    manual = installed_manual()
+    short_name = name.partition("/")[2]
+
+    assert manual.page(name).text == manual.page(short_name).text == manual.page(f"docs/{name}.md").text
+
+
+def test_site_redirects_each_removed_page_to_the_same_place_as_the_command() -> None:
+    plugins = yaml.load((ROOT / "mkdocs.yml").read_text(), yaml.BaseLoader)["plugins"]
+    redirects = next(plugin["redirects"]["redirect_maps"] for plugin in plugins if "redirects" in plugin)
+
+    assert redirects.keys() >= {f"{name}.md" for name in MERGED_PAGES if not (ROOT / "docs" / f"{name}.md").exists()}
+    for address, target in redirects.items():
+        assert installed_manual().page(address).text == installed_manual().page(target).text, address
+
+
 def test_keywords_belong_to_existing_pages() -> None:
     assert installed_manual().keywords.keys() <= {page.name for page in installed_manual().pages}
 
@@ -280,7 +310,7 @@ QUESTIONS_BY_PAGE = {
     "how-to/configure-a-store": ["s3"],
     "reference/store-support": ["minio"],
     "how-to/use-object-lock": ["object lock"],
-    "how-to/move-to-another-bucket": ["change the bucket"],
+    "how-to/copy-to-a-second-store": ["change the bucket"],
     "concepts/resource-usage": ["what does it cost my etcd?"],
     "reference/permissions": ["iam policy"],
     "concepts/security-model": ["who can read my secrets"],
@@ -295,10 +325,9 @@ QUESTIONS_BY_PAGE = {
     "how-to/roll-back-an-etcd-upgrade": ["roll back an upgrade"],
     "how-to/set-objectives": ["rpo"],
     "how-to/create-a-report": ["audit report"],
-    "how-to/set-up-alerts": ["prometheus"],
-    "how-to/install-dashboards": ["grafana"],
+    "how-to/set-up-alerts": ["prometheus", "grafana"],
     "how-to/send-notifications": ["slack"],
-    "reference/cli/snapshot-fetch": ["snapshot download"],
+    "reference/cli/snapshot-download": ["snapshot download"],
     "reference/findings": ["db.near_quota"],
     "reference/metrics": ["etcd_dr_snapshot_failures_in_a_row"],
     "reference/cli/snapshot-prune": ["--keep-last"],
