@@ -99,7 +99,10 @@ def prepare(work: Path, count: int, stack: contextlib.ExitStack) -> dict[str, An
     config = fleet_config(clusters, work, workers=2, round_seconds=15)
     config["encryption"] = {"recipients": re.findall(r"age1\w+", (work / "key").read_text())}
     config["trust"] = {"signing_key": str(owner.key_file), "signers": [owner.public_key_line]}
-    config["clusters"][0] |= {"retention": {"keep_within": "500d"}, "companions": {"files": [str(work / "pki")]}}
+    config["clusters"][0] |= {
+        "retention": {"keep_within": "500d"},
+        "control_plane_files": {"files": [str(work / "pki")]},
+    }
     config["clusters"][0] |= {"schedule": {"cron": "0 0 1 1 *"}, "objectives": {}}
     (work / "etcd-dr.yaml").write_text(json.dumps(config))
     subprocess.run([*PROGRAM, "snapshot", "save", "--config", work / "etcd-dr.yaml"], check=True, capture_output=True)

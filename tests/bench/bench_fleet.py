@@ -114,7 +114,7 @@ def fleet_config(clusters: Sequence[LocalCluster], work: Path, *, workers: int, 
                 "schedule": {"cron": "* * * * *"},
                 "retention": {"keep_last": 5},
                 "health": {"interval": f"{round_seconds}s"},
-                "tripwire": {"interval": f"{round_seconds}s"},
+                "mass_deletion": {"interval": f"{round_seconds}s"},
                 "objectives": {"rpo": "3m"},
             }
             for cluster in clusters
@@ -122,7 +122,7 @@ def fleet_config(clusters: Sequence[LocalCluster], work: Path, *, workers: int, 
         "stores": [{"name": "main", "directory": {"path": str(work / "store")}}],
         "encryption": {"enabled": False},
         "scratch_dir": str(work / "scratch"),
-        "operator": {"listen": "127.0.0.1:0", "catalogue_interval": "1m", "snapshot_workers": workers},
+        "operator": {"listen": "127.0.0.1:0", "catalog_interval": "1m", "snapshot_workers": workers},
     }
 
 

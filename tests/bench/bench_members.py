@@ -159,7 +159,7 @@ def measure_operator(cluster: LocalCluster, directory: Path, *, seconds: float) 
     time.sleep(seconds)
     cpu_samples.append(members_cpu(cluster))
     (directory / "operator").mkdir()
-    intervals = {"health": {"interval": "1s"}, "tripwire": {"interval": "1s"}}
+    intervals = {"health": {"interval": "1s"}, "mass_deletion": {"interval": "1s"}}
     operator = OperatorUnderTest(directory / "operator", build_config(cluster, directory, **intervals))
     operator.wait_for(lambda: len(operator.of("health.checked")) > 1, "second health check")
     cpu_samples.append(members_cpu(cluster))

@@ -99,7 +99,7 @@ def measure(
     for method in methods:
         config["clusters"][0]["control_plane"]["pods"] |= {
             "image": ETCD_DR_IMAGE,
-            "job_from_bytes": 0 if method == "job" else 1 << 40,
+            "job_threshold_bytes": 0 if method == "job" else 1 << 40,
         }
         etcd.config.write_text(json.dumps(config, default=str))
         etcd.scale(0)

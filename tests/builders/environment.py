@@ -21,7 +21,7 @@ from pathlib import Path
 from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.local_files import AtomicFileSink
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.retention.policy import RetentionPolicy
@@ -216,7 +216,7 @@ class FakeEnvironment:
         *,
         catalog: Catalog | None = None,
         dry_run: bool = False,
-        changes: ChangesSection | None = None,
+        changes: ChangeLogSection | None = None,
     ) -> RetentionOutcome:
         """Prune the store. Pass `catalog` to use a listing that was read earlier."""
         return apply_retention(self.archive, catalog or self.catalog, policy=policy, dry_run=dry_run, changes=changes)

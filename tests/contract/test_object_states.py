@@ -13,7 +13,7 @@ from datetime import timedelta
 import pytest
 
 from contract.store_admins import ADMINS, LOCKED_UNTIL, STATE_METHODS, StoreAdmin, on_stores_with
-from etcd_dr.config.cluster import ChangesSection, RetentionSection
+from etcd_dr.config.cluster import ChangeLogSection, RetentionSection
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.lifecycle import EXPIRES, UNKNOWN
@@ -47,7 +47,7 @@ def read_all(store: ObjectStore) -> bytes:
 
 def lifecycle_codes(store: ObjectStore) -> list[str]:
     archive = Archive(store, LAYOUT, system_context())
-    problems = check_lifecycle(archive, RetentionSection(keep_daily=30).policy, ChangesSection(), interval=None)
+    problems = check_lifecycle(archive, RetentionSection(keep_daily=30).policy, ChangeLogSection(), interval=None)
     assert all(problem.next_step for problem in problems)
     return [problem.code for problem in problems]
 

@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from etcd_dr.cli.hint_completion import add_cluster_option
-from etcd_dr.config.model import PageSection
+from etcd_dr.config.model import StatusPageSection
 from etcd_dr.operator.status import StatusBoard
 from etcd_dr.web.site import StatusPage
 from fakes.clock import FakeClock
@@ -67,11 +67,11 @@ class PageClient:
 def serve_status_page(
     board: StatusBoard | None = None, *, leadership: FakeLeadership | None = None, **page_settings: Any
 ) -> Iterator[PageClient]:
-    """Serve `board`, or the example board by default. `page_settings` are fields of `PageSection`."""
+    """Serve `board`, or the example board by default. `page_settings` are fields of `StatusPageSection`."""
     default_board, clock = example_board()
     board = board or default_board
     events = RecordingEvents()
-    settings = PageSection(enabled=True, **{"listen": "127.0.0.1:0", **page_settings})
+    settings = StatusPageSection(enabled=True, **{"listen": "127.0.0.1:0", **page_settings})
     site = StatusPage(
         settings, board, leadership or FakeLeadership(), fake_context(clock=clock, events=events), add_cluster_option
     )

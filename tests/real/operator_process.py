@@ -38,7 +38,7 @@ def operator_settings(
         "encryption": {"enabled": False},
         "scratch_dir": str(directory),
         "tools": {"directories": [str(cluster.binaries.etcd.parent)]},
-        "operator": {"listen": "127.0.0.1:0", "catalogue_interval": "1s"},
+        "operator": {"listen": "127.0.0.1:0", "catalog_interval": "1s"},
     }
 
 

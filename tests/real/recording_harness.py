@@ -107,12 +107,12 @@ class LiveRecordingHarness:
         etcd = section.model_dump(mode="json", include={"endpoints", "cacert", "cert", "key"}, exclude_none=True)
         change_settings = {"enabled": True, "interval": "1s", **(changes or {})}
         config = {
-            "clusters": [{"name": "prod", "etcd": etcd, "store": "main", "changes": change_settings}],
+            "clusters": [{"name": "prod", "etcd": etcd, "store": "main", "change_log": change_settings}],
             "stores": [{"name": "main", **self._store_section}],
             "encryption": {"recipients": [self.snapshots.recipient]},
             "scratch_dir": str(directory),
             "operator": {"listen": "127.0.0.1:0"},
-            "page": {"enabled": False},
+            "status_page": {"enabled": False},
             **settings,
         }
         self.operators.append(OperatorUnderTest(directory, config, through=through))

@@ -96,7 +96,11 @@ class TalosHarness:
         """Run the operator with these additional cluster settings."""
         directory = self.directory / "operator"
         directory.mkdir()
-        overrides = {"scratch_dir": str(directory), "operator": {"listen": "127.0.0.1:0"}, "page": {"enabled": False}}
+        overrides = {
+            "scratch_dir": str(directory),
+            "operator": {"listen": "127.0.0.1:0"},
+            "status_page": {"enabled": False},
+        }
         operator = OperatorUnderTest(directory, {**self.settings, "clusters": [self.cluster | cluster], **overrides})
         try:
             yield operator

@@ -67,7 +67,7 @@ class MonitoringStack:
             cluster, self._directory, health=health, objectives={"rpo": "2d", "rto": "1h"}, drill={"max_age": "8d"}
         )
         self._config["notifications"] = [
-            {"name": "own", "format": "generic", "url": self.notifications.url, "settle": "0s"}
+            {"name": "own", "format": "generic", "url": self.notifications.url, "pending_period": "0s"}
         ]
         if with_copy:
             copy = self._directory / "offsite"

@@ -62,7 +62,7 @@ def closed_endpoint(tmp_path: Path) -> Iterator[str]:
         any_port = {"listen": "127.0.0.1:0"}
         cluster = {"name": "prod", "store": "main", "etcd": {"endpoints": [endpoint]}, "schedule": {"cron": "@hourly"}}
         config = {"clusters": [cluster], "stores": [{"name": "main", "directory": {"path": str(tmp_path)}}]}
-        config |= {"encryption": {"enabled": False}, "operator": any_port, "page": {"enabled": True, **any_port}}
+        config |= {"encryption": {"enabled": False}, "operator": any_port, "status_page": {"enabled": True, **any_port}}
         (tmp_path / "etcd-dr.yaml").write_text(json.dumps(config))
         yield endpoint
 

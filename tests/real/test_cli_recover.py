@@ -343,7 +343,7 @@ def test_wrong_key_is_reported_before_any_node_is_changed(fresh_cluster: FreshCl
     recipient, _ = (nodes.cli("config", "keygen", "--to", key).out.split()[0] for key in (correct_key, wrong_key))
     missing_file = tmp_path / "ca.key"
     changed_file = tmp_path / "sa.key"
-    nodes.document["clusters"][0]["companions"] = {"node_files": [str(missing_file), str(changed_file)]}
+    nodes.document["clusters"][0]["control_plane_files"] = {"node_files": [str(missing_file), str(changed_file)]}
 
     def assessed_with(key: Path) -> str:
         nodes.document["encryption"] = {"recipients": [recipient], "identity_files": [str(key)]}

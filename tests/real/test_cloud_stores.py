@@ -116,7 +116,7 @@ def test_wiped_cluster_is_restored_from_a_snapshot_larger_than_one_upload_part(
 def test_write_after_the_last_snapshot_is_restored_from_the_change_log(
     nodes: LocalNodes, archive: Archive, tmp_path: Path
 ) -> None:
-    nodes.document["clusters"][0]["changes"] = {"enabled": True, "interval": "1s"}
+    nodes.document["clusters"][0]["change_log"] = {"enabled": True, "interval": "1s"}
     config = {**nodes.document, "scratch_dir": str(tmp_path), "operator": {"listen": "127.0.0.1:0"}}
     put(nodes.cluster, b"/early", b"saved")
     with OperatorUnderTest(tmp_path, config) as operator:

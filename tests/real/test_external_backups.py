@@ -53,7 +53,7 @@ def test_backups_are_verified_drilled_and_fetched_with_read_only_access(
         tls = shared_cluster.client_tls
         files = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
         etcd = {"endpoints": list(shared_cluster.endpoints), **files}
-        cluster = {"name": "edge", "watch": {"store": "theirs"}, "etcd": etcd}
+        cluster = {"name": "edge", "external_backups": {"store": "theirs"}, "etcd": etcd}
         (tmp_path / "etcd-dr.yaml").write_text(dump_yaml({"clusters": [cluster], "stores": [watched, own]}))
         cli.environment = {"ETCD_DR_TEST_ETCD_DIRS": str(etcd_binaries.etcd.parent), "PATH": ""}
 
@@ -86,7 +86,7 @@ def test_lost_cluster_is_restored_from_a_backup_that_was_never_verified(
     results_dir.mkdir()
     cluster = nodes.document["clusters"][0]
     del cluster["store"], nodes.document["encryption"]
-    cluster["watch"] = {"store": "rke2-backups", "drill": "weekly"}
+    cluster["external_backups"] = {"store": "rke2-backups", "drill": "weekly"}
     stores = {"rke2-backups": backup_dir, "proofs": results_dir}
     nodes.document["stores"] = [{"name": name, "directory": {"path": str(path)}} for name, path in stores.items()]
     nodes.write()
@@ -135,7 +135,7 @@ def test_fetched_file_with_a_revision_bump_invalidates_old_watches(
         {"name": "theirs", "directory": {"path": str(backup_dir)}},
         {"name": "own", "directory": {"path": cli.store}},
     ]
-    watched = {"clusters": [{"name": "edge", "watch": {"store": "theirs"}}], "stores": stores}
+    watched = {"clusters": [{"name": "edge", "external_backups": {"store": "theirs"}}], "stores": stores}
     (tmp_path / "etcd-dr.yaml").write_text(dump_yaml(watched))
 
     watch_result = cli("watch")

@@ -314,7 +314,7 @@ def test_hidden_companion_files_are_reported_and_restored(bucket: Bucket, shared
     recipient = bucket.cli("config", "keygen", "--to", bucket.directory / "age.key").out.strip()
     nodes = LocalNodes(shared_cluster, bucket.directory, encryption={"recipients": [recipient]})
     nodes.document["stores"] = [{"name": "here", "prefix": "etcd", "s3": {"bucket": bucket.name, **bucket.settings}}]
-    nodes.document["clusters"][0]["companions"] = {"files": [str(bucket.directory / "ca.crt")]}
+    nodes.document["clusters"][0]["control_plane_files"] = {"files": [str(bucket.directory / "ca.crt")]}
     nodes.write()
     snapshot_id = nodes.cli("snapshot", "save", "-o", "json").document["snapshot"]["id"]
     keys = bucket.keys()

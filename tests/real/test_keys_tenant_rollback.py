@@ -54,7 +54,7 @@ def neighbor(shared_cluster: LocalCluster, kube_apiserver_program: Path, tmp_pat
 @pytest.fixture
 def operator(shared_cluster: LocalCluster, tmp_path: Path) -> Iterator[OperatorUnderTest]:
     config = operator_settings(
-        shared_cluster, tmp_path, changes={"enabled": True, "interval": "1s"}, health=LONG_HEALTH_TIMEOUTS
+        shared_cluster, tmp_path, change_log={"enabled": True, "interval": "1s"}, health=LONG_HEALTH_TIMEOUTS
     )
     config["clusters"][0]["etcd"] |= {**LONG_ETCD_TIMEOUTS, "dial_timeout": "60s"}
     with OperatorUnderTest(tmp_path, config) as process:

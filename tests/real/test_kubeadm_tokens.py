@@ -79,7 +79,7 @@ class RebuiltNode:
             "store": "disk",
             "etcd": {name: str(pki / file) for name, file in tls_files.items()}
             | {"endpoints": [f"https://{self.machine.address}:2379"]},
-            "companions": {"kubeadm": True},
+            "control_plane_files": {"kubeadm": True},
             "control_plane": {"platform": "static-pod", "nodes": [node], "ssh": ssh},
         }
         return {

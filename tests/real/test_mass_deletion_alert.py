@@ -21,7 +21,7 @@ def test_alert_command_restores_the_keys_after_compaction_and_retention(
     cluster = fresh_cluster(size=1)
     command = CommandLine(tmp_path)
     config = operator_settings(
-        cluster, tmp_path, retention={"keep_last": 1}, tripwire={"interval": "1s", "min_keys": 50}
+        cluster, tmp_path, retention={"keep_last": 1}, mass_deletion={"interval": "1s", "min_keys": 50}
     )
     identity = tmp_path / "etcd-dr.key"
     assert command("config", "keygen", "--to", identity).status == 0

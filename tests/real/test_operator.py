@@ -43,7 +43,7 @@ def test_takes_a_first_snapshot_reports_it_and_stops_cleanly(shared_cluster: Loc
             reason["code"] for reason in readiness["reasons"] if reason["weight"] != "note"
         }
 
-    with OperatorUnderTest(tmp_path, operator_settings(shared_cluster, tmp_path) | {"page": page}) as operator:
+    with OperatorUnderTest(tmp_path, operator_settings(shared_cluster, tmp_path) | {"status_page": page}) as operator:
         operator.wait_for_metrics(
             f"restorable_points{LABELS} 1.0",
             f"hashkv_match{LABELS} 1.0",
@@ -144,7 +144,7 @@ def test_mass_deletion_pins_a_snapshot_and_alerts_until_it_is_unpinned(
     """The operator also takes a new snapshot immediately, and retention keeps both."""
     cluster = fresh_cluster(size=1)
     command = CommandLine(tmp_path)
-    config = operator_settings(cluster, tmp_path, retention={"keep_last": 1}, tripwire={"interval": "1s"})
+    config = operator_settings(cluster, tmp_path, retention={"keep_last": 1}, mass_deletion={"interval": "1s"})
     puts = [
         {"key": to_base64(b"/registry/configmaps/shop/%05d" % n), "value": to_base64(OBJECT % n)} for n in range(600)
     ]

@@ -61,7 +61,7 @@ def test_hanging_and_misconfigured_copies_do_not_block_the_operator(
     shared_cluster: LocalCluster, tmp_path: Path
 ) -> None:
     copies = [{"store": name} for name in ("hanging", "misconfigured", "offsite")]
-    config = operator_settings(shared_cluster, tmp_path, copies=copies, changes={"enabled": True})
+    config = operator_settings(shared_cluster, tmp_path, copies=copies, change_log={"enabled": True})
     config["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
     config["clusters"][0]["health"] |= LONG_HEALTH_TIMEOUTS
     (tmp_path / "offsite").mkdir()

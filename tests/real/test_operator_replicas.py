@@ -33,7 +33,7 @@ SHORT_LEASES = {
     "renew_deadline": "8s",
     "retry_period": "1s",
     "request_timeout": "3s",
-    "claim_life": "30s",
+    "claim_ttl": "30s",
 }
 """Shorter than in production, but long enough that a slow API server does not cost a lease."""
 LONG_LEASES = SHORT_LEASES | {"duration": "20m", "renew_deadline": "10m", "request_timeout": "30s"}
@@ -144,7 +144,7 @@ def test_replicas_share_clusters_and_take_over_from_a_killed_replica(
 
 
 def test_standby_reports_the_leaders_snapshot_before_its_next_catalog_refresh(replicas: Replicas) -> None:
-    replicas.operator = {"listen": "127.0.0.1:0", "catalogue_interval": "24h"}
+    replicas.operator = {"listen": "127.0.0.1:0", "catalog_interval": "24h"}
     leader = replicas.start("a")
     leader.wait_for_event("snapshot.committed")
     standby = replicas.start("b")

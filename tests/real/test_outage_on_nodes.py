@@ -57,7 +57,7 @@ def look(user: User, directory: Path, *, until: str = "", after: str = "") -> di
         wait_for(f"the operator to report {until or 'no failure'}", is_reported, seconds=400, every=2)
         tab.navigate(f"{PAGE}/clusters/prod")
         (directory / "page.png").write_bytes(tab.screenshot())
-        screens = {"page": tab.evaluate("document.body.innerText")}
+        screens = {"status_page": tab.evaluate("document.body.innerText")}
     for command in ("status", "doctor"):
         script = f"{CREDENTIALS}\netcd-dr {command} {STORE_FLAG} --cluster prod"
         screens[command] = user.run_in_terminal(script).output

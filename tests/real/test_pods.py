@@ -367,7 +367,13 @@ def test_restores_without_a_configuration_or_a_recipient(
     recipient = etcd.run("config", "keygen", "--to", "key").stdout.strip()
     etcd.config.write_text(json.dumps(etcd.configuration() | {"encryption": {"recipients": [recipient]}}))
     scenario.run_json("snapshot", "save")
-    program = ["env", "-u", "ETCD_DR_CONFIG", f"ETCD_DR_PODS_KEEPER_IMAGE={UTILITY_IMAGE}", f"{sys.prefix}/bin/etcd-dr"]
+    program = [
+        "env",
+        "-u",
+        "ETCD_DR_CONFIG",
+        f"ETCD_DR_PODS_UTILITY_IMAGE={UTILITY_IMAGE}",
+        f"{sys.prefix}/bin/etcd-dr",
+    ]
     program += ["--statefulset", f"{etcd.namespace}/etcd", "--store", "./store", "--identity", "key"]
     dry_run = etcd.run("restore", "--dry-run", program=program)
     assert dry_run.returncode == 0, dry_run.stdout + dry_run.stderr
@@ -530,7 +536,7 @@ def operator_for(
     cli_config = json.loads(etcd.config.read_text())
     config = values["config"]
     [cluster_config] = cli_config["clusters"]
-    cluster_config["control_plane"]["pods"] = {"statefulset": f"{etcd.namespace}/etcd", "job_from_bytes": 0}
+    cluster_config["control_plane"]["pods"] = {"statefulset": f"{etcd.namespace}/etcd", "job_threshold_bytes": 0}
     config["clusters"][0] |= cluster_config | {"store": "backups", "schedule": {"cron": "@yearly"}}
     config["stores"][0] |= {"prefix": ""}
     config["stores"][0]["s3"] |= {"bucket": "backups", "endpoint": cli_config["stores"][0]["s3"]["endpoint"]}
@@ -593,7 +599,7 @@ def configure_copy(etcd: EtcdStatefulSet, main: ExternalS3Server, **copy_setting
     config = etcd.use_bucket(main)
     config["stores"].append({"name": "offsite", **copy_settings})
     config["clusters"][0]["copies"] = [{"store": "offsite"}]
-    config["clusters"][0]["control_plane"]["pods"] |= {"image": "rig.invalid/etcd-dr:test", "job_from_bytes": 0}
+    config["clusters"][0]["control_plane"]["pods"] |= {"image": "rig.invalid/etcd-dr:test", "job_threshold_bytes": 0}
     etcd.config.write_text(json.dumps(config, default=str))
 
 
@@ -676,7 +682,7 @@ def test_restores_from_the_url_of_a_copy_without_a_configuration(
         scenario.allow_loss_since_snapshot()
         etcd.config.unlink()
         key = Path(container["account_key_file"]).read_text().strip()
-        variables = [f"ETCD_DR_PODS_KEEPER_IMAGE={UTILITY_IMAGE}", f"AZURE_STORAGE_KEY={key}"]
+        variables = [f"ETCD_DR_PODS_UTILITY_IMAGE={UTILITY_IMAGE}", f"AZURE_STORAGE_KEY={key}"]
         program = ["env", "-u", "ETCD_DR_CONFIG", *variables, f"{sys.prefix}/bin/etcd-dr"]
         flags = ["--statefulset", f"{etcd.namespace}/etcd", "--store", f"az://copies?endpoint={container['endpoint']}"]
 

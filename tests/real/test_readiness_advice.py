@@ -70,7 +70,7 @@ class Site:
     def add_companion(self) -> Path:
         file = self.directory / "sa.key"
         file.write_text("secret")
-        self.cluster["companions"] = {"files": [str(file)]}
+        self.cluster["control_plane_files"] = {"files": [str(file)]}
         return file
 
     def enable_signing(self, name: str = "signing.key") -> None:

@@ -76,7 +76,7 @@ def test_recording_continues_in_a_copied_bucket(
         prod = {
             "name": "prod",
             "store": main_store,
-            "changes": {"enabled": True},
+            "change_log": {"enabled": True},
             "etcd": {"endpoints": cluster.endpoints},
         }
         config = {"stores": stores, "clusters": [prod], "encryption": {"recipients": [harness.snapshots.recipient]}}

@@ -34,10 +34,10 @@ DEADLINE_SECONDS = 180
 def start_operator(nodes: LocalNodes, directory: Path) -> OperatorUnderTest:
     directory.mkdir()
     config = nodes.document | {
-        "clusters": [nodes.document["clusters"][0] | {"changes": {"enabled": True, "interval": "1s"}}],
+        "clusters": [nodes.document["clusters"][0] | {"change_log": {"enabled": True, "interval": "1s"}}],
         "scratch_dir": str(directory),
         "operator": {"listen": "127.0.0.1:0"},
-        "page": {"enabled": False},
+        "status_page": {"enabled": False},
     }
     return OperatorUnderTest(directory, config)
 

@@ -35,8 +35,8 @@ def recorder(driver: RecoveryDriver, tmp_path: Path) -> Iterator[OperatorUnderTe
     """An operator process that records all changes since the snapshot."""
     directory = tmp_path / "operator"
     directory.mkdir()
-    cluster = {**driver.document["clusters"][0], "changes": {"enabled": True, "interval": "1s"}}
-    settings = {"scratch_dir": str(directory), "operator": {"listen": "127.0.0.1:0"}, "page": {"enabled": False}}
+    cluster = {**driver.document["clusters"][0], "change_log": {"enabled": True, "interval": "1s"}}
+    settings = {"scratch_dir": str(directory), "operator": {"listen": "127.0.0.1:0"}, "status_page": {"enabled": False}}
     recorder = OperatorUnderTest(directory, {**driver.document, "clusters": [cluster], **settings})
     yield recorder
     recorder.stop()

@@ -39,7 +39,7 @@ class NodeWithTokens:
         recipient = self.nodes.cli("config", "keygen", "--to", directory / "age.key").out.split()[0]
         self.nodes.document["encryption"] = {"recipients": [recipient], "identity_files": [str(directory / "age.key")]}
         companions = {"node_files": [str(unit), str(server.token_key)]}
-        self.nodes.document["clusters"][0]["companions"] = companions
+        self.nodes.document["clusters"][0]["control_plane_files"] = companions
         self.nodes.write()
         kubeconfig = yaml.safe_load(server.service_account_kubeconfig("default", self._make_account()).read_text())
         self._token = kubeconfig["users"][0]["user"]["token"]

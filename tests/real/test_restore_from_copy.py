@@ -64,12 +64,12 @@ def test_restores_to_the_last_recorded_second_from_azure_after_losing_s3_and_all
 
     directory = tmp_path / "operator"
     directory.mkdir()
-    recording = {"schedule": {"cron": cron_of_half_a_day_ago()}, "changes": {"enabled": True, "interval": "1s"}}
+    recording = {"schedule": {"cron": cron_of_half_a_day_ago()}, "change_log": {"enabled": True, "interval": "1s"}}
     config = nodes.document | {
         "clusters": [nodes.document["clusters"][0] | recording],
         "scratch_dir": str(directory),
         "operator": {"listen": "127.0.0.1:0"},
-        "page": {"enabled": False},
+        "status_page": {"enabled": False},
     }
     with OperatorUnderTest(directory, config) as operator:
         operator.wait_for_event("snapshot.committed")

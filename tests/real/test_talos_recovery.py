@@ -97,7 +97,7 @@ def test_restores_to_a_point_in_time_with_direct_etcd_access(talos_simulator: St
     harness = TalosHarness(talos_simulator(nodes=1), tmp_path)
     harness.add_etcd()
     harness.save_snapshot()
-    with harness.operator(changes={"enabled": True, "interval": "1s"}):
+    with harness.operator(change_log={"enabled": True, "interval": "1s"}):
         before = write_and_record(harness, b"initial value")
         target = write_and_record(harness, SAVED_VALUE, after=before)
         write_and_record(harness, b"a mistake", after=target)

@@ -63,7 +63,7 @@ def workstation(
         workstation = Workstation(tmp_path / "home", etcd=kube_etcd, store=store, command_prefix=cluster.network.enter)
         workstation.environment["KUBECONFIG"] = str(cluster.kubeconfig())
         # The node cannot pull the default image of the utility pods, so use the alternative that the tutorial gives.
-        workstation.environment["ETCD_DR_PODS_KEEPER_IMAGE"] = IMAGE
+        workstation.environment["ETCD_DR_PODS_UTILITY_IMAGE"] = IMAGE
         workstation.add_program("kubectl", f'exec {kubeadm_assets.programs / "kubectl"} "$@"')
         # The tutorial's bucket is at AWS, so the operator's pod needs the test server's address.
         add_endpoint = f'[ "$1" != install ] || set -- "$@" --set env.AWS_ENDPOINT_URL={store.endpoint}'

@@ -52,7 +52,10 @@ def nodes(fresh_cluster: Callable[..., LocalCluster], cloud: SimulatedAzure, tmp
     nodes.document["stores"] = [{"name": "here", "azure": container | LONG_STORE_TIMEOUTS}]
     nodes.document["trust"] = {"signing_key": "signing.key", "signers": [signer]}
     nodes.document["encryption"] = {"recipients": [recipient], "identity_files": ["etcd-dr.key"]}
-    nodes.document["clusters"][0] |= {"schedule": {"cron": "@daily"}, "companions": {"files": [f"{tmp_path}/sa.key"]}}
+    nodes.document["clusters"][0] |= {
+        "schedule": {"cron": "@daily"},
+        "control_plane_files": {"files": [f"{tmp_path}/sa.key"]},
+    }
     nodes.write()
 
     nodes.fill_and_save()

@@ -140,7 +140,7 @@ def test_operator_defragments_when_needed(fresh_cluster: FreshCluster, tmp_path:
     cluster = fresh_cluster()
     fragment(cluster)
     health = {"interval": "1s", "thresholds": {"fragmented_min_bytes": 1000}}
-    settings = operator_settings(cluster, tmp_path, health=health, upkeep={"defragment": "when-needed"})
+    settings = operator_settings(cluster, tmp_path, health=health, maintenance={"defragment": "when-needed"})
 
     with OperatorUnderTest(tmp_path, settings) as operator:
         operator.wait_for(lambda: len(operator.of("defragmentation.done")) == 3, "three members", seconds=600, every=1)

@@ -75,7 +75,7 @@ def open_environment(
         if scenario.has_change_log:
             config["operator"] = {"listen": f"{address}:4100"}
             config["clusters"][0]["schedule"] = {"cron": cron_of_half_a_day_ago()}
-            config["clusters"][0]["changes"] = {"enabled": True, "interval": "1s"}
+            config["clusters"][0]["change_log"] = {"enabled": True, "interval": "1s"}
         program = Program(directory, config, transcript, timeout=settings.command_timeout_seconds)
         cleanup.callback(program.kill)
         yield Environment(directory, settings, cluster, stores, program, Ledger(), transcript, scenario.has_change_log)

@@ -16,7 +16,7 @@ from builders.command_line import CommandLine, CommandResult
 from builders.environment import FakeEnvironment
 from etcd_dr.adapters.codec.age import read_identity_files
 from etcd_dr.adapters.codec.envelope import EnvelopeDecoder
-from etcd_dr.config.cluster import ObjectivesSection, WatchSection
+from etcd_dr.config.cluster import ExternalBackupsSection, ObjectivesSection
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
@@ -107,14 +107,17 @@ class ExternalBackupMonitor:
         self.external_store = FakeObjectStore(now=self.clock.now)
         self.read_counts: Counter[str] = Counter()
         store = StoreSection.model_validate({"name": "results", "directory": {"path": "/unused"}, "prefix": "results"})
-        self.target = Target(name="edge", store=store, watch=WatchSection(store="rke2-backups"))
+        self.target = Target(name="edge", store=store, external_backups=ExternalBackupsSection(store="rke2-backups"))
         self.restart()
 
-    def restart(self, *, watch: WatchSection | None = None, objectives: ObjectivesSection | None = None) -> None:
+    def restart(
+        self, *, external_backups: ExternalBackupsSection | None = None, objectives: ObjectivesSection | None = None
+    ) -> None:
         """Discard all in-memory state, and optionally change the configuration."""
         env = self._env
         self.target = self.target.replace(
-            watch=watch or self.target.watch, objectives=objectives or self.target.objectives
+            external_backups=external_backups or self.target.external_backups,
+            objectives=objectives or self.target.objectives,
         )
         files = ExternalBackupFiles(ReadOnlyStore(self.external_store, self.read_counts), prefix="rke2", may_grow=True)
         self._store = ExternalBackupStore(self.result_store, files, self.layout)

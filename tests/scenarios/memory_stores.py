@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from builders.environment import FakeEnvironment
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.changes.change_log import Segment
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.retention.policy import RetentionPolicy
@@ -81,7 +81,7 @@ class MemoryStore:
     def pin(self, snapshot: Snapshot) -> None:
         pin_snapshot(self.archive, snapshot.id, Pin(at=self.env.clock.now(), by="alice"))
 
-    def prune(self, changes: ChangesSection | None = None, **rules: Any) -> None:
+    def prune(self, changes: ChangeLogSection | None = None, **rules: Any) -> None:
         apply_retention(self.archive, self.catalog, policy=RetentionPolicy(**rules), changes=changes)
 
     def corrupt(self, snapshot: Snapshot) -> None:
@@ -113,7 +113,7 @@ class MemoryStore:
         destination = CopyDestination(self.archive, policy or RetentionPolicy(), None, requires_trust, may_claim)
         return copy_snapshots([source.archive for source in sources], destination, **options)
 
-    def copy_changes_from(self, source: MemoryStore, changes: ChangesSection | None = None) -> CopyOutcome:
+    def copy_changes_from(self, source: MemoryStore, changes: ChangeLogSection | None = None) -> CopyOutcome:
         return copy_changes([source.archive], CopyDestination(self.archive, changes=changes))
 
     def repair_from(self, source: MemoryStore, snapshot: Snapshot) -> CopyOutcome:

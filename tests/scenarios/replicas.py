@@ -12,7 +12,7 @@ from itertools import count
 from builders.environment import FakeEnvironment
 from builders.operator import cluster_scope, prod_target, read_metric
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.config.cluster import TripwireSection
+from etcd_dr.config.cluster import MassDeletionSection
 from etcd_dr.domain.operator.leadership import LeaseTimings
 from etcd_dr.errors import ApiDenied
 from etcd_dr.operator.controller import ClusterController
@@ -63,7 +63,7 @@ class Replica:
         guard = MemberGuard()
         return cluster_scope(
             self.env,
-            prod_target(tripwire=TripwireSection(enabled=False)),
+            prod_target(mass_deletion=MassDeletionSection(enabled=False)),
             context=self.context,
             leadership=self.leadership,
             tools=lambda stop: replace(self.env.ports, context=self.context.with_cancellation(stop), guard=guard),

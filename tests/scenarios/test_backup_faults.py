@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from builders.operator import OperatorHarness
-from etcd_dr.config.cluster import ChangesSection, HealthSection, ObjectivesSection
+from etcd_dr.config.cluster import ChangeLogSection, HealthSection, ObjectivesSection
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
@@ -150,7 +150,7 @@ def test_reports_an_unreachable_store(operator: OperatorHarness) -> None:
 
 
 def test_unreadable_change_log_does_not_affect_the_snapshots(operator: OperatorHarness) -> None:
-    operator.configure(changes=ChangesSection(enabled=True))
+    operator.configure(change_log=ChangeLogSection(enabled=True))
     operator.controller.refresh()
     operator.store.fail_prefix(operator.layout.changes, StoreDenied("access denied"))
 

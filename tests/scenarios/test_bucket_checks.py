@@ -15,7 +15,7 @@ import pytest
 
 from builders.command_line import CommandLine
 from builders.operator import OperatorHarness
-from etcd_dr.config.cluster import ChangesSection, RetentionSection
+from etcd_dr.config.cluster import ChangeLogSection, RetentionSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.lifecycle import ARCHIVES, EXPIRES, UNKNOWN
 from etcd_dr.domain.snapshots.hidden import HiddenObject
@@ -66,12 +66,12 @@ def problem_codes(
     interval: timedelta | None = DAY,
     has_pins: bool = False,
     retention: dict[str, Any] | None = None,
-    changes: dict[str, Any] | None = None,
+    change_log: dict[str, Any] | None = None,
 ) -> list[str]:
     archive = Archive(bucket.open(behavior, tags={"team": "platform"}), LAYOUT, fake_context())
     section = RetentionSection(keep_monthly=12) if retention is None else RetentionSection(**retention)
     problems = check_lifecycle(
-        archive, section.policy, ChangesSection(**(changes or {})), interval=interval, has_pins=has_pins
+        archive, section.policy, ChangeLogSection(**(change_log or {})), interval=interval, has_pins=has_pins
     )
     return [problem.code for problem in problems]
 
@@ -135,8 +135,8 @@ def test_lifecycle_filters(bucket: ServedBucket, rule_filter: str, matches: bool
         ({"retention": {"keep_within": "30d"}, "interval": None}, True),
         ({"retention": {"keep_weekly": 1}, "interval": None}, False),
         ({"retention": {}}, True),
-        ({"retention": {"keep_daily": 3}, "changes": {"enabled": True, "keep": "14d"}}, True),
-        ({"retention": {"keep_daily": 3}, "changes": {"enabled": True, "keep": "6d"}}, False),
+        ({"retention": {"keep_daily": 3}, "change_log": {"enabled": True, "retention": "14d"}}, True),
+        ({"retention": {"keep_daily": 3}, "change_log": {"enabled": True, "retention": "6d"}}, False),
     ],
 )
 def test_expiration_after_seven_days_is_compared_with_the_policy(

@@ -147,11 +147,11 @@ def test_denied_deletion_is_a_warning_only_with_a_retention_policy(admin: StoreA
 @on_stores_with("deny_deletions", except_kinds=("fake", "directory", "azure"))
 def test_lifecycle_rule_clears_the_warning_about_an_undeletable_change_log(admin: StoreAdmin) -> None:
     admin.deny_deletions()
-    assert len(check_store(admin, changes={"enabled": True})["warnings"]) == 1
+    assert len(check_store(admin, change_log={"enabled": True})["warnings"]) == 1
 
     admin.expire(LAYOUT.changes, 8)
 
-    assert check_store(admin, changes={"enabled": True})["warnings"] == []
+    assert check_store(admin, change_log={"enabled": True})["warnings"] == []
 
 
 @on_azure

@@ -12,7 +12,7 @@ from builders.environment import FakeEnvironment
 from etcd_dr.adapters.companions import LocalCompanionSource
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.adapters.local_files import AtomicFileSink
-from etcd_dr.config.cluster import CompanionsSection
+from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
@@ -48,7 +48,7 @@ def take_with_companions(
     env: FakeEnvironment, *paths: Path, required: bool = False, allow_unencrypted: bool = False
 ) -> SnapshotOutcome:
     source = LocalCompanionSource([str(path) for path in paths])
-    settings = CompanionsSection(required=required, allow_unencrypted=allow_unencrypted)
+    settings = ControlPlaneFilesSection(required=required, allow_unencrypted=allow_unencrypted)
     return take(env, companions=CompanionRequest([source], settings))
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ManifestInvalid, StoreError
@@ -225,7 +225,7 @@ def test_archived_data_is_not_marked_as_damaged_and_does_not_affect_other_snapsh
 def test_first_copy_of_several_weeks_covers_the_recovery_window_and_leaves_nothing_to_prune(
     main: MemoryStore, offsite: MemoryStore
 ) -> None:
-    changes = ChangesSection(enabled=True, keep="7d")
+    changes = ChangeLogSection(enabled=True, retention="7d")
     period = timedelta(days=2).total_seconds()
     base = main.save()
     for number in range(12):
@@ -238,7 +238,7 @@ def test_first_copy_of_several_weeks_covers_the_recovery_window_and_leaves_nothi
     offsite.prune(changes, keep_last=1)
 
     (window,) = read_change_log(offsite.archive).recovery_windows(offsite.catalog.snapshots)
-    assert window.until - window.since >= changes.keep
+    assert window.until - window.since >= changes.retention
     assert not offsite.objects.deleted
     assert not offsite.catalog.vanished
 

@@ -11,7 +11,7 @@ import pytest
 
 from builders.recovery import make_empty_plan
 from etcd_dr.adapters.companions import LocalCompanionSource
-from etcd_dr.config.cluster import ChangesSection, CompanionsSection
+from etcd_dr.config.cluster import ChangeLogSection, ControlPlaneFilesSection
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
@@ -499,7 +499,7 @@ def test_small_segment_is_copied_if_the_merged_segment_is_damaged(main: MemorySt
 
 
 def test_expired_segments_are_not_copied_again(main: MemoryStore, offsite: MemoryStore) -> None:
-    changes = ChangesSection(enabled=True, keep=timedelta(days=1))
+    changes = ChangeLogSection(enabled=True, retention=timedelta(days=1))
     main.record(main.save(), since_seconds=0, until_seconds=10)
     offsite.copy_from(main)
     assert offsite.copy_changes_from(main, changes).segments == 1
@@ -545,7 +545,7 @@ def test_truncated_segment_is_replaced_and_not_copied_back(
 @pytest.fixture
 def companions(tmp_path: Path) -> CompanionRequest:
     (tmp_path / "ca.key").write_text("private key")
-    return CompanionRequest([LocalCompanionSource([str(tmp_path / "ca.key")])], CompanionsSection())
+    return CompanionRequest([LocalCompanionSource([str(tmp_path / "ca.key")])], ControlPlaneFilesSection())
 
 
 def test_companion_files_are_copied_and_repaired(

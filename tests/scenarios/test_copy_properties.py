@@ -14,7 +14,7 @@ from unittest.mock import patch
 import pytest
 
 from builders.environment import FakeEnvironment
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.errors import SnapshotDamaged, StoreUnreachable
 from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
@@ -28,7 +28,7 @@ from etcd_dr.workflows.snapshots.retention import apply_retention
 from fakes.signers import SigningUser, make_signatures
 from scenarios.memory_stores import MemoryStore
 
-CHANGES = ChangesSection(enabled=True, keep="1d")
+CHANGES = ChangeLogSection(enabled=True, retention="1d")
 POLICIES = [
     RetentionPolicy(),
     RetentionPolicy(keep_last=1),

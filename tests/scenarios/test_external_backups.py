@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from etcd_dr.config.cluster import ObjectivesSection, WatchSection
+from etcd_dr.config.cluster import ExternalBackupsSection, ObjectivesSection
 from etcd_dr.domain.external_backups.evaluation import evaluate_external_files
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.monthly_report.report import Month
@@ -142,7 +142,7 @@ def test_bad_file_with_a_name_like_the_good_files_is_a_failed_backup(monitor: Ex
 
 def test_reads_only_the_newest_files_and_counts_the_rest(monitor: ExternalBackupMonitor) -> None:
     """Reading thousands of old files could take days."""
-    monitor.restart(watch=WatchSection(store="rke2-backups", newest=3))
+    monitor.restart(external_backups=ExternalBackupsSection(store="rke2-backups", limit=3))
     for day in range(1, 21):
         monitor.add_file(f"snapshot_2026-08-{20 - day // 2:02}_{day % 2}30000.db", PLAIN, hours_ago=12 * day)
     monitor.scan()

@@ -14,7 +14,7 @@ import pytest
 
 from builders.operator import OperatorHarness
 from etcd_dr.adapters.webhook_payloads import slack_body
-from etcd_dr.config.cluster import SnapshotSection, TripwireSection
+from etcd_dr.config.cluster import MassDeletionSection, SnapshotSection
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.keys.ranges import unescape_bytes
 from etcd_dr.domain.operator.notifications import (
@@ -41,7 +41,7 @@ ROUTES = numbered(b"/apisix/routes/")
 def operator(tmp_path: Path) -> OperatorHarness:
     """Return an operator for an empty etcd. It encrypts its snapshots and keeps only the last one."""
     operator = OperatorHarness(tmp_path, keys=0, keep_last=1)
-    operator.configure(tripwire=TripwireSection(min_keys=50))
+    operator.configure(mass_deletion=MassDeletionSection(min_keys=50))
     return operator
 
 
@@ -237,7 +237,7 @@ def test_prefix_is_unknown_if_the_history_was_compacted_while_the_operator_was_d
 def test_pin_of_an_encrypted_snapshot_has_key_names_only_if_allowed(
     operator: OperatorHarness, names_in_clear: bool
 ) -> None:
-    operator.configure(snapshot=SnapshotSection(names_in_clear=names_in_clear))
+    operator.configure(snapshot=SnapshotSection(plaintext_names=names_in_clear))
     keys = numbered(b"/customers/eu/acme/")
     put_keys(operator, keys)
     run_scheduled_snapshot(operator)

@@ -12,7 +12,7 @@ from threading import Event
 
 import pytest
 
-from etcd_dr.config.cluster import ChangesSection, RetentionSection, TripwireSection
+from etcd_dr.config.cluster import ChangeLogSection, MassDeletionSection, RetentionSection
 from etcd_dr.domain.changes.recording import RecordingState
 from etcd_dr.domain.maintenance.plan import DefragmentationBlockReason
 from etcd_dr.domain.records import canonical_json
@@ -31,7 +31,7 @@ from etcd_dr.workflows.snapshots.removal import pin_snapshot
 from fakes.leadership import FakeLeadership
 from scenarios.operator_with_copies import OperatorWithCopies
 
-RECORDING = ChangesSection(enabled=True)
+RECORDING = ChangeLogSection(enabled=True)
 TIMEOUT_SECONDS = 60
 
 
@@ -48,7 +48,7 @@ def wait_until(condition: Callable[[], object]) -> None:
 
 
 def test_copies_snapshots_and_segments_to_every_store(operator: OperatorWithCopies) -> None:
-    operator.restart(changes=RECORDING)
+    operator.restart(change_log=RECORDING)
     snapshot_id = operator.back_up()
     segment = operator.record_segment()
     assert operator.metric("etcd_dr_copy_lag_seconds", store="offsite") > 0
@@ -64,7 +64,7 @@ def test_copies_snapshots_and_segments_to_every_store(operator: OperatorWithCopi
 
 
 def test_makes_no_requests_while_nothing_changes(operator: OperatorWithCopies) -> None:
-    operator.restart(changes=RECORDING)
+    operator.restart(change_log=RECORDING)
     operator.back_up()
     operator.read_stores()
     for store in operator.stores.values():
@@ -150,7 +150,7 @@ class CountingLeadership(FakeLeadership):
 
 def test_hanging_upload_blocks_nothing_else(operator: OperatorWithCopies) -> None:
     leadership = CountingLeadership(operator.term)
-    operator.restart(changes=RECORDING, retention=RetentionSection(keep_last=1), leadership=leadership)
+    operator.restart(change_log=RECORDING, retention=RetentionSection(keep_last=1), leadership=leadership)
     is_hanging = Event()
     release = Event()
 
@@ -182,7 +182,7 @@ def test_hanging_upload_blocks_nothing_else(operator: OperatorWithCopies) -> Non
 
 
 def test_last_segment_is_copied_at_shutdown(operator: OperatorWithCopies) -> None:
-    operator.restart(changes=RECORDING)
+    operator.restart(change_log=RECORDING)
     operator.back_up()
     segment = operator.record_segment()
     operator.fakes.cancellation.cancel("SIGTERM")
@@ -236,7 +236,7 @@ def test_snapshot_is_copied_back_after_the_outage(operator: OperatorWithCopies) 
 
 
 def test_status_omits_changes_that_only_the_unreachable_main_store_has(operator: OperatorWithCopies) -> None:
-    operator.restart(changes=RECORDING)
+    operator.restart(change_log=RECORDING)
     base_id = operator.back_up()
     copied = operator.record_segment().name
     operator.copy()
@@ -330,7 +330,7 @@ def test_copy_is_not_foreign_if_a_marker_extension_has_the_cluster_id(operator: 
 
 
 def test_each_store_applies_its_own_retention(operator: OperatorWithCopies) -> None:
-    operator.restart(retention=RetentionSection(keep_last=1), copies_keep_last=2, changes=RECORDING)
+    operator.restart(retention=RetentionSection(keep_last=1), copies_keep_last=2, change_log=RECORDING)
 
     snapshot_ids = [operator.back_up() for _ in range(3)]
 
@@ -374,7 +374,7 @@ def test_retention_honors_the_last_known_pin_of_an_unreachable_copy(operator: Op
 
 @pytest.mark.parametrize("is_main_down", [False, True])
 def test_mass_deletion_is_pinned_before_a_copy_is_pruned(operator: OperatorWithCopies, is_main_down: bool) -> None:
-    operator.restart(copies_keep_last=1, tripwire=TripwireSection(min_keys=20))
+    operator.restart(copies_keep_last=1, mass_deletion=MassDeletionSection(min_keys=20))
     good = operator.back_up()
     for number in range(80):
         operator.fakes.database.delete(b"/registry/pods/default/pod-%06d" % number)
@@ -436,7 +436,7 @@ def test_recovery_lock_in_a_copy_postpones_defragmentation(
 
 @pytest.mark.parametrize("store", ["main", "vault"])
 def test_verification_repairs_snapshots_and_segments(operator: OperatorWithCopies, store: str) -> None:
-    operator.restart(changes=RECORDING)
+    operator.restart(change_log=RECORDING)
     keys = [operator.layout.data(operator.back_up()), operator.record_segment().key(operator.layout)]
     operator.copy()
     for key in keys:
@@ -453,7 +453,7 @@ def test_verification_repairs_snapshots_and_segments(operator: OperatorWithCopie
 
 
 def test_damage_that_cannot_be_repaired_stays_visible(operator: OperatorWithCopies) -> None:
-    operator.restart(changes=RECORDING)
+    operator.restart(change_log=RECORDING)
     keys = [operator.layout.data(operator.back_up()), operator.record_segment().key(operator.layout)]
     operator.copy()
     vault = operator.stores["vault"]

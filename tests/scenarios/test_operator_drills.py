@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from builders.operator import OperatorHarness
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.snapshots.verification import VerificationOrigin, VerificationResult
 from etcd_dr.errors import IdentityMissing, StoreFull, ToolMissing
 from etcd_dr.operator.snapshots import SnapshotRunOrigin
@@ -132,7 +132,7 @@ def test_reports_a_failed_drill(operator: OperatorHarness) -> None:
 
 def test_drills_a_point_in_time_if_changes_are_recorded(operator: OperatorHarness) -> None:
     """The point in time is random, and the result is stored with the snapshot that precedes it."""
-    operator.configure(changes=ChangesSection(enabled=True))
+    operator.configure(change_log=ChangeLogSection(enabled=True))
     operator.check_schedule(then_advance_seconds=10)
     [base] = operator.catalog.snapshots
     log = RecordedLog(operator.archive, base, operator.database, encoder=operator.encoder)

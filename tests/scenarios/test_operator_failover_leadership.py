@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.changes.recording import RecordingState
 from etcd_dr.domain.operator.leadership import LeaseTimings
 from etcd_dr.errors import StoreDenied
@@ -40,7 +40,7 @@ def leadership(operator: OperatorWithCopies) -> LeaseLeadership:
         check_schedule=lambda _: None,
     )
     leadership.run_round()
-    operator.restart(leadership=leadership, changes=ChangesSection(enabled=True))
+    operator.restart(leadership=leadership, change_log=ChangeLogSection(enabled=True))
     operator.back_up()
     return leadership
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from builders.operator import OperatorHarness
-from etcd_dr.config.cluster import TripwireSection
+from etcd_dr.config.cluster import MassDeletionSection
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
@@ -23,7 +23,7 @@ from fakes.leadership import FakeLeadership
 def operator(tmp_path: Path) -> OperatorHarness:
     """Return an operator that has saved and counted 200 keys. Its retention policy keeps only one snapshot."""
     operator = OperatorHarness(tmp_path, keys=200, keep_last=1)
-    operator.configure(tripwire=TripwireSection(min_keys=50))
+    operator.configure(mass_deletion=MassDeletionSection(min_keys=50))
     operator.check_schedule()
     operator.check_for_mass_deletion()
     return operator
@@ -141,7 +141,7 @@ def test_first_count_after_a_restart_detects_an_earlier_deletion(operator: Opera
 
 
 def test_ignores_a_deletion_of_fewer_than_min_keys(operator: OperatorHarness) -> None:
-    operator.configure(tripwire=TripwireSection(min_keys=160))
+    operator.configure(mass_deletion=MassDeletionSection(min_keys=160))
     operator.controller.refresh()
     delete_keys(operator, 150)
 

@@ -18,7 +18,7 @@ def operator(tmp_path: Path) -> OperatorHarness:
     """Return an operator with an hourly schedule, an RPO of 90 minutes and one verified snapshot."""
     operator = OperatorHarness(tmp_path, keys=30)
     operator.configure(
-        objectives=ObjectivesSection(rpo=timedelta(minutes=90), rpo_share=0.7, window=timedelta(hours=4))
+        objectives=ObjectivesSection(rpo=timedelta(minutes=90), rpo_target_ratio=0.7, window=timedelta(hours=4))
     )
     operator.check_schedule()
     return operator

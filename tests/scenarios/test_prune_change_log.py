@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from builders.environment import FakeEnvironment
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.changes.change_log import Segment, SegmentRecord
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.records import canonical_json
@@ -63,7 +63,7 @@ def test_keeps_the_base_snapshot_while_recording_is_enabled(env: FakeEnvironment
         env.add_stored_snapshot(daily)
     store_segment(env, AUG_18, 0, 1)
 
-    env.apply_retention(RetentionPolicy(keep_last=1), changes=ChangesSection(enabled=True))
+    env.apply_retention(RetentionPolicy(keep_last=1), changes=ChangeLogSection(enabled=True))
 
     assert env.stored_snapshot_ids == [AUG_18.id, AUG_20.id]
 

@@ -19,7 +19,7 @@ from pydantic import BaseModel
 from builders.recovery import make_empty_plan
 from etcd_dr import domain
 from etcd_dr.adapters.companions import LocalCompanionSource
-from etcd_dr.config.cluster import ChangesSection, RetentionSection
+from etcd_dr.config.cluster import ChangeLogSection, RetentionSection
 from etcd_dr.domain import layout as layout_module
 from etcd_dr.domain.defragmentation import MaintenanceRecord
 from etcd_dr.domain.external_backups.ledger import LEDGER_NAME, ExternalBackupLedger
@@ -47,7 +47,7 @@ from scenarios.undo_runs import save_undo_run
 from tools.records_page import RECORDS
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "stored-format.md"
-RECORDING = ChangesSection(enabled=True)
+RECORDING = ChangeLogSection(enabled=True)
 RUNNING_RECOVERY = "running"
 MODELS = {
     "Attestation": "snapshots/<id>/vouched.json",
@@ -168,7 +168,7 @@ def operator(tmp_path: Path) -> OperatorWithCopies:
     signer = SigningUser(tmp_path, "operator")
     for store in operator.stores.values():
         store.signatures = make_signatures(tmp_path, signing=signer, trusting=[signer])
-    operator.restart(changes=RECORDING)
+    operator.restart(change_log=RECORDING)
     fill_store(operator)
     return operator
 
@@ -255,7 +255,7 @@ def test_operator_deletes_exactly_the_documented_kinds_and_does_not_copy_them_ba
     operator.fakes.database.put(b"/registry/configmaps/shop/a", b"the recorded change")
     operator.fakes.set_database(operator.fakes.database)
     short_policy = {"retention": RetentionSection(keep_last=1)} if store == "main" else {"copies_keep_last": 1}
-    operator.restart(changes=RECORDING, **short_policy)
+    operator.restart(change_log=RECORDING, **short_policy)
 
     for _ in range(3):
         operator.clock.advance(401 * 86400)
@@ -263,7 +263,7 @@ def test_operator_deletes_exactly_the_documented_kinds_and_does_not_copy_them_ba
         operator.controller.sweep()
         for copier in operator.controller.copiers:
             copier.maintain()
-    operator.restart(changes=RECORDING, **short_policy)
+    operator.restart(change_log=RECORDING, **short_policy)
     copy_with_operator(operator)
 
     expected = {path for kind in KINDS if kind.deleted.startswith("Never") for path in kind.select(examples)}

@@ -11,7 +11,7 @@ from datetime import timedelta
 import pytest
 
 from builders.operator import OperatorHarness
-from etcd_dr.config.cluster import ChangesSection, RetentionSection
+from etcd_dr.config.cluster import ChangeLogSection, RetentionSection
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.payload import parse_payload
 from etcd_dr.domain.changes.recording import RecordingState
@@ -171,7 +171,7 @@ def test_next_snapshot_records_a_store_outage(operator: OperatorHarness, recorde
 
 def test_prunes_a_full_store_to_save_changes(operator: OperatorHarness, recorder: Recorder) -> None:
     """Otherwise, changes would be buffered until the local disk is full, although a snapshot has expired."""
-    settings = {"retention": RetentionSection(keep_last=1), "changes": ChangesSection(enabled=True)}
+    settings = {"retention": RetentionSection(keep_last=1), "change_log": ChangeLogSection(enabled=True)}
     operator.scope.target = replace(operator.scope.target, **settings)
     operator.scope.main.policy = operator.scope.target.retention.policy
     operator.take_snapshot()

@@ -10,7 +10,7 @@ from threading import Event
 
 import pytest
 
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.errors import RevisionUnavailable, StoreDenied, StoreError, StoreFull, StoreUnreachable
 from etcd_dr.operator import changes, jobs, segments
@@ -37,7 +37,7 @@ def operator(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> OperatorWithCop
 
 def new_recorder(operator: OperatorWithCopies) -> ChangeRecording:
     """Restart the operator, and return its recorder."""
-    operator.restart(changes=ChangesSection(enabled=True))
+    operator.restart(change_log=ChangeLogSection(enabled=True))
     operator.read_stores()
     fakes = operator.fakes
     return ChangeRecording(operator.scope, SnapshotRunner(operator.scope), connector=fakes.connector, feeds=fakes.feeds)

@@ -261,7 +261,7 @@ def test_journal_records_the_transfer_method_and_the_reason(recovery: RecoveryHa
     assert first_exec["through"] == second_exec["through"] == "exec"
     assert {first_exec["why_no_job"], second_exec["why_no_job"]} == {
         "no such URLs",
-        "a Job is not needed because the database is smaller than control_plane.pods.job_from_bytes",
+        "a Job is not needed because the database is smaller than control_plane.pods.job_threshold_bytes",
     }
     [download] = downloads
     assert download.file_key

@@ -69,7 +69,9 @@ class RequestDriver:
         operator.restart()
         self._controller = RequestController(
             RequestDependencies(
-                section=KubernetesSection(records=max_records, ttl=TTL).model_copy(update={"resync": timedelta(0)}),
+                section=KubernetesSection(snapshot_history_limit=max_records, ttl=TTL).model_copy(
+                    update={"resync": timedelta(0)}
+                ),
                 api=self._api,
                 context=operator.context,
                 holder=f"process-{next(self._process_numbers)}",
@@ -527,7 +529,7 @@ def test_records_are_a_cache_of_the_store(
     driver.run()
     assert snapshot_resource_names(api) == names[1:]
 
-    # `records: 0` removes all records.
+    # `snapshot_history_limit: 0` removes all records.
     driver.restart(max_records=0)
     operator.controller.refresh()
     driver.run()

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.errors import StoreFull
 from fakes.leadership import FakeLeadership
 from fakes.signers import SigningUser, make_signatures
 from scenarios.copied_cluster import running_cluster
 from scenarios.operator_with_copies import OperatorWithCopies
 
-RECORDING = ChangesSection(enabled=True)
+RECORDING = ChangeLogSection(enabled=True)
 DAMAGED = ("copy.damaged", "main")
 TINY_FRACTION = 1e-12  # The rotation never reaches a segment.
 
@@ -25,7 +25,7 @@ def operator(tmp_path: Path, request: pytest.FixtureRequest) -> OperatorWithCopi
         owner = SigningUser(tmp_path, "owner")
         for store in operator.stores.values():
             store.signatures = owner.signatures(trusting=[owner])
-    operator.restart(changes=RECORDING)
+    operator.restart(change_log=RECORDING)
     operator.back_up()
     return operator
 
@@ -63,7 +63,7 @@ def test_segment_is_verified_even_if_the_store_is_too_full_for_results(operator:
 def test_first_verification_after_a_restart_finds_the_damage_again(operator: OperatorWithCopies) -> None:
     record_damaged_payload(operator)
     operator.verify()
-    operator.restart(changes=RECORDING)
+    operator.restart(change_log=RECORDING)
     operator.scope.verified_fraction = TINY_FRACTION
     operator.read_stores()
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from builders.environment import FakeEnvironment
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.changes.change_log import ChangeLog, PreviousSegment, Segment, SegmentName
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.policy import RetentionPolicy, RetentionReasonCode
@@ -35,7 +35,7 @@ NOON = utc_time("2026-08-20 12:00")
 MINUTE = timedelta(minutes=1)
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)
-RECORDING_ENABLED = ChangesSection(enabled=True, keep=3 * DAY)
+RECORDING_ENABLED = ChangeLogSection(enabled=True, retention=3 * DAY)
 NEXT_REVISION = int(NOON.timestamp()) + 1
 HUGE_REVISION = 10**15
 
@@ -95,7 +95,7 @@ class StoredLog:
         self.store.add_object(self.key(destination), self.store.body(self.key(source)))
 
     def prune(
-        self, *, changes: ChangesSection = RECORDING_ENABLED, dry_run: bool = False, **policy: int
+        self, *, changes: ChangeLogSection = RECORDING_ENABLED, dry_run: bool = False, **policy: int
     ) -> RetentionOutcome:
         catalog = self.env.catalog if self.store.signatures is NO_SIGNATURES else self._unsigned_catalog
         return apply_retention(
@@ -126,7 +126,7 @@ def test_keeps_the_log_and_its_base_snapshots_for_the_configured_time() -> None:
 def test_log_expires_and_retains_no_snapshots_after_recording_is_disabled() -> None:
     log = StoredLog()
 
-    log.prune(changes=ChangesSection(keep=3 * DAY), keep_last=1)
+    log.prune(changes=ChangeLogSection(retention=3 * DAY), keep_last=1)
 
     assert [kept.taken_at for kept in log.env.catalog.snapshots] == [NOON]
     assert log.list_segments()[0].name.until > NOON - DAY

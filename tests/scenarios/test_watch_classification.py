@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import zstandard
 
-from etcd_dr.config.cluster import WatchSection
+from etcd_dr.config.cluster import ExternalBackupsSection
 from etcd_dr.errors import StoreError
 from fakes.backup_files import flip_bit, snapshot_bytes, tar_archive, zip_archive
 from scenarios.external_backups import HOUR_SECONDS, BackupDirectory, ExternalBackupMonitor
@@ -187,7 +187,7 @@ def test_skipped_files_do_not_use_up_the_read_limit(tmp_path: Path) -> None:
 
 
 def test_many_unrelated_files_are_counted_and_read_at_most_once(monitor: ExternalBackupMonitor) -> None:
-    monitor.restart(watch=WatchSection(store="rke2-backups", newest=2))
+    monitor.restart(external_backups=ExternalBackupsSection(store="rke2-backups", limit=2))
     monitor.add_file("etcd.db", hours_ago=1)
     for number in range(120):
         monitor.add_file(f"orders/{number}", b"order", hours_ago=1)

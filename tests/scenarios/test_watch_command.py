@@ -80,7 +80,7 @@ def test_configured_cluster_stores_verification_results_for_other_commands(backu
     """The results are saved in the only other store. The cluster has no endpoints, so `snapshot save` fails."""
     backups.write_k3s_backup(hours_ago=3)
     backups.configure(
-        "clusters: [{name: edge, watch: {store: external}}]\n"
+        "clusters: [{name: edge, external_backups: {store: external}}]\n"
         f"stores: [{{name: external, directory: {{path: {backups.path}}}}}, "
         f"{{name: own, directory: {{path: {backups.cli.store}}}}}]\n"
     )
@@ -100,14 +100,16 @@ def test_configured_cluster_stores_verification_results_for_other_commands(backu
 @pytest.mark.parametrize(
     ("cluster", "message"),
     [
-        pytest.param("watch: {store: external}", "and set `store: proofs` for the cluster", id="no store for results"),
         pytest.param(
-            "store: external, watch: {store: external}",
-            "`store` must differ from `watch.store`",
+            "external_backups: {store: external}", "and set `store: proofs` for the cluster", id="no store for results"
+        ),
+        pytest.param(
+            "store: external, external_backups: {store: external}",
+            "`store` must differ from `external_backups.store`",
             id="results in the external store",
         ),
         pytest.param(
-            "watch: {store: nowhere}",
+            "external_backups: {store: nowhere}",
             "store 'nowhere' is not defined in stores (defined: external)",
             id="undefined store",
         ),

@@ -41,7 +41,7 @@ for path; do
 done
 """
 _LISTED_FILE = re.compile(r"([0-7]{1,4}) (/.*)")
-_TOO_MANY_FILES = "companions.max_files exceeded"
+_TOO_MANY_FILES = "control_plane_files.max_files exceeded"
 _GLOB_CHARACTERS = frozenset("*?[")
 _FILE_TIMEOUT_SECONDS = 30.0
 _PARALLEL_NODES = 8
@@ -111,7 +111,9 @@ def _read_mode_and_content(path: str, *, limit_bytes: int) -> tuple[int, bytes]:
             raise ValueError("not a regular file")
         body = file.read(limit_bytes + 1)
     if len(body) > limit_bytes:
-        raise ValueError(f"companions.max_total_bytes exceeded ({format_count(limit_bytes, 'byte')} remaining)")
+        raise ValueError(
+            f"control_plane_files.max_total_bytes exceeded ({format_count(limit_bytes, 'byte')} remaining)"
+        )
     return permission_bits(file_stat.st_mode), body
 
 

@@ -25,7 +25,7 @@ from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.progress import NoProgress
 from etcd_dr.cli.snapshots.formatting import verification_cell
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
-from etcd_dr.config.cluster import WatchSection
+from etcd_dr.config.cluster import ExternalBackupsSection
 from etcd_dr.config.stores.argument import parse_store_url, resolve_store
 from etcd_dr.config.stores.directory import exists, is_directory
 from etcd_dr.config.target import Target
@@ -110,7 +110,7 @@ class _BackupLocation:
     "newest",
     type=POSITIVE,
     metavar="N",
-    show_default="watch.newest in the configuration, or 10",
+    show_default="external_backups.limit in the configuration, or 10",
     help="Number of backup files to read, starting with the latest.",
 )
 @click.option("--drill", is_flag=True, help="Also restore the latest valid backup to a temporary etcd instance.")
@@ -151,7 +151,9 @@ def watch(
         archive = Archive(store, layout_of(target.require_store(), target.name or ""), context)
         ports = ConfiguredToolset(target, context, archive, environ=invocation.environment).with_identities()
         limit = newest or (
-            target.watch.newest if location.saves_results and target.watch is not None else _DEFAULT_FILE_LIMIT
+            target.external_backups.limit
+            if location.saves_results and target.external_backups is not None
+            else _DEFAULT_FILE_LIMIT
         )
         request = make_scan_request(
             target, taken_by=whoami(), newest=limit, at_once=len(NameGroup) * limit, token_file=token_file
@@ -169,7 +171,7 @@ def _resolve_location(invocation: Invocation, location: str | None, stack: ExitS
     argument = f" {shlex.quote(location)}" if location is not None else ""
     if location is None:
         config = invocation.config()
-        if config is not None and any(cluster.watch is not None for cluster in config.clusters):
+        if config is not None and any(cluster.external_backups is not None for cluster in config.clusters):
             return _BackupLocation(_configured_target(invocation), saves_results=True)
         location = _find_default_directory()
     config = invocation.config()
@@ -201,15 +203,19 @@ def _resolve_location(invocation: Invocation, location: str | None, stack: ExitS
     if not saves_results:
         temporary = stack.enter_context(tempfile.TemporaryDirectory(prefix="etcd-dr-watch-", dir=base.scratch_dir))
         base = base.replace(store=parse_store_url(temporary), store_doubt=None, folder_of=None, trust=None)
-    section = WatchSection(store=parsed.section.name)
-    target = base.replace(name=base.name or DEFAULT_CLUSTER_NAME, watch=section, watched_store=parsed.section)
+    section = ExternalBackupsSection(store=parsed.section.name)
+    target = base.replace(
+        name=base.name or DEFAULT_CLUSTER_NAME, external_backups=section, watched_store=parsed.section
+    )
     return _BackupLocation(target, saves_results, argument)
 
 
 def _configured_target(invocation: Invocation) -> Target:
     config = invocation.config()
     cluster_names = (
-        [cluster.name for cluster in config.clusters if cluster.watch is not None] if config is not None else []
+        [cluster.name for cluster in config.clusters if cluster.external_backups is not None]
+        if config is not None
+        else []
     )
     if invocation.options.cluster is None and len(cluster_names) > 1:
         raise UsageError(
@@ -221,7 +227,7 @@ def _configured_target(invocation: Invocation) -> Target:
     if invocation.options.cluster is None:
         invocation = invocation.with_cluster(cluster_names[0])
     target = invocation.target()
-    if target.watch is None:
+    if target.external_backups is None:
         raise UsageError(
             "no external backups are configured for this cluster: it is backed up by etcd-dr",
             subject=f"cluster {target.name}",

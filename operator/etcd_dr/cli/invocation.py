@@ -266,7 +266,7 @@ class Invocation:
         return self.target() if target.describes_cluster or target.ssh_nodes else target
 
     def can_detect(self, target: Target, *, needs_nodes: bool) -> bool:
-        if target.talos is not None or target.watch is not None or target.server is not None:
+        if target.talos is not None or target.external_backups is not None or target.server is not None:
             return False
         if target.control_plane is not None:
             return False

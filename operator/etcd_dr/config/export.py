@@ -24,10 +24,10 @@ _CLUSTER_SECTIONS = (
     "retention",
     "health",
     "objectives",
-    "tripwire",
+    "mass_deletion",
     "drill",
-    "companions",
-    "watch",
+    "control_plane_files",
+    "external_backups",
 )
 _DEFAULT_CREDENTIALS = {
     "s3": "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, an AWS profile or an IAM role",
@@ -106,7 +106,7 @@ def list_kit_prerequisites(target: Target) -> tuple[tuple[str, Path], ...]:
     """
     sections = {
         name: getattr(target, name)
-        for name in ("store", "etcd", "talos", "control_plane", "encryption", "companions", "watch")
+        for name in ("store", "etcd", "talos", "control_plane", "encryption", "control_plane_files", "external_backups")
     }
     if target.copies:
         del sections["store"]

@@ -92,7 +92,7 @@ class Target:
     """The stores that hold copies of `store`. It is empty if the user selected a single store with `--store`."""
     unselected_stores: tuple[ClusterStore, ...] = ()
     """The cluster's other stores, if `--store` selected one of several. Pins and recovery locks still apply to them."""
-    watch: ExternalBackupsSection | None = None
+    external_backups: ExternalBackupsSection | None = None
     """The settings for external backups. If they are set, etcd-dr takes no snapshots of this cluster."""
     watched_store: StoreSection | None = None
     """The store that contains the external backups. Their verification results are written to `store`."""
@@ -108,12 +108,12 @@ class Target:
     retention: RetentionSection = field(default_factory=RetentionSection.model_construct)
     health: HealthSection = field(default_factory=HealthSection.model_construct)
     objectives: ObjectivesSection = field(default_factory=ObjectivesSection.model_construct)
-    tripwire: MassDeletionSection = field(default_factory=MassDeletionSection.model_construct)
+    mass_deletion: MassDeletionSection = field(default_factory=MassDeletionSection.model_construct)
     drill: DrillSection = field(default_factory=DrillSection.model_construct)
     tools: ToolsSection = field(default_factory=ToolsSection.model_construct)
-    companions: ControlPlaneFilesSection = field(default_factory=ControlPlaneFilesSection.model_construct)
-    changes: ChangeLogSection = field(default_factory=ChangeLogSection.model_construct)
-    upkeep: MaintenanceSection = field(default_factory=MaintenanceSection.model_construct)
+    control_plane_files: ControlPlaneFilesSection = field(default_factory=ControlPlaneFilesSection.model_construct)
+    change_log: ChangeLogSection = field(default_factory=ChangeLogSection.model_construct)
+    maintenance: MaintenanceSection = field(default_factory=MaintenanceSection.model_construct)
     labels: Mapping[str, str] = field(default_factory=dict)
     control_plane: ControlPlaneSection | None = None
     ssh: SshSection | None = None
@@ -140,6 +140,26 @@ class Target:
     scratch: bool = True
     scratch_memory_bytes: int = 1 << 30
     upload_grace: timedelta = timedelta(hours=24)
+
+    @property
+    def changes(self) -> ChangeLogSection:  # Temporary.
+        return self.change_log
+
+    @property
+    def companions(self) -> ControlPlaneFilesSection:  # Temporary.
+        return self.control_plane_files
+
+    @property
+    def tripwire(self) -> MassDeletionSection:  # Temporary.
+        return self.mass_deletion
+
+    @property
+    def upkeep(self) -> MaintenanceSection:  # Temporary.
+        return self.maintenance
+
+    @property
+    def watch(self) -> ExternalBackupsSection | None:  # Temporary.
+        return self.external_backups
 
     def replace(self, **changes: Any) -> Self:
         return replace(self, **changes)
@@ -171,7 +191,9 @@ class Target:
 
     @property
     def describes_cluster(self) -> bool:
-        return self.has_members or any(part is not None for part in (self.discovery, self.control_plane, self.watch))
+        return self.has_members or any(
+            part is not None for part in (self.discovery, self.control_plane, self.external_backups)
+        )
 
     @property
     def lacks_client_certificate(self) -> bool:
@@ -194,7 +216,7 @@ class Target:
         directories = [store.directory for store in (self.watched_store, self.store) if store is not None]
         paths = [
             self.etcd.cert if self.etcd else None,
-            self.watch.token_file if self.watch else None,
+            self.external_backups.token_file if self.external_backups else None,
             *(directory.path for directory in directories if directory is not None),
         ]
         return next((server for path in paths if path and (server := server_from_path(str(path)))), None)
@@ -210,7 +232,7 @@ class Target:
 
     def require_own_snapshots(self) -> None:
         """Raise UsageError if the cluster is configured only for monitoring external backups."""
-        if self.watch is not None:
+        if self.external_backups is not None:
             raise UsageError(
                 "cannot take snapshots of this cluster: etcd-dr is configured only to monitor and verify its "
                 "external backups",
@@ -219,7 +241,7 @@ class Target:
                     "To list the external backups, run:",
                     ShellCommand(f"etcd-dr snapshot verify-external --cluster {self.name}"),
                     "To take snapshots with etcd-dr, configure a second entry for this cluster with a different "
-                    "name and no `watch` section.",
+                    "name and no `external_backups` section.",
                 ),
             )
 

@@ -179,7 +179,7 @@ def usage_details_hint(table: UsageTable | None, *, revision: int) -> str:
     if table.has_names:
         return ""
     return hint(
-        "The manifest omits namespaces and other names (see snapshot.names_in_clear). To show them, run:",
+        "The manifest omits namespaces and other names (see snapshot.plaintext_names). To show them, run:",
         ShellCommand(command),
     )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from threading import Lock
 
-from etcd_dr.config.cluster import WatchSection
+from etcd_dr.config.cluster import ExternalBackupsSection
 from etcd_dr.errors import FileUnreadable
 from etcd_dr.operator.jobs import try_lock
 from etcd_dr.operator.logs import log_failure
@@ -40,7 +40,7 @@ class ExternalBackupJob:
     def _scan(self) -> None:
         scope = self._scope
         store = scope.archive.store
-        section = self._scope.target.watch
+        section = self._scope.target.external_backups
         if section is None or not isinstance(store, ExternalBackupStore):
             return
         has_new_files = False
@@ -61,11 +61,11 @@ class ExternalBackupJob:
                 with scope.job("drill"):  # run the first drill as soon as there is a backup to test
                     self._runs.drill_if_due(schedule, term)
 
-    def _build_options(self, section: WatchSection) -> BackupScanRequest:
+    def _build_options(self, section: ExternalBackupsSection) -> BackupScanRequest:
         scope = self._scope
-        build_options = partial(make_scan_request, taken_by=TAKEN_BY, newest=section.newest, at_once=_FILES_PER_BATCH)
+        build_options = partial(make_scan_request, taken_by=TAKEN_BY, newest=section.limit, at_once=_FILES_PER_BATCH)
         try:
             return build_options(scope.target)
         except FileUnreadable as error:
             log_failure(scope.context.events, "watch.token_unread", error, level="warning", **scope.labels)
-            return build_options(scope.target.replace(watch=section.model_copy(update={"token_file": None})))
+            return build_options(scope.target.replace(external_backups=section.model_copy(update={"token_file": None})))

@@ -96,7 +96,7 @@ class ChangeRecording(BackgroundLoop):
         self.connector = connector
         self.feeds = feeds
         self.status = RecordingStatus(scope)
-        configured_bytes = scope.target.changes.max_waiting_bytes
+        configured_bytes = scope.target.change_log.max_waiting_bytes
         self.max_buffered_bytes = (
             configured_bytes if scope.target.scratch else min(configured_bytes, MAX_MEMORY_BUFFER_BYTES)
         )
@@ -189,7 +189,9 @@ class ChangeRecording(BackgroundLoop):
             return True
         except StoreError:
             return False
-        return newest is None or self.scope.now() - newest.until > _ABANDONED_AFTER + self.scope.target.changes.interval
+        return (
+            newest is None or self.scope.now() - newest.until > _ABANDONED_AFTER + self.scope.target.change_log.interval
+        )
 
 
 class RecordingSession:
@@ -307,7 +309,7 @@ class RecordingSession:
         return FeedReader(
             ChangeRecorder(end, since=start.until, clock=self._clock),
             self._clock,
-            self._scope.target.changes.interval,
+            self._scope.target.change_log.interval,
             on_batch=self._buffer,
             should_continue=self._poll,
             wake=self._recording.wake_event,
@@ -384,7 +386,7 @@ class RecordingSession:
                 subject=self._scope.store.url(),
                 next_step=hint(
                     "Recording is paused until the upload succeeds. To buffer more, increase "
-                    "changes.max_waiting_bytes. To find out why the upload fails, run:",
+                    "change_log.max_waiting_bytes. To find out why the upload fails, run:",
                     ShellCommand("etcd-dr doctor"),
                 ),
             ),

@@ -194,7 +194,7 @@ def make_controllers(
         counter = None
         digests = None
         etcd = None
-        if target.watch is not None:
+        if target.external_backups is not None:
             external_store = with_external_backups(archive.store, target, context)
             archive = replace(archive, store=external_store)
             stack.callback(external_store.files.close)
@@ -202,7 +202,7 @@ def make_controllers(
             arbiter = SlotArbiter(archive, now=steady_seconds)
         if mass_deletion_thresholds(target) is not None:
             counter = key_counter(target, context)
-        if target.changes.enabled:
+        if target.change_log.enabled:
             digests = ChangeDigests(target.scratch_dir, late_after=recording_settings(target).late_after)
             etcd = connect_etcd(target.require_etcd(), context)
 
@@ -224,11 +224,11 @@ def make_controllers(
             verified_fraction=verified_fraction,
             counter=counter,
             arbiter=arbiter,
-            claim_life=leases.claim_life if leases else timedelta(0),
+            claim_life=leases.claim_ttl if leases else timedelta(0),
             digests=digests,
             read_nodes=read_nodes,
             defragmentation_ports=partial(maintenance_ports, target)
-            if target.upkeep.defragment == "when-needed"
+            if target.maintenance.defragment == "when-needed"
             else None,
         )
         return ClusterController(scope, etcd=etcd)

@@ -103,7 +103,7 @@ class StoreCopier:
         self._run_if_due(self._snapshots, self._digests(), self._copy_snapshots)
         self._needs_pruning |= self._pruner.is_unblocked
         # The change log determines which base snapshots are kept, so it must be copied before pruning.
-        has_log = not self.scope.target.changes.enabled or self._digest_at_log_copy == self.store.digest
+        has_log = not self.scope.target.change_log.enabled or self._digest_at_log_copy == self.store.digest
         if self._needs_pruning and self._is_caught_up and has_log and self.store in self.scope.readable_stores:
             self._pruner.prune(self._term(self._cancellation))
             self._needs_pruning = self._pruner.is_pending
@@ -189,7 +189,7 @@ class StoreCopier:
         return [outcome, *copy_other_records(usable, destination)]
 
     def _copy_changes_until(self, cancellation: Cancellation) -> None:
-        if not self.scope.target.changes.enabled or cancellation.is_cancelled:
+        if not self.scope.target.change_log.enabled or cancellation.is_cancelled:
             return
         segment_count = sum(store.segments_saved for store in self.scope.stores if store is not self.store)
         self._run_if_due(self._changes, (self._digests(), segment_count), partial(self._copy_changes, cancellation))
@@ -231,7 +231,7 @@ class StoreCopier:
         return CopyDestination(
             self.store.cancellable(cancellation),
             self.store.policy,
-            self.scope.target.changes,
+            self.scope.target.change_log,
             requires_trust=self.store is self.scope.main,
             may_claim=self.store is not self.scope.main,
         )

@@ -1,4 +1,4 @@
-"""Automatic defragmentation, which is enabled by the `upkeep.defragment` setting.
+"""Automatic defragmentation, which is enabled by the `maintenance.defragment` setting.
 
 - The leader replica defragments one member at a time, based on the last health check. If no member needs
   defragmentation, the job makes no requests.

@@ -23,7 +23,7 @@ class KeyLossFinder:
     def __init__(self, scope: ClusterScope, context: Context) -> None:
         self._scope = scope
         self._context = context
-        self._ignored = tuple(prefix.encode() for prefix in scope.target.tripwire.ignore_prefixes)
+        self._ignored = tuple(prefix.encode() for prefix in scope.target.mass_deletion.ignore_prefixes)
         self._key_count = 0
         self._folders: Counter[bytes] = Counter()
         self._is_counted = False

@@ -215,7 +215,7 @@ class MassDeletionDetector:
                     continue
                 updated_drop = drop.replace(namespaces=namespaces, key_loss=loss)
                 scope.update(analyzed_drop=updated_drop)
-                if loss is not None and newest.summary.is_encrypted and not scope.target.snapshot.names_in_clear:
+                if loss is not None and newest.summary.is_encrypted and not scope.target.snapshot.plaintext_names:
                     encoder = scope.tools(term.cancellation).encoder
                     updated_drop = updated_drop.replace(key_loss=encrypt_prefixes(loss, encoder))
                 # A pin replaces the pins in the other stores only if it is newer.

@@ -254,7 +254,7 @@ def make_notification_sender(
                 min_severity=Severity(section.min_severity),
                 clusters=frozenset(section.clusters),
                 send_resolved=section.send_resolved,
-                settle=section.settle,
+                settle=section.pending_period,
                 repeat=section.repeat or None,
             ),
             section.runbook_url,

@@ -28,7 +28,7 @@ from etcd_dr.adapters.context import SystemClock, configure_allocator
 from etcd_dr.concurrency import DaemonThreadPool, start_task
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.layers import resolve_all
-from etcd_dr.config.model import Config, PageSection
+from etcd_dr.config.model import Config, StatusPageSection
 from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.errors import ConfigError, Failure
 from etcd_dr.operator.backup_monitoring import ExternalBackupJob
@@ -67,7 +67,7 @@ _CHECK_UNFINISHED = Failure("store.unreachable", "the store has not responded ye
 # A running job may schedule its own next run, which a limit of 1 would drop. Redundant instances return immediately.
 _MAX_JOB_INSTANCES = 10
 
-PageServerFactory = Callable[[PageSection, StatusBoard, Leadership, Context], "HttpServer"]
+PageServerFactory = Callable[[StatusPageSection, StatusBoard, Leadership, Context], "HttpServer"]
 
 
 def run_operator(
@@ -110,14 +110,14 @@ class OperatorProcess:
         self._targets = {target.name or "": target for target in resolve_all(config)}
         for target in self._targets.values():
             # Report an invalid key or a missing program at startup instead of at the first snapshot.
-            if target.watch is None:
+            if target.external_backups is None:
                 make_encoder(target.require_recipients(), target.compression, tools=target.tools)
             if target.etcd is not None and target.etcd.skips_tls_verification:
                 context.events.emit("members.unchecked", level="warning", cluster=target.name)
         if own_key := make_signatures(config.trust, context.events).public_key:
             context.events.emit("signing_key.in_use", key=own_key)  # users copy this key to trust.signers
         self.board = StatusBoard(
-            initial_cluster_state(target, now=context.clock.now(), reading_interval=config.operator.catalogue_interval)
+            initial_cluster_state(target, now=context.clock.now(), reading_interval=config.operator.catalog_interval)
             for target in self._targets.values()
         )
         self.leadership = make_leadership(
@@ -139,7 +139,9 @@ class OperatorProcess:
         )
         self._http = HttpServer(app, config.operator.listen)
         self.url = self._http.url
-        self.page = open_page(config.page, self.board, self.leadership, context) if config.page.enabled else None
+        self.page = (
+            open_page(config.status_page, self.board, self.leadership, context) if config.status_page.enabled else None
+        )
         self._notifications = make_notification_sender(
             config, context, board=self.board, metrics=self.metrics, may_notify_of=partial(may_notify, self.leadership)
         )
@@ -310,21 +312,21 @@ class OperatorProcess:
             )
 
         add_periodic("health", "rounds", cluster.health.interval, controller.check_health)
-        add_periodic("catalogue", "catalogues", self._config.operator.catalogue_interval, controller.refresh)
+        add_periodic("catalogue", "catalogues", self._config.operator.catalog_interval, controller.refresh)
         add_periodic("store-check", "rounds", CHECK_INTERVAL / 2, partial(self._check_store_until_usable, name))
         add_periodic("sweep", "reading", SWEEP_INTERVAL, controller.sweep)
         if mass_deletion_thresholds(self._targets[name]) is not None:
-            add_periodic("tripwire", "tripwires", cluster.tripwire.interval, controller.check_key_count)
+            add_periodic("tripwire", "tripwires", cluster.mass_deletion.interval, controller.check_key_count)
         if controller.read_nodes is not None:
             add_periodic("nodes", "nodes", _NODE_CHECK_INTERVAL, controller.read_nodes)
         if controller.defragment is not None:
             add_periodic("upkeep", "upkeep", _DEFRAGMENTATION_INTERVAL, controller.defragment)
-        if cluster.watch is not None:
+        if cluster.external_backups is not None:
             # The first scan can take longer than the interval.
             add_periodic(
                 "watch",
                 "watching",
-                cluster.watch.interval,
+                cluster.external_backups.interval,
                 ExternalBackupJob(controller.scope, controller.runs).run,
                 max_instances=_MAX_JOB_INSTANCES,
             )
@@ -332,7 +334,7 @@ class OperatorProcess:
             slots = CronSlotTrigger(cluster.schedule.for_cluster(name))
             check = partial(self._dispatch_check, name)
             self._add_job(check, slots, job=f"{name}/schedule", pool="snapshots", next_run_time=now)
-        if cluster.verify is not None and (cluster.watch is None or "verify" in cluster.model_fields_set):
+        if cluster.verify is not None and (cluster.external_backups is None or "verify" in cluster.model_fields_set):
             schedule = CronSchedule(cluster.verify.cron, cluster.verify.time_zone, name, jitter=_VERIFY_JITTER)
             self._add_job(controller.reverify, CronSlotTrigger(schedule), job=f"{name}/verification", pool="reading")
         if (drills := drill_schedule(self._targets[name], cluster=name)) is not None:

@@ -224,7 +224,9 @@ class SnapshotMirror:
         now = self._parts.context.clock.now()
         if state.catalog is None:
             return
-        changes = plan_records(state.catalog, resources, store=state.store, limit=self._parts.section.records, now=now)
+        changes = plan_records(
+            state.catalog, resources, store=state.store, limit=self._parts.section.snapshot_history_limit, now=now
+        )
         if changes == RecordChanges():
             return
         with self._parts.leadership.work(cluster) as term:
@@ -447,7 +449,7 @@ class RequestController:
         kinds: tuple[RequestKind, ...] = ()
         if section.requests:
             kinds = _KINDS
-        elif section.records:
+        elif section.snapshot_history_limit:
             kinds = (RequestKind.SNAPSHOT,)
         self.watches = {kind: RequestWatch(kind, parts, on_change=self._on_change) for kind in kinds}
         self._threads: list[BackgroundLoop] = [*self.watches.values(), self._loop]
@@ -548,7 +550,7 @@ def make_request_dependencies(
 ) -> RequestDependencies | None:
     """Create the controllers' dependencies, or return None if custom resources are disabled."""
     section = config.kubernetes
-    if section is None or not (section.requests or section.records or section.recoveries):
+    if section is None or not (section.requests or section.snapshot_history_limit or section.recoveries):
         return None
     holder = replica_name(context)
     api = open_request_api(

@@ -177,7 +177,7 @@ class StorePruner:
                 self._store.cancellable(term.cancellation),
                 catalog,
                 policy=self._store.policy,
-                changes=scope.target.changes,
+                changes=scope.target.change_log,
                 is_full=is_full,
                 other_pins=other_pins,
             )

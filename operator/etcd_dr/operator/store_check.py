@@ -107,7 +107,7 @@ class StoreCheck:
     def _only_runs_drills(self) -> bool:
         """Return whether the operator is configured only to run drills, which do not require write access."""
         target = self._scope.target
-        return target.drill.cron is not None and target.schedule is None and target.watch is None
+        return target.drill.cron is not None and target.schedule is None and target.external_backups is None
 
     def _mark_usable(self) -> None:
         if not self.is_usable and (marker := self._marker_path()) is not None:

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from starlette.requests import HTTPConnection
 
-from etcd_dr.config.model import PageSection
+from etcd_dr.config.model import StatusPageSection
 from etcd_dr.domain.text import as_utf8, format_count
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
@@ -49,7 +49,7 @@ class PageAuthenticator:
     """
 
     def __init__(
-        self, page: PageSection, now: Callable[[], float], *, on_token_error: Callable[[ConfigError], object]
+        self, page: StatusPageSection, now: Callable[[], float], *, on_token_error: Callable[[ConfigError], object]
     ) -> None:
         self.accepts_token = page.token_file is not None
         self.allows_anonymous = page.token_file is None and page.proxy is None
@@ -170,7 +170,7 @@ def read_token(file: Path) -> str:
 def _token_error(file: Path, message: str, next_step: str = "") -> ConfigError:
     return ConfigError(
         message,
-        subject=f"page.token_file {file}",
+        subject=f"status_page.token_file {file}",
         next_step=next_step
         or hint("Generate a new token:", ShellCommand(f"openssl rand -hex 32 > {shlex.quote(str(file))}")),
     )

@@ -20,7 +20,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from etcd_dr import __version__
-from etcd_dr.config.model import PageSection
+from etcd_dr.config.model import StatusPageSection
 from etcd_dr.errors import ConfigError
 from etcd_dr.operator.http_server import HttpServer
 from etcd_dr.operator.status import ClusterState, StatusBoard
@@ -55,7 +55,7 @@ class StatusPageApp:
 
     def __init__(
         self,
-        page: PageSection,
+        page: StatusPageSection,
         board: StatusBoard,
         *,
         authenticator: PageAuthenticator,
@@ -265,7 +265,12 @@ class StatusPage(HttpServer):
     """
 
     def __init__(
-        self, page: PageSection, board: StatusBoard, leadership: Leadership, context: Context, add_cluster: AddCluster
+        self,
+        page: StatusPageSection,
+        board: StatusBoard,
+        leadership: Leadership,
+        context: Context,
+        add_cluster: AddCluster,
     ) -> None:
         self._events = context.events
         authenticator = PageAuthenticator(
@@ -275,7 +280,7 @@ class StatusPage(HttpServer):
         site = StatusPageApp(
             page, board, authenticator=authenticator, leadership=leadership, context=context, add_cluster=add_cluster
         )
-        super().__init__(site, page.listen, setting="page.listen", path=f"{page.base_path}/")
+        super().__init__(site, page.listen, setting="status_page.listen", path=f"{page.base_path}/")
 
     def start(self) -> None:
         super().start()

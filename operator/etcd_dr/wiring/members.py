@@ -86,7 +86,7 @@ def connect_members(
 
 def check_members(target: Target, context: Context) -> None:
     """Validate the connection settings, and raise ConfigError or MemberNotAsked if they are unusable."""
-    if target.watch is not None and not target.has_members:
+    if target.external_backups is not None and not target.has_members:
         return
     connector = connect_members(target, context)
     connector.connect(connector.endpoints[0]).close()
@@ -166,7 +166,7 @@ def member_timeout_seconds(target: Target, section: Section, key: str) -> float:
 def make_health_monitor(target: Target, context: Context, *, cluster: str) -> HealthMonitor:
     from etcd_dr.workflows.health.check_health import HealthMonitor
 
-    has_only_backups = target.watch is not None and not target.has_members
+    has_only_backups = target.external_backups is not None and not target.has_members
     return HealthMonitor(
         cluster=cluster,
         observer=EmptyClusterObserver(context.clock) if has_only_backups else cluster_observer(target, context),
@@ -196,10 +196,12 @@ def _pods_observer(target: Target, context: Context) -> PodsObserver | None:
 
 def mass_deletion_thresholds(target: Target) -> MassDeletionThresholds | None:
 
-    section = target.tripwire
-    if not section.enabled or target.watch is not None:
+    section = target.mass_deletion
+    if not section.enabled or target.external_backups is not None:
         return None
-    return MassDeletionThresholds(section.fall_percent, section.min_keys, within=section.within, hold=section.hold)
+    return MassDeletionThresholds(
+        section.threshold_percent, section.min_keys, within=section.within, hold=section.alert_duration
+    )
 
 
 def key_counter(target: Target, context: Context) -> KeyCounter | None:
@@ -214,8 +216,8 @@ def key_counter(target: Target, context: Context) -> KeyCounter | None:
     return KeyCounter(
         connect_members(target, context),
         clock=context.clock,
-        ignored=target.tripwire.ignore_prefixes,
-        deadline=target.tripwire.timeout.total_seconds(),
+        ignored=target.mass_deletion.ignore_prefixes,
+        deadline=target.mass_deletion.timeout.total_seconds(),
     )
 
 
@@ -235,7 +237,7 @@ def with_machine_configs(target: Target, context: Context) -> Target:
 
 
 def with_kubeadm_files(target: Target) -> Target:
-    """Return the target with a default applied to `companions.kubeadm` if it is unset.
+    """Return the target with a default applied to `control_plane_files.kubeadm` if it is unset.
 
     If a command detected etcd in a static pod, it has access to a node, and an encrypted snapshot includes the node's
     files. Otherwise, a manual snapshot would become the newest one without being sufficient for a rebuild.
@@ -248,9 +250,9 @@ def with_kubeadm_files(target: Target) -> Target:
         and plane.platform == "static-pod"
         and plane.static_pod.manifests_dir == StaticPodSection().manifests_dir
     )
-    is_unset = "kubeadm" not in target.companions.model_fields_set
+    is_unset = "kubeadm" not in target.control_plane_files.model_fields_set
     if was_detected and is_static_pod and is_unset and target.encryption.enabled:
-        return replace(target, companions=target.companions.model_copy(update={"kubeadm": True}))
+        return replace(target, control_plane_files=target.control_plane_files.model_copy(update={"kubeadm": True}))
     return target
 
 

@@ -80,7 +80,7 @@ def with_external_backups(store: ObjectStore, target: Target, context: Context) 
 
     section = target.watched_store
     if section is None:
-        raise AssertionError("the cluster configuration has no `watch` section")
+        raise AssertionError("the cluster configuration has no `external_backups` section")
     may_grow = section.directory is not None
     files = ExternalBackupFiles(
         open_store(section, context, None, allow_empty_segments=True), prefix=section.prefix, may_grow=may_grow

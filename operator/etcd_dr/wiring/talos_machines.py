@@ -97,7 +97,7 @@ def connect_for_recovery(
     old_nodes = nodes or fleet.nodes(last_known=stored_hosts or new_hosts)
     update: dict[str, object] = {"nodes": tuple(dict.fromkeys(map(fleet.normalize_address, (*old_nodes, *new_hosts))))}
     is_encrypted = target.encryption.enabled and snapshots and all(s.summary.is_encrypted for s in snapshots)
-    if section.machine_configs is None and is_encrypted and not target.companions.required:
+    if section.machine_configs is None and is_encrypted and not target.control_plane_files.required:
         update["machine_configs"] = True  # The next disaster needs the configurations of the new machines.
     return _with_etcd_endpoints(target.replace(talos=section.model_copy(update=update)), new_hosts)
 

@@ -234,7 +234,7 @@ def _companion_request(target: Target, context: Context) -> CompanionRequest | N
     from etcd_dr.adapters.companions import LocalCompanionSource, LocalKubeadmSource, NodeCompanionSource
     from etcd_dr.workflows.companions import CompanionRequest
 
-    section = target.companions
+    section = target.control_plane_files
     keeps_machine_configs = target.talos is not None and target.talos.machine_configs
     if not section.is_enabled and not keeps_machine_configs:
         return None
@@ -247,8 +247,8 @@ def _companion_request(target: Target, context: Context) -> CompanionRequest | N
         if target.control_plane is None:
             raise ConfigError(
                 "cannot collect companion files from the nodes because no nodes are configured",
-                subject="companions",
-                next_step="Describe the nodes in the control_plane section, or remove companions.node_files.",
+                subject="control_plane_files",
+                next_step="Describe the nodes in the control_plane section, or remove control_plane_files.node_files.",
             )
         has_shell = from_nodes and target.control_plane.platform in ("static-pod", "systemd")
         sources.append(
@@ -281,7 +281,7 @@ def _key_files(target: Target) -> KeyFiles:
 
         return read_keys(body, subject)
 
-    path = target.companions.encryption_config
+    path = target.control_plane_files.encryption_config
     return KeyFiles(read, LocalCompanionSource([str(path.absolute())]) if path is not None else None)
 
 
@@ -297,7 +297,7 @@ def snapshot_limits(target: Target) -> SnapshotLimits:
         attempts=section.attempts,
         hash_live_members=section.hash_live_members,
         hash_max_bytes=section.hash_max_bytes,
-        names_in_clear=section.names_in_clear,
+        names_in_clear=section.plaintext_names,
     )
     return (
         limits
@@ -331,7 +331,7 @@ def make_scan_request(
 ) -> BackupScanRequest:
     from etcd_dr.workflows.external_backups.scan import BackupScanRequest
 
-    section = target.watch
+    section = target.external_backups
     path = token_file or (section.token_file if section is not None else None)
     return BackupScanRequest(
         taken_by=taken_by,

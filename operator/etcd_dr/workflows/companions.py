@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from etcd_dr.config.cluster import CompanionsSection
+from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.keys import fingerprint_node_files
@@ -54,7 +54,7 @@ _MAX_ARCHIVE_BYTES = 256 << 20  # The archive is held in memory, so the size in 
 @dataclass(frozen=True, slots=True)
 class CompanionRequest:
     sources: Sequence[CompanionSource]
-    settings: CompanionsSection = field(default_factory=CompanionsSection)
+    settings: ControlPlaneFilesSection = field(default_factory=ControlPlaneFilesSection)
 
 
 def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: Context) -> GatheredFiles:
@@ -67,9 +67,9 @@ def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: C
     if not settings.allow_unencrypted and not any(stage.name == "age" for stage in encoder.stages):
         raise ConfigError(
             "companion files contain private keys and would be stored unencrypted",
-            subject="companions",
+            subject="control_plane_files",
             next_step="Set encryption.recipients, or specify --recipient PUBLIC-KEY. To store the keys unencrypted "
-            "instead, set `companions.allow_unencrypted: true`. Anyone with read access to the store can "
+            "instead, set `control_plane_files.allow_unencrypted: true`. Anyone with read access to the store can "
             "then read them.",
         )
     files: list[CompanionFile] = []
@@ -88,7 +88,7 @@ def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: C
             f"cannot read a required companion file: {first.reason}"
             + (f" ({len(missing)} files are missing)" if missing[1:] else ""),
             subject=first.name,
-            next_step="No snapshot was taken. Fix the `companions` section of the configuration, or set `required: "
+            next_step="No snapshot was taken. Fix the `control_plane_files` section of the configuration, or set `required: "
             "false` in it.",
         )
     return GatheredFiles(tuple(files), tuple(missing))

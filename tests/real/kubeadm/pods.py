@@ -230,7 +230,7 @@ class EtcdStatefulSet:
         return [document for document in documents if document["kind"] in ("Role", "ClusterRole")]
 
     def configuration(self) -> dict[str, Any]:
-        pods = {"statefulset": f"{self.namespace}/etcd", "keeper_image": UTILITY_IMAGE}
+        pods = {"statefulset": f"{self.namespace}/etcd", "utility_image": UTILITY_IMAGE}
         cluster = {"name": "shop", "store": "s", "control_plane": {"platform": "pods", "pods": pods}}
         cluster |= {"etcd": LONG_ETCD_TIMEOUTS | {"dial_timeout": "15s"}}  # a port-forward takes two API requests
         cluster |= {"health": LONG_HEALTH_TIMEOUTS | {"thresholds": HIGH_LATENCY_THRESHOLDS}}

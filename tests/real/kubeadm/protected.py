@@ -172,7 +172,7 @@ class ProtectedCluster:
         [store] = config["stores"]
         cluster["etcd"]["endpoints"] = [f"https://{m.address}:2379" for m in self.cluster.machines.values()]
         cluster["schedule"] = {"cron": cron}
-        cluster["changes"] = {"enabled": True, "interval": "2s"}
+        cluster["change_log"] = {"enabled": True, "interval": "2s"}
         cluster["health"] = {"timeout": "10s", "thresholds": HIGH_LATENCY_THRESHOLDS}
         store["s3"] |= {"bucket": _BUCKET, "endpoint": self._store.endpoint, "region": "us-east-1"}
         config["encryption"] = {"recipients": [self._recipient]}

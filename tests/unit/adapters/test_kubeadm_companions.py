@@ -50,7 +50,7 @@ def test_a_large_directory_does_not_displace_the_identity(tmp_path: Path) -> Non
     gathered = gather(tmp_path, kubeadm_node() | BALANCER | many, max_files=20)
 
     assert paths(gathered) > BASICS
-    assert [file.reason for file in gathered.missing] == ["companions.max_files exceeded"]
+    assert [file.reason for file in gathered.missing] == ["control_plane_files.max_files exceeded"]
 
 
 def test_a_machine_without_manifests_is_reported(tmp_path: Path) -> None:

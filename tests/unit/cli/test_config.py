@@ -56,7 +56,7 @@ def replace_in_config(cli: CommandLine, old: str, new: str) -> None:
 
 
 TALOS = "talos: {nodes: [10.0.0.9]}"
-CHANGES = "\n    changes: {enabled: true}"
+CHANGES = "\n    change_log: {enabled: true}"
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,10 @@ CHANGES = "\n    changes: {enabled: true}"
             TALOS, TALOS + CHANGES, "cannot be recorded through the Talos machine API", id="change log with Talos"
         ),
         pytest.param(
-            TALOS, "watch: {store: main}" + CHANGES, "external backups", id="change log with external backups"
+            TALOS,
+            "external_backups: {store: main}" + CHANGES,
+            "external backups",
+            id="change log with external backups",
         ),
         pytest.param(CONFIG, "", "is empty", id="empty file"),
         pytest.param(CONFIG, "# clusters:\n", "is empty", id="only comments"),
@@ -178,8 +181,8 @@ def test_check_accesses_a_store_only_if_one_is_specified(cli: CommandLine) -> No
 @pytest.mark.parametrize(
     ("objectives", "warning"),
     [
-        pytest.param("{rpo: 30s}", "set changes: {enabled: true}", id="shorter than the snapshot interval"),
-        pytest.param("{rpo: 5s}" + CHANGES, "Reduce changes.interval", id="shorter than the change log interval"),
+        pytest.param("{rpo: 30s}", "set change_log: {enabled: true}", id="shorter than the snapshot interval"),
+        pytest.param("{rpo: 5s}" + CHANGES, "Reduce change_log.interval", id="shorter than the change log interval"),
     ],
 )
 def test_check_warns_about_an_unachievable_rpo(cli: CommandLine, objectives: str, warning: str) -> None:

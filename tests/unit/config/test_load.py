@@ -311,10 +311,12 @@ def test_each_list_item_can_have_its_own_variable() -> None:
 
 def test_invalid_value_in_a_variable_is_reported_once_with_the_variable_names() -> None:
     """Otherwise, the user would search the file for a value that is not in it."""
-    error = parse_error(CONFIG, ETCD_DR_PAGE__ENABLED="true", ETCD_DR_PAGE__PROXY="{trusted_addresses: [nonsense]}")
+    error = parse_error(
+        CONFIG, ETCD_DR_STATUS_PAGE__ENABLED="true", ETCD_DR_STATUS_PAGE__PROXY="{trusted_addresses: [nonsense]}"
+    )
 
-    assert error.message.count("page.proxy.trusted_addresses.0") == 1
-    assert "ETCD_DR_PAGE__ENABLED, ETCD_DR_PAGE__PROXY" in error.next_step
+    assert error.message.count("status_page.proxy.trusted_addresses.0") == 1
+    assert "ETCD_DR_STATUS_PAGE__ENABLED, ETCD_DR_STATUS_PAGE__PROXY" in error.next_step
 
 
 @pytest.mark.parametrize("name", ["LOGG__LEVEL", "CLUSTERS__STAGING__STORE", "CLUSTERS__7__STORE", "X"])

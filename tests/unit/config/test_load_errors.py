@@ -113,20 +113,26 @@ def assert_rejected(text: str, message: str) -> None:
             "add an `etcd` section, a `talos` section or both",
             id="no connection settings",
         ),
-        pytest.param(with_cluster_setting("companions: {files: [pki]}"), "absolute", id="relative companion path"),
         pytest.param(
-            with_cluster_setting("companions: {files: [/etc/../root]}"),
+            with_cluster_setting("control_plane_files: {files: [pki]}"), "absolute", id="relative companion path"
+        ),
+        pytest.param(
+            with_cluster_setting("control_plane_files: {files: [/etc/../root]}"),
             "absolute",
             id="path traversal in a companion path",
         ),
         pytest.param(
-            with_cluster_setting("companions: {node_files: [/etc/*]}"), "single file", id="glob in node_files"
+            with_cluster_setting("control_plane_files: {node_files: [/etc/*]}"), "single file", id="glob in node_files"
         ),
         pytest.param(
-            with_cluster_setting("companions: {node_files: [/a]}"), "control_plane", id="node_files without nodes"
+            with_cluster_setting("control_plane_files: {node_files: [/a]}"),
+            "control_plane",
+            id="node_files without nodes",
         ),
         pytest.param(
-            with_cluster_setting("companions: {files: [/etc/x]}").replace("recipients: [age1abc]", "enabled: false"),
+            with_cluster_setting("control_plane_files: {files: [/etc/x]}").replace(
+                "recipients: [age1abc]", "enabled: false"
+            ),
             "private keys",
             id="unencrypted companion files",
         ),
@@ -138,10 +144,14 @@ def assert_rejected(text: str, message: str) -> None:
         ),
         pytest.param(with_cluster_setting("objectives: {rto: 0s}"), "objectives.rto", id="RTO of zero"),
         pytest.param(
-            with_cluster_setting("objectives: {rpo_share: 1.5}"), "objectives.rpo_share", id="RPO share above 1"
+            with_cluster_setting("objectives: {rpo_target_ratio: 1.5}"),
+            "objectives.rpo_target_ratio",
+            id="RPO share above 1",
         ),
         pytest.param(
-            with_cluster_setting("tripwire: {fall_percent: 0}"), "tripwire.fall_percent", id="fall_percent of zero"
+            with_cluster_setting("mass_deletion: {threshold_percent: 0}"),
+            "mass_deletion.threshold_percent",
+            id="fall_percent of zero",
         ),
     ],
 )
@@ -254,9 +264,13 @@ def test_rejects_an_ambiguous_retention_value(text: str, message: str) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        pytest.param(with_cluster_setting("changes: true"), "changes: {enabled: true}", id="changes as a boolean"),
         pytest.param(
-            with_cluster_setting("changes: 10s"), "changes: {enabled: true, interval: 10s}", id="changes as a duration"
+            with_cluster_setting("change_log: true"), "change_log: {enabled: true}", id="changes as a boolean"
+        ),
+        pytest.param(
+            with_cluster_setting("change_log: 10s"),
+            "change_log: {enabled: true, interval: 10s}",
+            id="changes as a duration",
         ),
         pytest.param(
             with_cluster_setting("retention: 7d"), "retention: {keep_within: 7d}", id="retention as a duration"
@@ -270,7 +284,9 @@ def test_rejects_an_ambiguous_retention_value(text: str, message: str) -> None:
         pytest.param(with_cluster_setting("verify: false"), "verify: null", id="verify as a boolean"),
         pytest.param(with_cluster_setting("objectives: 15m"), "objectives: {rpo: 15m}", id="objectives"),
         pytest.param(with_cluster_setting("health: 30"), "use 30s, 30min", id="health"),
-        pytest.param(with_cluster_setting("companions: true"), "companions: {kubeadm: true}", id="companions"),
+        pytest.param(
+            with_cluster_setting("control_plane_files: true"), "control_plane_files: {kubeadm: true}", id="companions"
+        ),
         pytest.param(
             with_cluster_setting("control_plane: static-pod"),
             "control_plane: {platform: static-pod, …}",

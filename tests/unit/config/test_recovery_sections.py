@@ -33,8 +33,8 @@ def test_exported_configuration_round_trips() -> None:
             "schedule": {"cron": "@hourly", "jitter": "90s"},
             "drill": {"max_age": "10d"},
             "objectives": {"rpo": "90m", "rto": "15m"},
-            "tripwire": {"min_keys": 20, "ignore_prefixes": ["/registry/events/", "/tmp/"]},
-            "companions": {"files": ["/etc/kubernetes/pki"], "kubeadm": True},
+            "mass_deletion": {"min_keys": 20, "ignore_prefixes": ["/registry/events/", "/tmp/"]},
+            "control_plane_files": {"files": ["/etc/kubernetes/pki"], "kubeadm": True},
             "control_plane": {
                 "platform": "static-pod",
                 "nodes": [{"name": "cp1", "address": "10.0.0.1"}, {"name": "cp2"}],

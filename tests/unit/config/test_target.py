@@ -556,7 +556,7 @@ SYSTEMD = f"{ETCD}, control_plane: {{platform: systemd, nodes: [{{name: cp1}}]"
             id="RKE2 certificate path",
         ),
         pytest.param(SYSTEMD + ", systemd: {unit: k3s.service}}", "k3s", id="K3s unit"),
-        pytest.param("watch: {store: own, token_file: /data/k3s/server/token}", "k3s", id="K3s token path"),
+        pytest.param("external_backups: {store: own, token_file: /data/k3s/server/token}", "k3s", id="K3s token path"),
         pytest.param(SYSTEMD + "}", "systemd", id="default etcd unit"),
         pytest.param(ETCD.replace("}", ", cert: /etc/etcd/client.crt, key: /k}"), "", id="other certificate path"),
     ],

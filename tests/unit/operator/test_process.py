@@ -221,10 +221,10 @@ def test_reports_a_port_that_is_in_use() -> None:
         port = listener.getsockname()[1]
 
         with pytest.raises(ConfigError, match="in use") as caught:
-            bind(f"127.0.0.1:{port}", setting="page.listen")
+            bind(f"127.0.0.1:{port}", setting="status_page.listen")
 
     assert f"ss -ltnp 'sport = :{port}'" in caught.value.next_step
-    assert "page.listen" in caught.value.next_step
+    assert "status_page.listen" in caught.value.next_step
 
 
 def test_jobs_do_not_look_up_the_local_time_zone(process: OperatorProcess, monkeypatch: pytest.MonkeyPatch) -> None:

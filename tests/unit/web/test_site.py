@@ -117,7 +117,7 @@ def test_usage_comes_from_the_manifest_and_its_names_from_memory(client: PageCli
     assert get_json(client, "prod")["usage"] is None
     page = visible_text(prod_page_with(client, catalog=newer, objects=replace(counts, snapshot_id="another")))
     assert "pods (all) 7 9.0 kB 2 1.0 kB 100 %" in page
-    assert "snapshot.names_in_clear" in page
+    assert "snapshot.plaintext_names" in page
     page = prod_page_with(client, objects=counts)
     assert "&lt;script&gt;" in page
     assert "\x1b" not in page

@@ -63,7 +63,7 @@ class FetchingPod(ShellNode[ServiceT], FetchingNode):
         pause: Pause,
     ) -> None:
         super().__init__(shell, create_service)
-        self._min_fetch_bytes = section.job_from_bytes
+        self._min_fetch_bytes = section.job_threshold_bytes
         self._image = section.image
 
         def create_job(session: NodeSession) -> FetchJob:

@@ -86,7 +86,7 @@ class StatefulSetControlPlane(SchedulingBlocker):
 
     @cached_property
     def nodes(self) -> Sequence[PodNode]:
-        image = self._section.keeper_image or self._section.image or _DEFAULT_UTILITY_IMAGE
+        image = self._section.utility_image or self._section.image or _DEFAULT_UTILITY_IMAGE
         with as_node_errors(str(self.api)):
             members = self.api.report().members
         shells = (UtilityPodShell(self.api, name, image=image, cancellation=self._cancellation) for name in members)

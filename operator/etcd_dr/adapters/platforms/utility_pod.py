@@ -79,7 +79,7 @@ _CHECK_SECONDS = 30.0
 _CHECK_TRANSPORT = """\
 for program in tar sha256sum dd stat find mv; do
   command -v "$program" > /dev/null || \
-{ echo "$program is missing from the image (control_plane.pods.keeper_image)" >&2; exit 1; }
+{ echo "$program is missing from the image (control_plane.pods.utility_image)" >&2; exit 1; }
 done
 sha256sum
 """
@@ -464,7 +464,7 @@ class UtilityPodShell:
             raise NodeFault(
                 "cannot determine the SELinux level of the volume",
                 subject=self.node,
-                next_step="Set control_plane.pods.keeper_image to an image with GNU coreutils, then run the same "
+                next_step="Set control_plane.pods.utility_image to an image with GNU coreutils, then run the same "
                 "etcd-dr command again. The utility pod needs `stat -c %C` to read the SELinux level. "
                 "Writing with the wrong level could block a running etcd from accessing its data.",
             )
@@ -557,7 +557,7 @@ class UtilityPodShell:
         )
         if "Image" in reason or reason.startswith("StartError"):
             next_step = hint(
-                "Set the utility pod's image (control_plane.pods.keeper_image) to an image that the cluster can "
+                "Set the utility pod's image (control_plane.pods.utility_image) to an image that the cluster can "
                 "pull. The image must contain sh, coreutils and tar.",
                 next_step,
             )

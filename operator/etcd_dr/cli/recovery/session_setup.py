@@ -147,7 +147,7 @@ def _should_discover_nodes(invocation: Invocation, target: Target, search: NodeS
         return True
     if target.server is not None:
         return False
-    has_only_helm_values = target.chart_secrets is not None and target.watch is None
+    has_only_helm_values = target.chart_secrets is not None and target.external_backups is None
     is_requested = target.ssh is not None or has_only_helm_values
     return is_requested or not target.describes_cluster or invocation.can_detect(target, needs_nodes=True)
 

@@ -131,7 +131,7 @@ def _resolve_destination(invocation: Invocation, access: ClusterAccess, text: st
 
 
 def _select_sources(access: ClusterAccess, destination: StoreSection) -> list[Archive]:
-    if access.target.watch is not None:
+    if access.target.external_backups is not None:
         raise UsageError(
             "external backups cannot be copied to another store",
             subject=f"cluster {access.cluster}",

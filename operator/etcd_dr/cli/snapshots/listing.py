@@ -140,7 +140,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
             yield f"no snapshots found for cluster {catalog.cluster} in store {names}"
         elif not catalog.hidden:
             yield f"no snapshots found for cluster {catalog.cluster} in {access.shell_url(access.layout.root)}"
-            if access.target.watch is not None:
+            if access.target.external_backups is not None:
                 advice = hint("To check the external backups, run:", ShellCommand("etcd-dr snapshot verify-external"))
                 yield hint_block(invocation.hints.complete(advice), label="")
 

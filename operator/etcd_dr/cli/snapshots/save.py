@@ -40,7 +40,7 @@ from etcd_dr.cli.snapshots.formatting import format_snapshot_size, verification_
 from etcd_dr.cli.snapshots.parameters import label_option, no_copy_option, overwrite_option
 from etcd_dr.cli.snapshots.stores import warn_of_failure
 from etcd_dr.cli.stop_hints import LIST_SNAPSHOTS_HINT
-from etcd_dr.config.cluster import CompanionsSection
+from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection
 from etcd_dr.config.stores.argument import parse_store_url
 from etcd_dr.documents.records import VerificationDocument
@@ -390,7 +390,7 @@ def _open_destination(
             store=section,
             encryption=EncryptionSection(enabled=False),
             compression=CompressionSection(algorithm="none"),
-            companions=CompanionsSection(kubeadm=False),  # A plain file cannot contain companion files.
+            control_plane_files=ControlPlaneFilesSection(kubeadm=False),  # A plain file cannot contain companion files.
         )
         cluster = target.effective_name
         with closing(open_store(section, context, None)) as store:

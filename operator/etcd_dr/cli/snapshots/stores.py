@@ -103,7 +103,7 @@ def is_same_store(first: StoreSection, second: StoreSection) -> bool:
 
 
 def copy_destination(target: Target, store: ClusterStore, archive: Archive) -> CopyDestination:
-    changes = target.changes if target.changes.enabled else None
+    changes = target.change_log if target.change_log.enabled else None
     is_main = store.name == target.require_store().name
     return CopyDestination(archive, store.retention.policy, changes, requires_trust=is_main)
 

@@ -32,7 +32,7 @@ def open_and_inspect(invocation: Invocation, stack: ExitStack, context: Context)
     """
     target = invocation.target()
     problem = ""
-    if target.store is not None and target.watch is None:
+    if target.store is not None and target.external_backups is None:
         try:
             access = stack.enter_context(open_cluster(invocation, context, by_members=True, all_stores=True))
             catalog = read_catalog(access.archive)

@@ -81,7 +81,7 @@ def _check_progress(status: ChangeLogStatus, newest_verified_at: datetime) -> It
             code = "changes.stopped"
             severity = Severity.INFO
             summary = f"continuous recording is disabled. The {end_note}"
-            next_step = "If this was not intended, set `changes: {enabled: true}` in etcd-dr.yaml."
+            next_step = "If this was not intended, set `change_log: {enabled: true}` in etcd-dr.yaml."
     elif until is None:
         if status.observed_at - newest_verified_at > limit:
             code = "changes.stopped"
@@ -172,7 +172,7 @@ def _check_buffer(status: ChangeLogStatus) -> Iterator[Finding]:
             "fills up, the "
             "changes are discarded and recording restarts from a new snapshot",
             hint(
-                "To buffer more changes, increase changes.max_waiting_bytes. Check why the store is unavailable:",
+                "To buffer more changes, increase change_log.max_waiting_bytes. Check why the store is unavailable:",
                 ShellCommand("etcd-dr snapshot list"),
             ),
             evidence={"waiting_bytes": waiting, "max_waiting_bytes": limit},

@@ -168,7 +168,7 @@ def confirmed_periods(snapshots: Iterable[ComparedSnapshot]) -> tuple[tuple[date
 
 @dataclass(frozen=True, slots=True)
 class RecordingSettings:
-    """The settings from `clusters[].changes` in the configuration."""
+    """The settings from `clusters[].change_log` in the configuration."""
 
     is_enabled: bool = False
     interval: timedelta = timedelta(seconds=10)

@@ -100,7 +100,7 @@ def removable_segments(
         first = _first_base(span, span.bases(snapshots), since)
         end = span.last + 1
         until = span.until
-        reason = "older than changes.keep"
+        reason = "older than change_log.retention"
         if first is not None:
             end = revision_of(first)
             until = first.taken_at

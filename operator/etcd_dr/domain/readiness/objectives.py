@@ -33,7 +33,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 AT_RISK_SHARE = 0.8
 """If no better forecast is available, an objective is at risk once this fraction of its limit is reached."""
-RECORD_CHANGES = "changes: {enabled: true}"
+RECORD_CHANGES = "change_log: {enabled: true}"
 
 _DURATION_SAMPLE_COUNT = 5
 _SNAPSHOT_NOW = hint("Take a snapshot now:", ShellCommand("etcd-dr snapshot save"))
@@ -48,7 +48,7 @@ _CHECK_SCHEDULE_HINT = hint(
 _CHECK_RECORDING_HINT = hint(
     _SNAPSHOT_NOW, "Then find out why changes are not being recorded:", ShellCommand("etcd-dr status health")
 )
-_SHORTEN_INTERVAL_HINT = "Set changes.interval to a value shorter than objectives.rpo."
+_SHORTEN_INTERVAL_HINT = "Set change_log.interval to a value shorter than objectives.rpo."
 _DRILL_NOW = hint("Run a drill to measure how long each phase takes:", ShellCommand("etcd-dr drill run"))
 _PHASES_WITHOUT_FETCHING = frozenset(RECOVERY_PHASES) - {"fetching"}
 

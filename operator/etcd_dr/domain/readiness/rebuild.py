@@ -24,7 +24,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 _MACHINE_CONFIG = "/system/state/config.yaml"
 _NEW_SNAPSHOT = hint("Then take a new snapshot:", ShellCommand("etcd-dr snapshot save"))
-_ENABLE_FILES = "With Helm, set `kubeadm: true`. Otherwise, set `companions.kubeadm: true` in etcd-dr.yaml."
+_ENABLE_FILES = "With Helm, set `kubeadm: true`. Otherwise, set `control_plane_files.kubeadm: true` in etcd-dr.yaml."
 _NEXT_STEPS: dict[str, str] = {
     RebuildCode.FILES_UNREADABLE: hint(
         "Take a new snapshot to store the files again:", ShellCommand("etcd-dr snapshot save")
@@ -43,7 +43,7 @@ _NEXT_STEPS: dict[str, str] = {
     RebuildCode.KMS: "Make sure that the KMS, its key and its plugin are available without this cluster's machines.",
     RebuildCode.MANIFESTS_MISSING: hint(_ENABLE_FILES, _NEW_SNAPSHOT),
     RebuildCode.NOT_KUBEADM: "Keep the files that your distribution needs, such as its CA keys or its server token, "
-    "outside the cluster, or list them under `companions`.",
+    "outside the cluster, or list them under `control_plane_files`.",
 }
 
 
@@ -182,7 +182,7 @@ def _to_reason(problem: RebuildProblem) -> Finding:
 def _missing_files_hint(paths: Sequence[str]) -> str:
     mount_hint = _mount_hint(paths)
     if mount_hint is not None:
-        return hint(mount_hint, "Without Helm, set `companions.kubeadm: true` in etcd-dr.yaml.", _NEW_SNAPSHOT)
+        return hint(mount_hint, "Without Helm, set `control_plane_files.kubeadm: true` in etcd-dr.yaml.", _NEW_SNAPSHOT)
     return hint(
         _ENABLE_FILES,
         "If that is set, check that each file exists on the node and is not a link to another directory. If root does "

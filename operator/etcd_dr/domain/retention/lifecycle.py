@@ -96,7 +96,7 @@ def retained_snapshots(
 
 
 def retained_changes(layout: ClusterLayout, keep: timedelta) -> RetainedObjects:
-    reason = f"changes.keep retains the change log for {_format_days(keep)}"
+    reason = f"change_log.retention retains the change log for {_format_days(keep)}"
     return RetainedObjects("change log segments", layout.changes, keep, reason)
 
 

@@ -44,7 +44,7 @@ class LostPrefix(StoredRecord):
 
     prefix: Annotated[str, AfterValidator(_validate_prefix)] | None = None
     """The prefix in the notation of `--escaped`. Empty if the keys have no common prefix, or None if the snapshot is
-    encrypted and `snapshot.names_in_clear` is not set."""
+    encrypted and `snapshot.plaintext_names` is not set."""
     keys: NonNegativeInt
     """The number of deleted keys."""
     revision: PositiveInt | None = None

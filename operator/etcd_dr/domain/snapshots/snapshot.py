@@ -264,7 +264,7 @@ class Snapshot:
     def damage(self) -> str:
         if self.is_data_missing and (external := self.summary.external_file) is not None:
             return (
-                f"the file {external.name} no longer exists in {external.store}, or clusters[].watch does not point to "
+                f"the file {external.name} no longer exists in {external.store}, or clusters[].external_backups does not point to "
                 "that location"
             )
         if self.is_data_missing:

@@ -435,7 +435,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         GaugeRow(
             "changes_enabled",
             lambda changes: changes.settings.is_enabled,
-            "Whether continuous recording is enabled with `changes.enabled` (1) or not (0).",
+            "Whether continuous recording is enabled with `change_log.enabled` (1) or not (0).",
         ),
         GaugeRow(
             "changes_recording",
@@ -456,7 +456,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         GaugeRow(
             "changes_behind_limit_seconds",
             lambda changes: changes.settings.max_lag,
-            "Maximum allowed lag of the change log. This is six times `changes.interval`, and at least three minutes.",
+            "Maximum allowed lag of the change log. This is six times `change_log.interval`, and at least three minutes.",
         ),
         GaugeRow(
             "changes_revision",
@@ -471,7 +471,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         GaugeRow(
             "changes_waiting_limit_bytes",
             lambda changes: changes.settings.max_waiting_bytes,
-            "Configured value of `changes.max_waiting_bytes`.",
+            "Configured value of `change_log.max_waiting_bytes`.",
         ),
         GaugeRow(
             "changes_gaps",
@@ -567,7 +567,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         GaugeRow(
             "rpo_kept_objective_ratio",
             lambda report: report.history.target_share if report.history else None,
-            "Configured value of `objectives.rpo_share`.",
+            "Configured value of `objectives.rpo_target_ratio`.",
         ),
         GaugeRow(
             "rpo_known_ratio",
@@ -609,7 +609,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         GaugeRow(
             "keys_counted",
             lambda state: state.keys.counted if state.keys else None,
-            "Number of live keys at the last count, excluding `tripwire.ignore_prefixes`.",
+            "Number of live keys at the last count, excluding `mass_deletion.ignore_prefixes`.",
         ),
         GaugeRow(
             "keys_timestamp_seconds",

@@ -145,7 +145,7 @@ def _list_entries(archive: Archive, base_snapshot_id: SnapshotId | None) -> list
                 subject=store.url(folder),
                 next_step="If etcd-dr has no permission to delete objects there, add a lifecycle rule for this "
                 "prefix only. "
-                "Set its expiration age to the value of changes.keep plus one day. Otherwise, check who else writes "
+                "Set its expiration age to the value of change_log.retention plus one day. Otherwise, check who else writes "
                 "to this prefix. "
                 "Snapshots are not affected.",
             )

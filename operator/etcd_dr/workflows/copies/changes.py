@@ -111,11 +111,11 @@ def _wanted_segments(
 
     changes = destination.changes
     if older and changes is not None:
-        retained_log = RetainedLog(ChangeLog.of(combined), changes.keep) if changes.enabled else None
+        retained_log = RetainedLog(ChangeLog.of(combined), changes.retention) if changes.enabled else None
         now = destination.archive.context.clock.now()
         bases = decide_retention(catalog, destination.policy, now=now, changes=retained_log).kept_bases
         uncertain_ids = uncertain_snapshot_names(catalog)
-        for removal in removable_segments(combined, bases, keep=changes.keep, uncertain_ids=uncertain_ids):
+        for removal in removable_segments(combined, bases, keep=changes.retention, uncertain_ids=uncertain_ids):
             older -= set(removal.segments)
     return [*sorted(recent), *sorted(older)]
 

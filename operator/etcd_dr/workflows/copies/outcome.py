@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.workflows.archive import Archive
@@ -20,7 +20,7 @@ class CopyDestination:
 
     archive: Archive
     policy: RetentionPolicy = field(default_factory=RetentionPolicy)
-    changes: ChangesSection | None = None
+    changes: ChangeLogSection | None = None
     requires_trust: bool = False
     may_claim: bool = True
     """Whether to copy into a store that has no cluster marker yet.

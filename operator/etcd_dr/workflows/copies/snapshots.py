@@ -213,7 +213,7 @@ class _SnapshotCopyRun:
         if changes is None or not changes.enabled:
             return None
         segments = {segment for store in (self._current, *self._sources) for segment in list_changes(store.archive)}
-        return RetainedLog(ChangeLog.of(segments), changes.keep)
+        return RetainedLog(ChangeLog.of(segments), changes.retention)
 
     def _update_records(self, present: HeldSnapshot, offers: Sequence[HeldSnapshot]) -> None:
         if missing_results(present, offers) or has_newer_pin(present, offers) or lacks_attestation(present, offers):

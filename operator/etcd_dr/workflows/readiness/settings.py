@@ -71,7 +71,7 @@ class ClusterStoreState:
         For external backups without a schedule, the interval is estimated from past backups.
         """
         scheduled = schedule_interval(self.target, now=self.now)
-        if scheduled is not None or self.target.watch is None:
+        if scheduled is not None or self.target.external_backups is None:
             return scheduled
         return estimate_backup_interval(self.catalog, self.ledger)
 
@@ -94,7 +94,7 @@ class ClusterStoreState:
         gap = self.interval
         jitter = target.schedule.jitter if target.schedule is not None else timedelta(0)
         outlook = ScheduleForecast(
-            self.next_start_at, gap + jitter if gap else None, is_external=target.watch is not None
+            self.next_start_at, gap + jitter if gap else None, is_external=target.external_backups is not None
         )
         created_at = self.marker.created_at if self.marker is not None else None
         return evaluate_objectives(
@@ -137,7 +137,7 @@ def read_store(target: Target, archive: Archive, *, with_recoveries: bool = Fals
     marker, failure = try_read_marker(archive) if is_main_store_readable(catalog) else (None, None)
     if archive.copies or marker is not None:
         marker = read_combined_marker(archive)
-    ledger = read_ledger(archive) if target.watch is not None else None
+    ledger = read_ledger(archive) if target.external_backups is not None else None
     now = archive.context.clock.now()
     changes = read_change_log_status(target, catalog, archive, now=now)
     return ClusterStoreState(target, now, catalog, ledger, marker, failure, changes, archive.store.url())
@@ -150,12 +150,12 @@ def lifecycle_problems(target: Target, archive: Archive, catalog: Catalog) -> tu
     unknown and no conflicts are reported.
     """
     policy = target.retention.policy
-    if target.watch is not None or (target.schedule is None and policy.is_empty):
+    if target.external_backups is not None or (target.schedule is None and policy.is_empty):
         return ()
     return check_lifecycle(
         archive,
         policy,
-        target.changes,
+        target.change_log,
         interval=schedule_interval(target, now=archive.context.clock.now()),
         has_pins=any(snapshot.is_pinned for snapshot in catalog.snapshots),
     )
@@ -178,11 +178,11 @@ def readiness_settings(
         platform=target.control_plane.platform if target.control_plane is not None else target.platform,
         drill_max_age=drill_max_age(target, now=now),
         thresholds=Thresholds().with_overrides(target.health.thresholds),
-        keeps_companions=target.companions.is_enabled,
+        keeps_companions=target.control_plane_files.is_enabled,
         trusts_signers=target.trust is not None and target.trust.has_signers,
-        mass_deletion_hold=target.tripwire.hold,
+        mass_deletion_hold=target.mass_deletion.alert_duration,
         reading_max_age=max(_MAX_MISSED_REFRESHES * reading_interval, _MIN_STALE_AGE),
-        is_external=target.watch is not None,
+        is_external=target.external_backups is not None,
         server=target.server,
         changes=recording_settings(target),
         remote_stores=remote_stores(target),
@@ -204,8 +204,8 @@ def _is_remote(section: StoreSection) -> bool:
 
 
 def recording_settings(target: Target) -> RecordingSettings:
-    changes = target.changes
-    return RecordingSettings(changes.enabled, changes.interval, changes.keep, changes.max_waiting_bytes)
+    changes = target.change_log
+    return RecordingSettings(changes.enabled, changes.interval, changes.retention, changes.max_waiting_bytes)
 
 
 def can_enable_recording(target: Target) -> bool:
@@ -213,7 +213,7 @@ def can_enable_recording(target: Target) -> bool:
 
     Recording requires direct access to etcd, because the Talos machine API does not stream changes.
     """
-    return not target.changes.enabled and target.watch is None and target.etcd is not None
+    return not target.change_log.enabled and target.external_backups is None and target.etcd is not None
 
 
 def read_change_log_status(
@@ -224,7 +224,7 @@ def read_change_log_status(
     The store is always checked for a log, because workstation configurations often omit the recording settings. Store
     errors are reported in the status instead of raised, because the snapshots are still usable.
     """
-    if target.watch is not None:
+    if target.external_backups is not None:
         return None
     settings = recording_settings(target)
     log = ChangeLog()
@@ -247,4 +247,4 @@ def removal_policy(target: Target) -> RetentionPolicy:
 
     The policy for external backups is unknown, so assume that only the newest backup is kept.
     """
-    return _UNKNOWN_POLICY if target.watch is not None else target.retention.policy
+    return _UNKNOWN_POLICY if target.external_backups is not None else target.retention.policy

@@ -467,8 +467,8 @@ class RecoverySession:
         """Return the session with which to run or resume a plan."""
         session = self._with_recipients_for(plan)
         if session.target.encryption.enabled and self._inherits_kubeadm_files(plan):
-            companions = self.target.companions.model_copy(update={"kubeadm": True})
-            session = replace(session, target=session.target.replace(companions=companions))
+            companions = self.target.control_plane_files.model_copy(update={"kubeadm": True})
+            session = replace(session, target=session.target.replace(control_plane_files=companions))
         return (
             replace(session, target=self.dependencies.with_new_members(session, plan)) if plan.new_machines else session
         )
@@ -490,7 +490,7 @@ class RecoverySession:
 
         Otherwise, the newest snapshot after the recovery would not be sufficient for a rebuild.
         """
-        is_unset = "kubeadm" not in self.target.companions.model_fields_set
+        is_unset = "kubeadm" not in self.target.control_plane_files.model_fields_set
         if not is_unset or plan.platform != "static-pod" or self.stores is None or not self._takes_snapshot(plan):
             return False
         try:

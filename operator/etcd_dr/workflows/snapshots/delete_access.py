@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.store_providers import describe_delete_permission
 from etcd_dr.errors import ObjectLocked, StoreDenied, StoreError
@@ -24,7 +24,7 @@ def can_delete(store: ObjectStore, folder: str) -> bool:
     return store.guarantees().can_delete
 
 
-def describe_denied_deletions(archive: Archive, policy: RetentionPolicy, changes: ChangesSection) -> Iterator[str]:
+def describe_denied_deletions(archive: Archive, policy: RetentionPolicy, changes: ChangeLogSection) -> Iterator[str]:
     """Yield a warning for each setting that requires deletions, given credentials that cannot delete.
 
     Such credentials are a supported protection, so each warning also explains how to keep them.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.retention.lifecycle import (
     UNKNOWN,
@@ -25,7 +25,7 @@ from etcd_dr.workflows.archive import Archive
 def check_lifecycle(
     archive: Archive,
     policy: RetentionPolicy,
-    changes: ChangesSection,
+    changes: ChangeLogSection,
     *,
     interval: timedelta | None,
     has_pins: bool = False,
@@ -40,7 +40,7 @@ def check_lifecycle(
         return ()
     retained = [retained_snapshots(archive.layout, policy, interval=interval, has_pins=has_pins)]
     if changes.enabled:
-        retained.append(retained_changes(archive.layout, changes.keep))
+        retained.append(retained_changes(archive.layout, changes.retention))
     try:
         actions = archive.store.lifecycle_actions()
         conflicts = [problem for objects in retained for problem in _find_conflicts(archive, actions, objects)]

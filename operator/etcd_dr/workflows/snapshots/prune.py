@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.changes.retention import windows_lost_without
 from etcd_dr.domain.layout import SnapshotId
@@ -44,7 +44,7 @@ class StorePrune:
 
     def find_lost_ranges(self) -> Sequence[tuple[datetime, datetime]]:
         """Return the periods that lose point-in-time recovery because the configuration disables the change log."""
-        if self.target.changes.enabled or not self.outcome.removed:
+        if self.target.change_log.enabled or not self.outcome.removed:
             return ()
         removed_ids = {decision.id for decision in self.outcome.removed}
         return windows_lost_without(read_change_log(self.archive), self.catalog.snapshots, removed_ids)
@@ -79,9 +79,9 @@ def plan_prune(
     return StorePrune(archive, target, catalog, policy, other_pins, planned, leftovers)
 
 
-def _change_log_settings(target: Target) -> ChangesSection | None:
+def _change_log_settings(target: Target) -> ChangeLogSection | None:
     """Return None if this configuration disables recording, because the log's retention period is then unknown."""
-    return target.changes if target.changes.enabled else None
+    return target.change_log if target.change_log.enabled else None
 
 
 def remaining_copies(combined: Catalog, runs: Mapping[str, StorePrune]) -> dict[SnapshotId, list[str]]:

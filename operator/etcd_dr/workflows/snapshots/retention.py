@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.retention import RetainedLog, SegmentRemoval, removable_segments
 from etcd_dr.domain.layout import SnapshotId
@@ -80,7 +80,7 @@ def apply_retention(
     *,
     policy: RetentionPolicy,
     dry_run: bool = False,
-    changes: ChangesSection | None = None,
+    changes: ChangeLogSection | None = None,
     is_full: bool = False,
     other_pins: OtherStorePins | None = None,
 ) -> RetentionOutcome:
@@ -102,7 +102,9 @@ def apply_retention(
     if catalog.stores:
         raise AssertionError("retention requires the catalog of a single store")
     listed = list_changes(archive) if changes is not None else []
-    retained_log = RetainedLog(ChangeLog.of(listed), changes.keep) if changes is not None and changes.enabled else None
+    retained_log = (
+        RetainedLog(ChangeLog.of(listed), changes.retention) if changes is not None and changes.enabled else None
+    )
     decide = partial(decide_retention, catalog, policy, now=archive.context.clock.now(), changes=retained_log)
     plan = decide()
     newest = catalog.newest_verified
@@ -111,7 +113,7 @@ def apply_retention(
     segments: tuple[SegmentRemoval, ...] = ()
     if changes is not None and listed:
         segments = removable_segments(
-            listed, plan.kept_bases, keep=changes.keep, uncertain_ids=uncertain_snapshot_names(catalog)
+            listed, plan.kept_bases, keep=changes.retention, uncertain_ids=uncertain_snapshot_names(catalog)
         )
     other_pins = other_pins or OtherStorePins()
     if dry_run:

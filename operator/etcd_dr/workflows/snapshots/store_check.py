@@ -43,7 +43,7 @@ def check_store(
         warnings += _bucket_warnings(user.archive, user.cluster, user.retention)
         if not can_delete(store, user.archive.layout.snapshots):
             details.append("these credentials cannot delete objects, so they cannot prune snapshots")
-            warnings += describe_denied_deletions(user.archive, user.retention.policy, user.cluster.changes)
+            warnings += describe_denied_deletions(user.archive, user.retention.policy, user.cluster.change_log)
     return "; ".join(dict.fromkeys(details)), list(dict.fromkeys(warnings))
 
 
@@ -51,7 +51,7 @@ def _bucket_warnings(archive: Archive, cluster: ClusterSection, retention: Reten
     url = archive.store.url()
     schedule = cluster.schedule
     interval = schedule.for_cluster(cluster.name).longest_gap(archive.context.clock.now()) if schedule else None
-    for problem in check_lifecycle(archive, retention.policy, cluster.changes, interval=interval):
+    for problem in check_lifecycle(archive, retention.policy, cluster.change_log, interval=interval):
         if problem.severity is Severity.WARNING:
             subject = f"clusters.{cluster.name}" if problem.code != lifecycle.UNKNOWN else url
             yield hint(f"{subject}: {problem.summary}", problem.next_step)

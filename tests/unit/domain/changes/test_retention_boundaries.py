@@ -89,7 +89,7 @@ def test_segments_expire_if_a_later_base_is_exactly_at_the_start_of_the_retentio
     (removal,) = removable_segments(segments, [AUG_17, AUG_20], keep=KEEP)
 
     assert removal.segments == (segments[0],)
-    assert "changes.keep" in removal.reason
+    assert "change_log.retention" in removal.reason
 
 
 @pytest.mark.parametrize("base", [pytest.param(AUG_15, id="expired"), pytest.param(AUG_18, id="base missing")])

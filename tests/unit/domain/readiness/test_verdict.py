@@ -487,7 +487,7 @@ clusters:
     etcd: {endpoints: [https://10.0.0.1:2379]}
     drill: {max_age: 30d}
     objectives: {rto: 15m, rpo: 2h}
-    companions: {files: [/etc/kubernetes/pki/ca.crt]}
+    control_plane_files: {files: [/etc/kubernetes/pki/ca.crt]}
     control_plane: {platform: static-pod, nodes: [{name: cp1, address: 10.0.0.1}]}
 stores:
   - {name: main, directory: {path: /var/backups}}

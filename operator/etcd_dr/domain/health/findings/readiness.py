@@ -516,7 +516,7 @@ def unavailable_keys(facts: ReadinessFacts) -> Iterator[RuleMatch]:
         "warning, info",
         "A restore requires the k3s or RKE2 server token. The severity is `info` if the token is stored with the "
         "snapshots, or if another tool takes the backups.",
-        "Add the token file to `companions.files`, and keep a copy outside the cluster.",
+        "Add the token file to `control_plane_files.files`, and keep a copy outside the cluster.",
     )
 )
 def server_token(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
@@ -538,7 +538,7 @@ def server_token(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]
     else:
         yield RuleMatch(
             f"{summary}, but the token is not stored with the snapshots",
-            f"Add {file} to companions.files in etcd-dr.yaml, take a new snapshot, and keep a copy of the token "
+            f"Add {file} to control_plane_files.files in etcd-dr.yaml, take a new snapshot, and keep a copy of the token "
             f"outside the cluster. {steps}",
         )
 
@@ -554,7 +554,7 @@ def server_token(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]
         "companions.not_kept",
         "info",
         "The nodes' certificates and manifests are not stored with the snapshots.",
-        "Configure `companions`, or keep another copy of the files.",
+        "Configure `control_plane_files`, or keep another copy of the files.",
     ),
 )
 def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
@@ -579,7 +579,7 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
             hint(
                 "Show which files are missing and why:",
                 ShellCommand(f"etcd-dr snapshot show {source.id}"),
-                "Make the files readable or remove them from `companions`, then take a new snapshot:",
+                "Make the files readable or remove them from `control_plane_files`, then take a new snapshot:",
                 ShellCommand("etcd-dr snapshot save"),
             ),
             code="companions.missing",
@@ -597,7 +597,7 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
             "needs another copy of them",
             ""
             if facts.settings.is_external
-            else "To store them with each snapshot, configure `companions` in etcd-dr.yaml. On kubeadm with Helm, set "
+            else "To store them with each snapshot, configure `control_plane_files` in etcd-dr.yaml. On kubeadm with Helm, set "
             "`kubeadm: true`.",
             code="companions.not_kept",
         )
@@ -621,7 +621,7 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
         "warning, info",
         "Some companion files that were in earlier snapshots are missing from the newest snapshot. The severity is "
         "`info` if no required key is affected, or after you pin the last snapshot that has the files.",
-        "Check that the files exist and are listed under `companions`.",
+        "Check that the files exist and are listed under `control_plane_files`.",
     ),
     FindingCode(
         "members.fewer",

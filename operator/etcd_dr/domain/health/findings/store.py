@@ -501,7 +501,7 @@ def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
         "data.keys_uncounted",
         "info",
         "The etcd role lacks permission to read all keys, so key counts are compared only when a snapshot is taken.",
-        "Grant the role read permission on all keys, or set `tripwire.enabled: false`.",
+        "Grant the role read permission on all keys, or set `mass_deletion.enabled: false`.",
     )
 )
 def keys_uncounted(check: ClusterCheck) -> Iterator[RuleMatch]:
@@ -513,7 +513,7 @@ def keys_uncounted(check: ClusterCheck) -> Iterator[RuleMatch]:
             hint(
                 "Grant the role read permission on all keys:",
                 ShellCommand("etcdctl role grant-permission ROLE read '' --prefix"),
-                "Alternatively, disable mass-deletion detection with `tripwire.enabled: false`.",
+                "Alternatively, disable mass-deletion detection with `mass_deletion.enabled: false`.",
             ),
             evidence={"error_code": failure.code},
         )
@@ -604,7 +604,7 @@ def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
         "objective.schedule_too_slow",
         "warning",
         "The longest interval between scheduled snapshots, plus the time to take a snapshot, exceeds `objectives.rpo`.",
-        "Enable continuous recording (`changes: {enabled: true}`), take snapshots more often, or "
+        "Enable continuous recording (`change_log: {enabled: true}`), take snapshots more often, or "
         "increase `objectives.rpo`.",
     )
 )
@@ -633,7 +633,7 @@ def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatc
     FindingCode(
         "objective.rpo_budget_spent",
         "warning",
-        "The RPO was missed for longer than `objectives.rpo_share` allows.",
+        "The RPO was missed for longer than `objectives.rpo_target_ratio` allows.",
         "Run `etcd-dr status objectives` to see when the RPO was missed.",
     )
 )
@@ -706,7 +706,7 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     FindingCode(
         "changes.behind",
         "warning",
-        "The change log has not been updated for three minutes or six recording intervals (`changes.interval`), "
+        "The change log has not been updated for three minutes or six recording intervals (`change_log.interval`), "
         "whichever is longer. Changes since the last update are not backed up in any store.",
         _CHANGE_LOG_REMEDY,
         _CHANGE_LOG_CHECK,
@@ -731,7 +731,7 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     FindingCode(
         "changes.waiting",
         "warning",
-        "The upload backlog on disk has reached 80% of `changes.max_waiting_bytes`. If the backlog reaches the "
+        "The upload backlog on disk has reached 80% of `change_log.max_waiting_bytes`. If the backlog reaches the "
         "limit, the queued changes are discarded.",
         "Find out why uploads to the store fail. See `etcd-dr docs runbooks/store`.",
         _CHANGE_LOG_CHECK,
@@ -824,7 +824,7 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
     FindingCode(
         "watch.server_token",
         "warning, info",
-        "Restoring a k3s or RKE2 backup requires the server token, and the token in `watch.token_file` does not "
+        "Restoring a k3s or RKE2 backup requires the server token, and the token in `external_backups.token_file` does not "
         "match the backup. The severity is `info` if no token was checked.",
         "Keep a copy of the token outside the cluster, and check it with `etcd-dr snapshot verify-external --token-file FILE`.",
     ),
