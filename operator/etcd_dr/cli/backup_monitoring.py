@@ -65,7 +65,7 @@ DEFAULT_BACKUP_DIRECTORIES = (
 
 OpenShift uses separate directories for manual, scheduled and pre-upgrade backups.
 """
-_WATCH_COMMAND = "etcd-dr snapshot verify-external"
+_VERIFY_COMMAND = "etcd-dr snapshot verify-external"
 _DEFAULT_FILE_LIMIT = 10
 _SEVERITY_LABELS = {Severity.OK: "GOOD", Severity.INFO: "GOOD"}
 _MAX_ROWS = 10
@@ -86,12 +86,12 @@ class _BackupLocation:
     argument: str = ""
 
     def add_to(self, next_step: str) -> str:
-        """Return the hint with this location added to its `watch` commands."""
+        """Return the hint with this location added to its `snapshot verify-external` commands."""
         return hint(*map(self._add_to_part, hint_parts(next_step)))
 
     def _add_to_part(self, part: str | ShellCommand) -> str | ShellCommand:
-        if isinstance(part, ShellCommand) and part.text.split()[:2] == _WATCH_COMMAND.split():
-            return ShellCommand(f"{_WATCH_COMMAND}{self.argument}{part.text.removeprefix(_WATCH_COMMAND)}")
+        if isinstance(part, ShellCommand) and part.text.startswith(_VERIFY_COMMAND):
+            return ShellCommand(f"{_VERIFY_COMMAND}{self.argument}{part.text.removeprefix(_VERIFY_COMMAND)}")
         return part
 
 

@@ -1,4 +1,4 @@
-"""Evaluates how well another tool's backup job works, for the `watch` command."""
+"""Evaluates how well another tool's backup job works, for `snapshot verify-external`."""
 
 from __future__ import annotations
 

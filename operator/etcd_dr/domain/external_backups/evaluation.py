@@ -1,6 +1,6 @@
 """Findings about problems that would affect a restore from external backups.
 
-The `watch` command, health checks and readiness checks all use `evaluate_external_files`, so they report the same
+`snapshot verify-external`, health checks and readiness checks all use `evaluate_external_files`, so they report the same
 problems.
 """
 
