@@ -20,13 +20,12 @@ from etcd_dr.config.fields import EnvironmentString
 from etcd_dr.config.former_keys import (
     BothNamesSet,
     accepted_keys,
-    former_keys,
     is_keyed_by_entry_name,
-    path_spellings,
     rename_former_keys,
 )
 from etcd_dr.config.variables import RESERVED_VARIABLES, same_setting_error
 from etcd_dr.config.yaml_reader import Key, MisleadingYaml, read_yaml
+from etcd_dr.domain.setting_names import former_keys, path_spellings
 from etcd_dr.errors import ConfigError
 
 ENVIRONMENT_PREFIX = "ETCD_DR_"

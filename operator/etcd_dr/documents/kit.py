@@ -12,6 +12,7 @@ from etcd_dr.documents.kit_metadata import KitStoreDocument
 from etcd_dr.documents.snapshots import NeededKeyDocument
 from etcd_dr.domain.findings import Finding, Severity, worst_severity
 from etcd_dr.domain.readiness.kit import KitFacts, KitFile
+from etcd_dr.domain.setting_names import former_path
 
 
 class RequiredFileDocument(JsonDocument):
@@ -22,7 +23,8 @@ class RequiredFileDocument(JsonDocument):
 
     @classmethod
     def of(cls, file: KitFile) -> Self:
-        return cls(setting=file.setting, path=file.path)
+        setting = former_path(file.setting.split("."), section=("clusters",))
+        return cls(setting=".".join(setting), path=file.path)
 
 
 class CreatedKitDocument(JsonDocument):
