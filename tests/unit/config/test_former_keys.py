@@ -93,7 +93,7 @@ def variable(path: tuple[str, ...]) -> str:
 
 
 def load(document: dict[str, Any] | str, environment: dict[str, str] | None = None) -> Config:
-    text = document if isinstance(document, str) else yaml.safe_dump(document, sort_keys=False)
+    text = document if isinstance(document, str) else json.dumps(document)
     return parse_config(text, environment or {}, subject="etcd-dr.yaml")
 
 
@@ -183,7 +183,7 @@ def test_typo_of_either_name_suggests_the_current_name(row: Row) -> None:
 @every_row
 def test_config_show_prints_the_current_key_and_keeps_the_former_key_in_json(row: Row, tmp_path: Path) -> None:
     cli = command_line(tmp_path, EVERY_KEY)
-    for spelling in row.spellings:
+    for spelling in (row.path, row.spellings[-1]):
         environment = {variable(spelling): json.dumps(row.value)}
 
         text = cli("config", "show", environment=environment).out
@@ -192,8 +192,8 @@ def test_config_show_prints_the_current_key_and_keeps_the_former_key_in_json(row
         keys = [setting["key"] for setting in settings if setting["from"] == variable(spelling)]
         assert keys
         assert all(key.startswith(".".join(row.spellings[-1])) for key in keys)
-        assert ".".join(row.path) in text
-        assert ".".join(row.spellings[-1]) not in text
+        assert f"\n{'.'.join(row.path)}" in text
+        assert f"\n{'.'.join(row.spellings[-1])}" not in text
 
 
 @pytest.mark.parametrize(

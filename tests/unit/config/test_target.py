@@ -133,7 +133,7 @@ def test_talos_section_is_sufficient_and_sets_the_platform() -> None:
 
 
 def test_flags_override_individual_talos_settings() -> None:
-    target = resolve(TALOS_CLUSTER.replace("{nodes", "{context: c, nodes"), flags={"nodes": "h"})
+    target = resolve(TALOS_CLUSTER.replace("{nodes", "{context: c, nodes"), flags={"talos_nodes": "h"})
 
     assert target.require_talos().model_dump(mode="json", exclude_unset=True) == {"context": "c", "nodes": ["h"]}
 
@@ -423,7 +423,7 @@ def assert_hides_password(error: EtcdDrError) -> None:
         ),
         pytest.param(None, {"statefulset": "a/b/c"}, "NAMESPACE/NAME", id="invalid StatefulSet name"),
         pytest.param(
-            None, {"statefulset": "a/e", "context": "c"}, "only to Talos", id="Talos context with a StatefulSet"
+            None, {"statefulset": "a/e", "talos_context": "c"}, "only to Talos", id="Talos context with a StatefulSet"
         ),
         pytest.param(None, {"store": "ftp://x"}, None, id="invalid store"),
         pytest.param(None, {"endpoints": "nonsense:x:y"}, None, id="invalid endpoint"),
