@@ -59,7 +59,8 @@ refer to Kubernetes objects, because the Kubernetes API may be down during a rec
   and etcdctl's `ETCDCTL_…` variables. etcdctl's variables apply only if no file configures the cluster.
 
 On this page, sections with only a few settings are listed in the table of their parent section, using dot notation. For
-example, `log.level` refers to the `level` key in the `log` section.
+example, `log.level` refers to the `level` key in the `log` section. If your file has a key that is not listed here,
+see [Renamed commands and settings](renamed.md#configuration-keys).
 """
 
 _MAX_INLINE_ROWS = 7
