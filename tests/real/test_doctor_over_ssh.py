@@ -122,7 +122,7 @@ def test_diagnoses_a_moved_manifest_and_a_damaged_database(doctor: Doctor) -> No
     damaged = doctor.wait_for_findings("log.database_damaged", "quorum.lost")["log.database_damaged"]
 
     assert "invalid database" in damaged["evidence"]["line"]
-    assert "etcd-dr recover plan --config" in damaged["next_step"]
+    assert "etcd-dr restore --config" in damaged["next_step"]
 
 
 @pytest.mark.matrix

@@ -12,13 +12,17 @@ from typing import Any
 
 import pytest
 
-from builders.command_line import CommandResult
+from builders.command_line import CommandResult, FakeStream
+from builders.repetition import repeated_statements
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.adapters.programs import free_ports
+from etcd_dr.cli.health_output import report_page
 from etcd_dr.cli.hint_completion import HintCompleter
+from etcd_dr.cli.output import Screen, render_to_string
 from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.health.causes import group_by_cause
 from etcd_dr.domain.health.report import HealthReport, MemberRole
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.hints import hint_commands
@@ -65,6 +69,12 @@ def actionable_codes(report: HealthReport) -> set[str]:
     }
 
 
+def repetitions(report: HealthReport) -> list[str]:
+    """Return the statements that the text output repeats, apart from those that a slow test machine can cause."""
+    findings = tuple(finding for finding in report.findings if finding.code in actionable_codes(report))
+    return repeated_statements(render_to_string(Screen(FakeStream()), report_page(replace(report, findings=findings))))
+
+
 def connection_errors(report: HealthReport) -> set[object]:
     """Return the error codes of the unreachable members and endpoints."""
     return {finding.evidence["error_code"] for finding in report.findings if finding.code.endswith(".unreachable")}
@@ -89,6 +99,7 @@ def test_reports_quorum_as_members_pause_fail_and_restart(fresh_cluster: FormClu
     ]
     assert all(member.db_quota_bytes for member in healthy.members)
     assert {certificate.role.value for certificate in healthy.certificates} == {"server", "peer", "client", "ca"}
+    assert repetitions(healthy) == []
 
     # Each check of a paused member takes the full timeout. A short one is safe, because the test polls for each state.
     monitor = make_monitor(cluster, timeout_seconds=3.0)
@@ -100,6 +111,7 @@ def test_reports_quorum_as_members_pause_fail_and_restart(fresh_cluster: FormClu
     )
     assert paused.by_code("member.unreachable")[0].member == "m3"
     assert connection_errors(paused) == {"etcd.timeout"}
+    assert repetitions(paused) == []
 
     third.kill()
     second.kill()
@@ -108,6 +120,8 @@ def test_reports_quorum_as_members_pause_fail_and_restart(fresh_cluster: FormClu
         lambda report: actionable_codes(report) >= {"quorum.lost", "leader.none", "member.unreachable"},
     )
     assert lost.exit_status == 2
+    assert {"m2", "m3"} <= set(group_by_cause(lost.findings)[0].members)
+    assert repetitions(lost) == []
 
     second.start()
     recovered = eventually(
@@ -122,6 +136,7 @@ def test_reports_quorum_as_members_pause_fail_and_restart(fresh_cluster: FormClu
     all_down = make_monitor(cluster).run_round()
     assert all_down.quorum.verdict == QuorumVerdict.CANNOT_TELL
     assert all_down.exit_status == 3
+    assert repetitions(all_down) == []
 
 
 def test_detects_a_load_balancer_and_a_wiped_member_that_forms_a_new_cluster(fresh_cluster: FormCluster) -> None:
@@ -159,13 +174,14 @@ def test_commands_in_the_nospace_hint_make_a_full_database_writable(
         )
         alarm = full.by_code("alarm.nospace")[0]
         options = f"--cacert={tls.ca} --cert={tls.certificate} --key={tls.key} --dial-timeout=60s --command-timeout=60s"
-        commands = hint_commands(HintCompleter(etcdctl_flags=options).complete(alarm.next_step))
+        automatic, *commands = hint_commands(HintCompleter(etcdctl_flags=options).complete(alarm.next_step))
 
         environment = {"PATH": f"{stock_tools.binaries.etcdctl.parent}:/usr/bin:/bin", "ETCDCTL_API": "3"}
         for command in commands[1:]:
             subprocess.run(["sh", "-c", command], env=environment, check=True)
 
         assert next(member for member in full.members if member.label == alarm.member).alarms == ("NOSPACE",)
+        assert automatic == "etcd-dr restore"
         assert len(commands) == 1 + 1 + 3 + 1
         assert all(put_unless_full(gateway, b"/same", value) for _ in range(10))
 
@@ -255,7 +271,7 @@ def get_finding(result: CommandResult, code: str = "member.unreachable") -> dict
 def long_log_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Prevent `status health` from skipping the logs on a busy machine. These limits are not configurable."""
     monkeypatch.setattr("etcd_dr.cli.health._LOG_TIMEOUT_SECONDS", 60.0)
-    monkeypatch.setattr("etcd_dr.cli.health._LOG_DEADLINE_SECONDS", 120.0)
+    monkeypatch.setattr("etcd_dr.cli.health.LOG_DEADLINE_SECONDS", 120.0)
 
 
 @pytest.mark.usefixtures("long_log_timeouts")
@@ -279,6 +295,14 @@ def test_adds_the_cause_from_the_log_to_an_unreachable_member(fresh_cluster: For
     assert with_logs["evidence"] == without_logs["evidence"] | cause
     assert str(nodes.directory / "nodes" / "m3" / "node.json") in with_logs["next_step"]
     assert get_finding(doctor, "log.flag_unknown")["member"] == get_finding(doctor, "etcd.down")["member"] == "m3"
+
+    (tmp_path / "not-a-directory").touch()
+    nodes.document["stores"][0]["directory"]["path"] = str(tmp_path / "not-a-directory" / "store")
+    nodes.write()
+    for command in (("status", "health"), ("doctor", "--timeout", "60s")):
+        text = nodes.cli(*command).out
+        assert "code: store.unreachable" in text
+        assert repeated_statements(text.partition("\nINFO ")[0]) == []
 
 
 @pytest.mark.usefixtures("long_log_timeouts")

@@ -300,7 +300,7 @@ def test_connection_errors_and_alarms_are_reported_without_quorum() -> None:
 
     [lost] = report.by_code("quorum.lost")
     assert lost.evidence["silent_voters"] == "m1, m2"
-    assert lost.next_step.startswith("Bring the voting members back online")
+    assert lost.next_step.startswith("Bring each unreachable member back online")
     errors = {finding.member: finding.evidence["error_code"] for finding in report.by_code("member.unreachable")}
     assert errors == {"m1": "etcd.unreachable", "m2": "etcd.timeout"}
     [alarm] = report.by_code("alarm.nospace")

@@ -10,6 +10,7 @@ from functools import partial
 from typing import NamedTuple
 
 from etcd_dr.adapters.connections import Endpoint, Tunnel, create_unverified_context
+from etcd_dr.domain.text import format_timeout
 
 TLS_DISCONNECT_ERRORS = (ssl.SSLEOFError, ssl.SSLZeroReturnError)
 """Errors that mean the peer disconnected. A peer that rejects the client certificate sends a TLS alert instead."""
@@ -80,7 +81,7 @@ def diagnose_connection(
     except socket.gaierror as error:
         return ConnectionDiagnosis("connect", f"cannot resolve host {host}: {error.strerror}")
     except TimeoutError:
-        message = f"connection timed out after {seconds:g} s (the host is down, or a firewall is dropping packets)"
+        message = f"connection timed out after {format_timeout(seconds)} (the host is down, or a firewall is dropping packets)"
         return ConnectionDiagnosis("connect", message)
     except (OSError, UnicodeError) as error:
         return ConnectionDiagnosis("connect", format_error_fragment(getattr(error, "strerror", None) or error))

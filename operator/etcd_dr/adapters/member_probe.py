@@ -51,7 +51,7 @@ from etcd_dr.domain.members.observation import (
     HttpProbe,
     ProbeResult,
 )
-from etcd_dr.domain.text import join_host_port
+from etcd_dr.domain.text import format_timeout, join_host_port
 from etcd_dr.errors import ConfigError, EtcdDrError, EtcdError, Failure, MemberTimeout, MemberUnreachable, TlsRefused
 from etcd_dr.ports.context import Clock
 
@@ -120,7 +120,9 @@ class HttpConnection:
         try:
             return self._endpoint.dial(seconds)
         except TimeoutError as error:
-            raise MemberTimeout(f"connection timed out after {seconds:.3g} s", subject=self._endpoint.url) from error
+            raise MemberTimeout(
+                f"connection timed out after {format_timeout(seconds)}", subject=self._endpoint.url
+            ) from error
 
     def get(self, path: str, *, limit_bytes: int) -> MemberHttpResponse:
         with self._translate_errors():
@@ -162,7 +164,7 @@ def translate_http_errors(url: str, *, seconds: float) -> Iterator[None]:
     try:
         yield
     except TimeoutError as error:
-        raise MemberTimeout(f"the request timed out after {seconds:g} s", subject=url) from error
+        raise MemberTimeout(f"the request timed out after {format_timeout(seconds)}", subject=url) from error
     except ssl.SSLCertVerificationError as error:
         raise TlsRefused(f"server certificate verification failed: {error.verify_message}", subject=url) from error
     except TLS_DISCONNECT_ERRORS as error:

@@ -6,42 +6,106 @@ from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime
 
+import click
+
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import STATUS_STYLES, Page, PageElement, StyledText, Table, hint_block, key_value_table, table
 from etcd_dr.domain.clock_skew import format_time_ago
-from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole, data_loss_first, merge_similar_findings
-from etcd_dr.domain.text import escape_unprintable, format_age, format_size
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.advice import ShownAdvice, first_step
+from etcd_dr.domain.health.causes import Problem, group_by_cause
+from etcd_dr.domain.health.doctor import DoctorReport
+from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole
+from etcd_dr.domain.text import escape_unprintable, format_age, format_count, format_size
 
 _WARNING_ROLES = (MemberRole.NOT_STARTED, MemberRole.UNLISTED)
 
 
-def report_page(report: HealthReport) -> Page:
+verbose_option = click.option(
+    "--verbose", is_flag=True, help="Also show the consequences of each problem, and all steps and alternatives."
+)
+
+
+def report_page(report: HealthReport, *, verbose: bool = False) -> Page:
     """Render a health report as text, starting with the Nagios status line."""
-    yield report.summary, STATUS_STYLES[report.severity]
+    details: list[PageElement] = []
     if report.members:
-        yield ["", member_table(report.members, now=report.taken_at)]
+        details += ["", member_table(report.members, now=report.taken_at)]
     if report.defragmented:
-        lines = [
+        details.append("")
+        details += [
             f"last defragmentation: {format_time_ago(result.begun_at, now=report.taken_at)}, "
             f"{escape_unprintable(result.summary)}"
             for result in report.defragmented
         ]
-        yield ["", *lines]
-    for finding in data_loss_first(merge_similar_findings(report.findings)):
-        yield ["", finding_block(finding)]
+    return check_page(report, details, verbose=verbose)
+
+
+def check_page(report: HealthReport | DoctorReport, details: PageElement, *, verbose: bool) -> Page:
+    """Render the status line, the advice for the problem that it states, `details`, and then the other problems."""
+    problems = sorted(group_by_cause(report.findings), key=_is_note)
+    causes = [problem.cause for problem in problems if not _is_note(problem)]
+    shown = ShownAdvice()
+    yield report.status_line(causes), STATUS_STYLES[report.severity]
+    if causes:
+        yield _problem_lines(problems.pop(0), shown, verbose=verbose)
+    yield details
+    yield problem_blocks(problems, verbose=verbose, shown=shown)
+
+
+def _is_note(problem: Problem) -> bool:
+    return problem.severity.rank <= Severity.INFO.rank
+
+
+def problem_blocks(problems: Iterable[Problem], *, verbose: bool, shown: ShownAdvice | None = None) -> Page:
+    """Render each problem after a blank line. `shown` has the advice that the screen already contains."""
+    shown = shown or ShownAdvice()
+    for problem in problems:
+        yield ["", _heading(problem.cause), *_problem_lines(problem, shown, verbose=verbose)]
+
+
+def _problem_lines(problem: Problem, shown: ShownAdvice, *, verbose: bool) -> list[PageElement]:
+    cause = problem.cause
+    lines: list[PageElement] = [_code_line(cause)]
+    if cause.member is None and problem.members:
+        lines.append(hint_block(escape_unprintable(", ".join(problem.members)), label="  affects: "))
+    if verbose:
+        lines += [
+            hint_block(escape_unprintable(f"{finding.headline} ({finding.code})"), label="  also: ")
+            for finding in problem.consequences
+        ]
+    has_all_steps = verbose or problem.is_rescue
+    advice = cause.next_step if has_all_steps else first_step(cause.next_step)
+    lines.append(hint_block(shown.add(advice), label="  next: "))
+
+    omitted = []
+    if problem.consequences and not verbose:
+        omitted.append(format_count(len(problem.consequences), "consequence"))
+    if problem.has_more_advice and not has_all_steps:
+        omitted.append("further steps")
+    if omitted:
+        lines.append(hint_block(f"{', '.join(omitted)} (add --verbose)", label="  more: ", style="weak"))
+    return lines
 
 
 def finding_block(finding: Finding) -> list[PageElement]:
+    return [_heading(finding), _code_line(finding), hint_block(finding.next_step, label="  next: ")]
+
+
+def _heading(finding: Finding) -> Table:
+    return key_value_table([((finding.severity.value.upper(), STATUS_STYLES[finding.severity]), finding.headline)])
+
+
+def _code_line(finding: Finding) -> PageElement:
     evidence = "; ".join(f"{key}={value}" for key, value in finding.evidence.items() if value not in (None, ""))
-    return [
-        key_value_table([((finding.severity.value.upper(), STATUS_STYLES[finding.severity]), finding.headline)]),
-        hint_block(escape_unprintable(f"{finding.code} ({evidence})" if evidence else finding.code), label="  code: "),
-        hint_block(finding.next_step, label="  next: "),
-    ]
+    text = f"{finding.code} ({evidence})" if evidence else finding.code
+    return hint_block(escape_unprintable(text), label="  code: ")
 
 
-def format_status_line(report: HealthReport) -> str:
+def format_status_line(report: HealthReport, *, verbose: bool = False) -> str:
+    """Return the line that `--watch` logs for a check. Consequences are included only if `verbose` is set."""
+    if not verbose:
+        report = replace(report, findings=tuple(problem.cause for problem in group_by_cause(report.findings)))
     return f"{report.taken_at:%Y-%m-%d %H:%M:%S} {escape_unprintable(report.summary)}"
 
 

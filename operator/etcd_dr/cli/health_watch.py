@@ -22,9 +22,14 @@ _CLEAR_SCREEN = "\x1b[2J"
 
 
 def watch_health(
-    invocation: Invocation, check_health: Callable[[], HealthReport], stopped: Event, interval: timedelta
+    invocation: Invocation,
+    check_health: Callable[[], HealthReport],
+    stopped: Event,
+    interval: timedelta,
+    *,
+    verbose: bool = False,
 ) -> int:
-    display = _HealthWatchDisplay(invocation)
+    display = _HealthWatchDisplay(invocation, verbose=verbose)
     while True:
         report = check_health()
         display.show(report)
@@ -52,8 +57,9 @@ class _HealthWatchDisplay:
     report is printed only when the quorum status or the findings change.
     """
 
-    def __init__(self, invocation: Invocation) -> None:
+    def __init__(self, invocation: Invocation, *, verbose: bool) -> None:
         self._invocation = invocation
+        self._verbose = verbose
         self._last_state: object = None
         self._has_drawn = False
 
@@ -67,7 +73,7 @@ class _HealthWatchDisplay:
             return
         self._last_state = state
         if self._invocation.output is OutputFormat.TABLE:
-            screen.line(format_status_line(report))
+            screen.line(format_status_line(report, verbose=self._verbose))
         else:
             screen.write(stream_text(self._invocation.output, HealthDocument.of(report), ascii_only=screen.ascii_only))
 
@@ -75,9 +81,8 @@ class _HealthWatchDisplay:
         screen = self._invocation.screen
         prefix = _CURSOR_HOME if self._has_drawn else _CLEAR_SCREEN + _CURSOR_HOME
         self._has_drawn = True
-        text = (
-            f"{report.taken_at:%Y-%m-%d %H:%M:%S} UTC\n{render_to_string(screen, report_page(report), is_redrawn=True)}"
-        )
+        page = report_page(report, verbose=self._verbose)
+        text = f"{report.taken_at:%Y-%m-%d %H:%M:%S} UTC\n{render_to_string(screen, page, is_redrawn=True)}"
         lines = clip_to_screen(text.splitlines(), rows=shutil.get_terminal_size().lines)
         screen.write(prefix + "".join(f"{line}{_ERASE_TO_END_OF_LINE}\n" for line in lines) + _ERASE_TO_END_OF_SCREEN)
 

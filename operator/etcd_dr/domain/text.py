@@ -49,6 +49,14 @@ def format_duration(length: timedelta | float) -> str:
     return " ".join(parts)
 
 
+def format_timeout(seconds: float) -> str:
+    """Format a timeout in whole seconds, or with one significant digit if it is shorter than a second.
+
+    A timeout is often the rest of a deadline. Rounding it gives members that failed together the same message.
+    """
+    return f"{seconds:.0f} s" if seconds >= 1 else f"{seconds:.1g} s"
+
+
 def format_age(timestamp: datetime, *, now: datetime) -> str:
     """Format the time since `timestamp` as kubectl does, such as `90s` or `9d`, or `in 5m` for a future time."""
     seconds = (now - timestamp).total_seconds()
@@ -76,9 +84,9 @@ def join_host_port(host: str, port: int | str) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def mask_host(text: str, host: str) -> str:
-    """Replace `host` with the placeholder `HOST`, so that messages about different hosts can be compared."""
-    return re.sub(rf"(?<![\w.-]){re.escape(host)}(?![\w-]|\.\w)", "HOST", text) if host else text
+def mask_host(text: str, host: str, *, placeholder: str = "HOST") -> str:
+    """Replace `host` with a placeholder, so that messages about different hosts can be compared."""
+    return re.sub(rf"(?<![\w.-]){re.escape(host)}(?![\w-]|\.\w)", lambda _: placeholder, text) if host else text
 
 
 def escape_unprintable(text: str) -> str:

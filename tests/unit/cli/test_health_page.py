@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -9,14 +10,19 @@ import pytest
 
 from builders.command_line import CommandLine, FakeStream
 from builders.health_check import HealthCheckBuilder
+from builders.repetition import repeated_statements
+from etcd_dr.cli.doctor import doctor_page
 from etcd_dr.cli.health_output import finding_block, format_status_line, report_page
 from etcd_dr.cli.health_watch import clip_to_screen
 from etcd_dr.cli.output import Screen, render_to_string
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.health.findings.evaluation import finding_codes
-from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole, merge_similar_findings
+from etcd_dr.domain.health.doctor import DoctorReport
+from etcd_dr.domain.health.findings.evaluation import evaluate, finding_codes
+from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
+from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
+from fakes.host_observations import HOST_EXAMPLES
 
 NAME_WITH_ESCAPES = "m2\x1b[2J"
 EVIDENCE = {"endpoint": "https://10.0.0.2:2379", "unknown": None, "silent_voters": ""}
@@ -49,11 +55,11 @@ def page(columns: int = 80) -> list[str]:
     return render_to_string(Screen(FakeStream(), columns=columns), report_page(REPORT)).splitlines()
 
 
-def test_prints_the_verdict_then_members_then_evidence_then_hints() -> None:
+def test_prints_the_verdict_then_evidence_and_hint_then_members() -> None:
     text = "\n".join(page())
 
     assert page()[0].startswith("CRITICAL prod: quorum status is unknown")
-    order = ["MEMBER", "code: member.unreachable (endpoint=", "next: Check it"]
+    order = ["code: member.unreachable (endpoint=", "next: Check it", "MEMBER"]
     assert [text.index(part) for part in order] == sorted(text.index(part) for part in order)
     assert "unknown=" not in text
     assert "silent_voters" not in text
@@ -63,9 +69,9 @@ def test_hint_for_an_unknown_quorum_is_printed_once() -> None:
     health = HealthCheckBuilder()
     health.make_unreachable("m1", "m2", "m3")
 
-    text = render_to_string(Screen(FakeStream(), columns=80), report_page(health.report()))
+    text = render_to_string(Screen(FakeStream(), columns=80), report_page(health.report(), verbose=True))
 
-    assert text.count("etcdctl endpoint status --cluster -w table") == 1
+    assert text.count("Inspect the nodes") == 1
 
 
 def test_data_loss_is_the_headline_and_the_first_finding() -> None:
@@ -98,55 +104,80 @@ def test_finding_aligns_its_hint_after_the_label_and_does_not_wrap_commands() ->
     ]
 
 
-def test_identical_findings_of_several_members_are_merged() -> None:
-    def unreachable(member: str, host: str, next_step: str) -> Finding:
-        evidence = {"endpoint": f"https://{host}:2379", "error_code": "etcd.unreachable", "http": None}
-        return Finding("member.unreachable", Severity.WARNING, "refused", next_step, member=member, evidence=evidence)
-
-    hosts = {"m1": "10.0.0.1", "m2": "10.0.0.2"}
-    similar = [unreachable(name, host, f"Check the log on {host}.") for name, host in hosts.items()]
-
-    [merged] = merge_similar_findings(similar)
-
-    assert merged.member == "m1, m2"
-    assert merged.next_step == "Check the log on HOST.\nReplace HOST with each of these hosts: 10.0.0.1, 10.0.0.2."
-    assert merged.evidence["endpoint"] == "https://10.0.0.1:2379, https://10.0.0.2:2379"
+def render(health: HealthCheckBuilder, *, verbose: bool = False) -> str:
+    return render_to_string(Screen(FakeStream()), report_page(health.report(), verbose=verbose))
 
 
-def test_connection_error_that_differs_only_in_the_host_is_reported_once() -> None:
-    def finding(member: str, host: str, cause: str) -> Finding:
-        evidence = {"endpoint": f"https://{host}:2379", "error_code": "etcd.tls"}
-        step = f"Run: openssl s_client -connect {host}:2379"
-        return Finding("member.tls", Severity.WARNING, f"{host}: {cause}", step, member=member, evidence=evidence)
+@pytest.mark.parametrize("verbose", [False, True])
+@pytest.mark.parametrize("platform", ["", "static-pod", "systemd", "talos"])
+@pytest.mark.parametrize("is_store_down", [False, True])
+@pytest.mark.parametrize("down", [(), ("m3",), ("m2", "m3"), ("m1", "m2", "m3")], ids=len)
+def test_nothing_is_said_twice(down: tuple[str, ...], is_store_down: bool, platform: str, verbose: bool) -> None:
+    health = HealthCheckBuilder()
+    health.platform = platform
+    health.make_unreachable(*down)
+    if len(down) == 2:
+        health.lose_quorum()
+    if is_store_down:
+        health.add_store().failure = Failure("store.unreachable", "the connection was refused")
 
-    expired = finding("m3", "10.0.0.3", "expired")
+    text = render(health, verbose=verbose)
 
-    shared, other = merge_similar_findings(
-        [finding("m1", "10.0.0.1", "unknown CA"), finding("m2", "10.0.0.2", "unknown CA"), expired]
-    )
-
-    assert shared.member == "m1, m2"
-    assert (
-        shared.next_step
-        == "Run: openssl s_client -connect HOST:2379\nReplace HOST with each of these hosts: 10.0.0.1, 10.0.0.2."
-    )
-    assert other == expired
+    assert repeated_statements(text) == []
+    assert ("cannot read the store" in text) is is_store_down
 
 
-def test_commands_for_one_host_are_not_merged_unless_the_connection_failed() -> None:
-    findings = tuple(
-        Finding(
-            "disk.slow",
-            Severity.WARNING,
-            "slow",
-            f"talosctl -n {host} logs",
-            member=host,
-            evidence={"endpoint": f"https://{host}:2379"},
-        )
-        for host in ("10.0.0.1", "10.0.0.2")
-    )
+@pytest.mark.parametrize(
+    "code", ["etcd.down", "host.unreachable", "log.database_damaged", "data.missing", "backup.store"]
+)
+def test_doctor_says_nothing_twice(code: str) -> None:
+    observation = HOST_EXAMPLES[code]
 
-    assert merge_similar_findings(findings) == findings
+    text = render_to_string(Screen(FakeStream()), doctor_page(DoctorReport("prod", observation, evaluate(observation))))
+
+    assert repeated_statements(text) == []
+
+
+def test_consequences_and_alternatives_require_verbose() -> None:
+    health = HealthCheckBuilder()
+    health.platform = "static-pod"
+    health.make_unreachable("m2", "m3")
+    health.lose_quorum()
+
+    short = render(health)
+    verbose = render(health, verbose=True)
+
+    assert all(part in short for part in ("affects: m2, m3", "etcd-dr restore", "--verbose"))
+    assert all(part in verbose and part not in short for part in ("leader.none", "member.unreachable", "crictl"))
+    assert "--verbose" not in verbose
+
+
+def test_steps_that_rescue_data_are_never_omitted() -> None:
+    steps = hint("Recreate the directory:", ShellCommand("mkdir wal"), "Copy the open files:", ShellCommand("cp db"))
+    report = replace(REPORT, findings=(Finding("data.missing", Severity.CRITICAL, "deleted", steps, "m1"),))
+
+    assert "cp db" in render_to_string(Screen(FakeStream()), report_page(report))
+
+
+def test_status_line_reports_lost_quorum_after_data_loss() -> None:
+    health = HealthCheckBuilder()
+    health.make_unreachable("m2", "m3")
+    health.lose_quorum()
+    health.add_store().record_mass_deletion(keys_before=1000, keys_after=10)
+
+    text = render(health)
+
+    assert text.splitlines()[0].endswith("; quorum is lost; 1 more problem")
+    assert repeated_statements(text) == []
+
+
+def test_watch_logs_consequences_only_if_verbose() -> None:
+    health = HealthCheckBuilder()
+    health.make_unreachable("m2", "m3")
+    health.lose_quorum()
+
+    assert "m2, m3" not in format_status_line(health.report())
+    assert "m2, m3" in format_status_line(health.report(), verbose=True)
 
 
 def test_page_fits_80_columns_and_strips_escape_sequences() -> None:

@@ -16,6 +16,7 @@ from etcd_dr.domain.text import (
     format_duration,
     format_rate,
     format_size,
+    format_timeout,
     format_timestamp,
 )
 
@@ -35,6 +36,12 @@ def test_durations_have_two_units_at_most() -> None:
 
     assert {seconds: format_duration(timedelta(seconds=seconds)) for seconds in texts} == texts
     assert format_duration(-5) == "0 s"
+
+
+def test_timeouts_are_rounded_to_whole_seconds() -> None:
+    texts = {0.05: "0.05 s", 0.4871: "0.5 s", 0.99: "1 s", 1.41375: "1 s", 4.998: "5 s", 120: "120 s"}
+
+    assert {seconds: format_timeout(seconds) for seconds in texts} == texts
 
 
 def test_durations_are_rounded_up() -> None:

@@ -522,9 +522,9 @@ class MemberConnection:
                             "reachable",
                             subject=self.endpoint,
                             next_step=hint(
-                                "Add a voting member to etcd.endpoints. If no voting member is running, assess the "
+                                "Add a voting member to etcd.endpoints. If no voting member is running, recover the "
                                 "cluster:",
-                                ShellCommand("etcd-dr recover assess"),
+                                ShellCommand("etcd-dr restore"),
                             ),
                             context={"call": "Authenticate", "reason": "learner"},
                         ) from error

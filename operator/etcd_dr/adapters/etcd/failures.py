@@ -17,7 +17,7 @@ from collections.abc import Collection
 import grpc
 
 from etcd_dr.domain.cluster import format_etcd_id
-from etcd_dr.domain.text import format_count, singular_or_plural
+from etcd_dr.domain.text import format_count, format_timeout, singular_or_plural
 from etcd_dr.errors import (
     AccessDenied,
     EtcdError,
@@ -158,7 +158,7 @@ def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float)
     detail = error_detail(error)
     if is_deadline_exceeded(error):
         return MemberTimeout(
-            f"{call} request timed out after {seconds:g} s",
+            f"{call} request timed out after {format_timeout(seconds)}",
             subject=endpoint,
             next_step=hint(
                 "The member may be stopped, overloaded, or blocked by a firewall. Check whether it responds:",
@@ -190,7 +190,7 @@ def broken_stream_error(error: grpc.RpcError, *, endpoint: str, received_bytes: 
     context = {"grpc_status": error.code().name, "detail": error_detail(error), "received_bytes": received_bytes}
     if is_deadline_exceeded(error):
         return MemberTimeout(
-            f"the snapshot transfer timed out after {seconds:g} s ({format_count(received_bytes, 'byte')} received)",
+            f"the snapshot transfer timed out after {format_timeout(seconds)} ({format_count(received_bytes, 'byte')} received)",
             subject=endpoint,
             next_step="Increase the timeout, or take the snapshot from a member with a faster connection.",
             context={**context, "reason": "deadline"},

@@ -22,6 +22,7 @@ from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.kubernetes.stream import STREAM_ERRORS, PodStream
 from etcd_dr.concurrency import start_task
 from etcd_dr.domain.nodes.statefulset import Document, container_status
+from etcd_dr.domain.text import format_timeout
 from etcd_dr.errors import ApiDenied, EtcdError, KubernetesError, MemberNotAsked, MemberUnreachable, ResourceMissing
 from etcd_dr.hints import ShellCommand, hint
 
@@ -65,7 +66,7 @@ class PortForward:
             return None
         return MemberNotAsked(
             f"opening the port-forward through the Kubernetes API took {self._opened_at - self._requested_at:.1f} s "
-            f"(the timeout is {seconds:.3g} s)",
+            f"(the timeout is {format_timeout(seconds)})",
             subject=self._url,
             next_step="Increase the timeout, for example with --dial-timeout 30s.",
         )

@@ -6,14 +6,15 @@ grouping affects only text for people. JSON, metrics and exit statuses use the f
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
 from etcd_dr.domain.findings import Finding, Severity, worst_first
-from etcd_dr.domain.health.explanations import ADVICE_CODES, EXPLANATIONS, OUTAGE_CODES, is_independent
-from etcd_dr.domain.health.report import merge_similar_findings
-from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts
+from etcd_dr.domain.health.advice import ShownAdvice, first_step
+from etcd_dr.domain.health.explanations import ADVICE_CODES, EXPLANATIONS, OUTAGE_CODES, RESCUE_CODES, RESTATED_CODES
+from etcd_dr.domain.health.merging import merge_findings, merge_similar_findings, similarity_key
+from etcd_dr.hints import hint_commands, hint_parts
 
 
 class Urgency(IntEnum):
@@ -68,6 +69,11 @@ class Problem:
         return self.urgency is Urgency.OUTAGE
 
     @property
+    def is_rescue(self) -> bool:
+        """Whether data can be lost unless the user follows all of `cause.next_step`, which must then be shown in full."""
+        return self.cause.code in RESCUE_CODES
+
+    @property
     def can_wait(self) -> bool:
         return self.urgency is Urgency.ADVICE
 
@@ -79,30 +85,48 @@ def group_by_cause(findings: Iterable[Finding], readiness: Iterable[Finding] = (
     same cluster. A problem that both report is returned once, with the higher severity.
     """
     everything = worst_first([*findings, *readiness])
-    groups: dict[tuple[str, str | None, str], list[Finding]] = {}
+    groups: dict[Hashable, list[Finding]] = {}
     for finding in everything:
-        groups.setdefault(_root(finding, everything).identity, []).append(finding)
-    problems = []
-    for identity, group in groups.items():
-        cause = next(finding for finding in group if finding.identity == identity)
-        members = tuple(dict.fromkeys(finding.member for finding in group if finding.member))
-        consequences = merge_similar_findings(finding for finding in group if finding.identity != identity)
-        problems.append(Problem(cause, members, consequences, "", False, tuple(group)))
+        groups.setdefault(similarity_key(_root_cause(finding, everything)), []).append(finding)
+    problems = [_build_problem(group, everything) for group in groups.values()]
     problems.sort(key=lambda problem: (problem.urgency, -problem.severity.rank))
-    shown: set[str | None] = set()
-    for index, problem in enumerate(problems):
-        parts = hint_parts(problem.cause.next_step)
-        end = next((at + 1 for at, part in enumerate(parts) if isinstance(part, ShellCommand)), len(parts))
-        kept = [part for part in parts[:end] if not (isinstance(part, ShellCommand) and part.text in shown)]
-        problems[index] = replace(problem, advice=hint(*kept), has_more_advice=end < len(parts))
-        shown.add(problems[index].command)
-    return tuple(problems)
+    shown = ShownAdvice()
+    return tuple(replace(problem, advice=shown.add(problem.advice)) for problem in problems)
 
 
-def _root(finding: Finding, findings: Sequence[Finding]) -> Finding:
-    if not is_independent(finding):
-        for explanation in EXPLANATIONS:
-            for cause in findings:
-                if explanation.applies(cause, finding) and cause.severity.rank >= finding.severity.rank:
-                    return _root(cause, findings)
+def _build_problem(group: Sequence[Finding], everything: Sequence[Finding]) -> Problem:
+    distinct = [finding for finding in group if _first_statement(finding, everything) is finding]
+    causes = [finding for finding in distinct if _root_cause(finding, everything) is finding]
+    consequences = [finding for finding in distinct if finding not in causes]
+    cause = merge_findings(causes)
+    members = [finding.member for finding in distinct]
+    members += str(cause.evidence.get("silent_voters", "")).split(", ")
+    advice = first_step(cause.next_step)
+    return Problem(
+        cause=cause,
+        members=tuple(sorted({member for member in members if member})),
+        consequences=merge_similar_findings(consequences),
+        advice=advice,
+        has_more_advice=len(hint_parts(advice)) < len(hint_parts(cause.next_step)),
+        findings=tuple(group),
+    )
+
+
+def _root_cause(finding: Finding, everything: Sequence[Finding]) -> Finding:
+    finding = _first_statement(finding, everything)
+    for explanation in EXPLANATIONS:
+        if not explanation.covers(finding):
+            continue
+        for cause in everything:
+            if explanation.has_cause(cause, of=finding) and cause.severity.rank >= finding.severity.rank:
+                return _root_cause(cause, everything)
+    return finding
+
+
+def _first_statement(finding: Finding, everything: Sequence[Finding]) -> Finding:
+    """Return the most severe of the findings that state the same fact as `finding`, which may be `finding` itself."""
+    for other in everything:
+        is_restated = finding.code in RESTATED_CODES and other.identity == finding.identity
+        if is_restated or (other.headline, other.next_step) == (finding.headline, finding.next_step):
+            return other
     return finding

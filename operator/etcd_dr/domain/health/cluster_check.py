@@ -48,8 +48,8 @@ class ClusterCheck:
         if not self.observation.endpoints:
             return Quorum(QuorumVerdict.NOT_ASKED, "only backups are monitored, because no members are configured")
         is_local_fault = len(local_faults(self.observation)) == len(self.observation.endpoints)
-        doctor_command = "etcd-dr doctor" if self.commands.supports_doctor else ""
-        return evaluate_quorum(self.view, is_local_fault=is_local_fault, inspect_command=doctor_command)
+        inspect_command = "etcd-dr doctor" if self.commands.supports_doctor else self.commands.process_and_log
+        return evaluate_quorum(self.view, is_local_fault=is_local_fault, inspect_command=inspect_command)
 
     @property
     def commands(self) -> Platform:

@@ -6,7 +6,7 @@ each affected finding under both its current and legacy codes.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 
 from etcd_dr.domain.findings import Finding, FindingCode, Severity, worst_severity
@@ -197,14 +197,17 @@ class DoctorReport:
 
     @property
     def summary(self) -> str:
+        problems = [finding for finding in self.findings if finding.severity.rank > Severity.INFO.rank]
+        return self.status_line(problems, noun="finding")
+
+    def status_line(self, causes: Sequence[Finding], *, noun: str = "problem") -> str:
+        """Return a line that states the first of `causes` and counts the others."""
         nodes = self.observation.control_planes
         reachable = self.observation.reachable
         text = f"{len(reachable)} of {format_count(len(nodes), 'control plane node')} reachable"
-        problems = [finding for finding in self.findings if finding.severity.rank > Severity.INFO.rank]
-        if problems:
-            prefix = f"{problems[0].member}: " if problems[0].member else ""
-            more = f" (and {format_count(len(problems) - 1, 'more finding')})" if len(problems) > 1 else ""
-            text = f"{prefix}{problems[0].summary}{more}; {text}"
+        if causes:
+            more = f" (and {format_count(len(causes) - 1, f'more {noun}')})" if len(causes) > 1 else ""
+            text = f"{causes[0].headline}{more}; {text}"
         return f"{self.severity.upper()} {self.cluster}: {text}"
 
 

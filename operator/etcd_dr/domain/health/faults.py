@@ -102,7 +102,7 @@ FAULTS: Mapping[Cause, Fault] = {
             "fails and may crash etcd. When the copy is complete, take a snapshot:",
             ShellCommand("etcd-dr snapshot save --endpoint {url} {node}.db"),
             "Then replace the member, or rebuild the cluster from its data:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         ),
         evidence="{lost} deleted from {directory} while etcd was running. Do not stop or restart etcd, because it "
         "still has the deleted files open. The data will be lost when etcd exits or creates a new "
@@ -158,12 +158,12 @@ FAULTS: Mapping[Cause, Fault] = {
             "If the registered peer URL is correct, the --initial-advertise-peer-urls flag is out of date. etcd "
             "ignores this flag on existing members. If the node's address has changed, run a recovery to update the "
             "member list:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         ),
         talos_next_step=hint(
             "Restore the node's previous address. If that is not possible, replace the member while the cluster has "
             "quorum. If quorum is already lost, plan a recovery:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         ),
         evidence="the address of {node} has changed. The registered peer URL is {known}, but etcd is configured "
         "with {own}. Restore the previous address. Alternatively, if the cluster has quorum, {way_out}",

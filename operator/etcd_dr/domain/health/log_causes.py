@@ -50,7 +50,7 @@ _NOT_OS_ERROR = (
 )
 _PRESERVE_DATA_HINT = hint(
     "Do not modify the data directory. Plan a recovery, which moves the data aside before replacing it:",
-    ShellCommand("etcd-dr recover plan"),
+    ShellCommand("etcd-dr restore"),
 )
 # Rejecting a client's certificate does not stop a member (embed/config_logging.go).
 _CLIENT_REJECTED = re.compile("rejected connection.*(bad certificate|unknown (certificate )?authority)", re.IGNORECASE)
@@ -173,7 +173,7 @@ CAUSES: tuple[LogCause, ...] = (
             "The other members are not affected. Verify that this member's ID is no longer in the member list:",
             ShellCommand("etcd-dr members"),
             "Then rejoin the member with an empty data directory:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         ),
         recovery_impact=RecoveryImpact(is_removed=True),
     ),
@@ -190,7 +190,7 @@ CAUSES: tuple[LogCause, ...] = (
             "restored, or if a reused node was not wiped. Do not wipe any node until you know which data is "
             "correct. Compare the members, then plan a recovery:",
             ShellCommand("etcd-dr members"),
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         ),
         applies_while_running=True,
         recovery_impact=RecoveryImpact(),
@@ -203,7 +203,7 @@ CAUSES: tuple[LogCause, ...] = (
         "etcd crashes with `panic: freepages`, `page already freed` or `invalid database`.",
         "The usual cause is a power loss or a faulty disk. If the cluster has quorum, replace the member. If quorum "
         "is lost, the damaged database may still be the best source of data. To compare the sources, run `etcd-dr "
-        "recover plan`.",
+        "restore`.",
         pattern=r"freepages: |freelist: .*panic|invalid freelist|page \d+ already freed|invalid database"
         r"|unexpected page|assertion failed: page|file size too small|invalid page type"
         r"|open database.*(checksum error|version mismatch)"
@@ -264,7 +264,7 @@ CAUSES: tuple[LogCause, ...] = (
             "The member's data was lost, or the path of the data directory changed. If the data is in another "
             "location, correct --data-dir. If the data is lost, replace the member while the other members have "
             "quorum:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         ),
     ),
     # Sources: etcdserver/api/membership/cluster.go (ValidateClusterAndAssignIDs), config/config.go
@@ -333,7 +333,7 @@ CAUSES: tuple[LogCause, ...] = (
             "No data has been lost. To repair the member list, start etcd 3.5.26 or a later 3.5 release on every "
             "member, using the same data directory. If etcd exits with `invalid downgrade`, rebuild the cluster "
             "from the existing data:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         ),
         recovery_impact=_MISCONFIGURED,
     ),
@@ -429,7 +429,7 @@ CAUSES: tuple[LogCause, ...] = (
         summary="the database has reached its quota, so writes are rejected",
         next_step=hint(
             "Compact, defragment one member at a time, and then disarm the alarm. To plan these steps, run:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
             "Alternatively, run the steps manually:",
             ShellCommand("{make_room}"),
         ),
@@ -570,7 +570,7 @@ CAUSES: tuple[LogCause, ...] = (
         summary="the member is a learner that has not been promoted",
         next_step=hint(
             "A learner cannot vote. After the learner has caught up with the leader, promote it:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
             "To promote the learner manually, look up its member ID and pass the ID to etcdctl:",
             ShellCommand("etcd-dr members"),
             ShellCommand("etcdctl member promote ID"),

@@ -9,77 +9,26 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
-from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import Member, MemberStatus
 from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.findings import Finding, Severity, worst_severity
+from etcd_dr.domain.health.merging import merge_similar_findings
 from etcd_dr.domain.members.cluster_view import ClusterView, ListedMember, alarm_kinds, status_of
 from etcd_dr.domain.members.observation import Certificate, EndpointObservation, Observation
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
-from etcd_dr.domain.text import format_count, mask_host
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, Failure
-from etcd_dr.hints import hint
 
 LOCAL_ONLY_URL_MESSAGE = "not queried, because the client URL is reachable only from the member's own host"
 _MAX_FINDINGS_IN_SUMMARY = 3
+_QUORUM_STATUS_CODES = frozenset({"quorum.lost", "quorum.no_tolerance", "quorum.unknown"})
 _QUORUM_LABELS = {
     QuorumVerdict.HELD: "has quorum",
     QuorumVerdict.HELD_WITHOUT_TOLERANCE: "has quorum but no fault tolerance",
     QuorumVerdict.LOST_MAY_RETURN: "quorum is lost, possibly only temporarily",
     QuorumVerdict.CANNOT_TELL: "quorum status is unknown",
 }
-
-
-def merge_similar_findings(findings: Iterable[Finding]) -> tuple[Finding, ...]:
-    """Merge findings that report the same problem on several members.
-
-    Hostnames that differ between the merged findings are replaced with the placeholder `HOST`.
-    """
-    groups: dict[tuple[str, ...], list[tuple[Finding, str]]] = {}
-    for finding in findings:
-        host = _host_of(finding)
-        summary, step = _mask_host(finding, host)
-        is_mergeable = bool(finding.member and host) and host not in step
-        key = (finding.code, summary, step) if is_mergeable else (*map(str, finding.identity), finding.summary)
-        groups.setdefault(key, []).append((finding, host))
-    return tuple(_merge_findings(group) for group in groups.values())
-
-
-def _host_of(finding: Finding) -> str:
-    location = str(finding.evidence.get("place", ""))
-    if location.startswith("ssh "):
-        return location.removeprefix("ssh ").rpartition("@")[2]
-    return urlsplit(str(finding.evidence.get("endpoint", ""))).hostname or ""
-
-
-def _mask_host(finding: Finding, host: str) -> tuple[str, str]:
-    if finding.evidence.keys() & {"error_code", "place"}:
-        return mask_host(finding.summary, host), mask_host(finding.next_step, host)
-    return finding.summary, finding.next_step
-
-
-def _merge_findings(group: Sequence[tuple[Finding, str]]) -> Finding:
-    first, host = group[0]
-    if len(group) == 1:
-        return first
-    hosts = ", ".join(dict.fromkeys(host for _, host in group))
-    is_same_host = hosts == host
-    summary, step = (first.summary, first.next_step) if is_same_host else _mask_host(first, host)
-    if step.count("HOST") > first.next_step.count("HOST"):
-        step = hint(step, f"Replace HOST with each of these hosts: {hosts}.")
-    keys = dict.fromkeys(key for finding, _ in group for key in finding.evidence)
-    values = {
-        key: dict.fromkeys(str(finding.evidence[key]) for finding, _ in group if finding.evidence.get(key))
-        for key in keys
-    }
-    return replace(
-        first,
-        member=", ".join(finding.member or "" for finding, _ in group),
-        summary=summary,
-        next_step=step,
-        evidence={key: ", ".join(distinct) for key, distinct in values.items()},
-    )
 
 
 def data_loss_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
@@ -318,6 +267,29 @@ class HealthReport:
             parts.insert(losses, self._quorum_summary)
         elif not losses:
             parts.append(self._quorum_summary)
+        return f"{self.severity.upper()} {self.cluster}: {'; '.join(parts)}"
+
+    def status_line(self, causes: Sequence[Finding]) -> str:
+        """Return the first line of a screen that lists `causes`, most urgent first.
+
+        The line states the quorum status and the first cause. It only counts the others, which the screen goes on to
+        state. As in `summary`, data loss comes first and suppresses a healthy quorum status.
+        """
+        first = causes[0] if causes else None
+        others = causes[1:]
+        quorum = self._quorum_summary
+        if any(cause.code in _QUORUM_STATUS_CODES for cause in others):
+            is_lost = self.quorum.verdict is QuorumVerdict.LOST_MAY_RETURN
+            quorum = "quorum is lost" if is_lost else _QUORUM_LABELS[self.quorum.verdict]
+        is_held = self.quorum.verdict is QuorumVerdict.HELD
+        if first is None or first.code in _QUORUM_STATUS_CODES:
+            parts = [quorum]
+        elif first.is_data_loss:
+            parts = [first.headline] if is_held else [first.headline, quorum]
+        else:
+            parts = [first.headline, quorum] if is_held else [quorum, first.headline]
+        if others:
+            parts.append(format_count(len(others), "more problem"))
         return f"{self.severity.upper()} {self.cluster}: {'; '.join(parts)}"
 
     @property

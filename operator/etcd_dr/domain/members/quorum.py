@@ -27,12 +27,7 @@ from etcd_dr.errors import AccessDenied, MemberTimeout, MemberUnreachable
 from etcd_dr.hints import ShellCommand, hint
 
 _NO_RESPONSE_CODES = (MemberTimeout.code, MemberUnreachable.code)
-_INSPECT_NODES_HINT = hint(
-    "On each etcd node, check whether etcd is running, read its log, and query it locally:",
-    ShellCommand("crictl ps -a --name etcd"),
-    ShellCommand("journalctl -u etcd"),
-    ShellCommand("etcdctl endpoint status --cluster -w table"),
-)
+_DOCTOR_COMMAND = "etcd-dr doctor"
 _FIX_LOCAL_FAULT_HINT = hint(
     "Fix the reported problem on this machine, then check again:", ShellCommand("etcd-dr status health")
 )
@@ -113,7 +108,9 @@ class Quorum:
     would_tell: str = ""
 
 
-def evaluate_quorum(view: ClusterView, *, is_local_fault: bool = False, inspect_command: str = "") -> Quorum:
+def evaluate_quorum(
+    view: ClusterView, *, is_local_fault: bool = False, inspect_command: str = _DOCTOR_COMMAND
+) -> Quorum:
     """Determine whether the cluster has quorum.
 
     Set `is_local_fault` if a local error prevented all queries.
@@ -121,12 +118,9 @@ def evaluate_quorum(view: ClusterView, *, is_local_fault: bool = False, inspect_
     if is_local_fault:
         reason = "no member could be queried from this machine"
         return _build_quorum(count_responses(view), QuorumVerdict.CANNOT_TELL, reason, would_tell=_FIX_LOCAL_FAULT_HINT)
-    inspect_nodes = (
-        hint("Inspect the nodes:", ShellCommand(inspect_command)) if inspect_command else _INSPECT_NODES_HINT
-    )
-    return (
-        _evaluate_disputed(view) if view.disputed else decide_quorum(count_responses(view), inspect_nodes=inspect_nodes)
-    )
+    if view.disputed:
+        return _evaluate_disputed(view)
+    return decide_quorum(count_responses(view), inspect_command=inspect_command)
 
 
 def _evaluate_disputed(view: ClusterView) -> Quorum:
@@ -204,13 +198,13 @@ def _reachable_voters(view: ClusterView) -> list[EndpointObservation]:
     return [endpoint for endpoint, status in view.statuses if (voters is None or status.member_id in voters)]
 
 
-def decide_quorum(counts: QuorumCounts, *, inspect_nodes: str = _INSPECT_NODES_HINT) -> Quorum:
+def decide_quorum(counts: QuorumCounts, *, inspect_command: str = _DOCTOR_COMMAND) -> Quorum:
     if not counts.any_responded:
         if counts.rejecting:
             return _undetermined(
                 counts, f"{format_count(counts.rejecting, 'member')} {counts.rejection_phrase}", _FIX_CREDENTIALS_HINT
             )
-        return _undetermined(counts, "no member responded", inspect_nodes)
+        return _undetermined(counts, "no member responded", hint("Inspect the nodes:", ShellCommand(inspect_command)))
     if counts.reads_confirmed:
         return _decide_with_quorum(counts)
     return _decide_without_read(counts)

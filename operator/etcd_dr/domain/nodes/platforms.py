@@ -70,6 +70,8 @@ class Platform:
     supports_any_etcd_version: ClassVar[bool] = True
     supports_compaction: ClassVar[bool] = True
     supports_doctor: ClassVar[bool] = True
+    accepts_new_nodes: ClassVar[bool] = False
+    """Whether `etcd-dr restore --new-node` can add a blank machine to a running cluster."""
     uses_local_files: ClassVar[bool] = False
     """Whether etcd runs on the local machine and can use the restored files without a transfer."""
     recreates_members: ClassVar[bool] = False
@@ -87,11 +89,8 @@ class Platform:
     )
     start_and_log: ClassVar[str] = "systemctl cat etcd\njournalctl -u etcd -n 50"
     """The commands that show etcd's startup configuration and log. Templates in `FAULTS` use this name."""
-    process_and_log: ClassVar[str] = (
-        "journalctl -u etcd --since -15min\ncrictl ps -a --name etcd\ncrictl logs $(crictl ps -aq --name etcd | "
-        "head -1)"
-    )
-    """The commands that show etcd's process status and log. They can contain the placeholder NODE."""
+    process_and_log: ClassVar[str] = "etcd-dr doctor"
+    """The commands that show etcd's log and process status, most useful first. They can contain the placeholder NODE."""
     renew_all: ClassVar[str] = hint(
         "Use the same CA, the same names (CN and SANs) and the same file paths. To check a certificate, run:",
         ShellCommand("openssl x509 -noout -subject -enddate -in CERT_FILE"),
@@ -153,6 +152,12 @@ class Platform:
         return hint(
             "Add the new member as a learner:", ShellCommand("etcdctl member add NAME --learner --peer-urls=URL")
         )
+
+    def replace_machine_hint(self, name: str) -> str:
+        """Return a hint for replacing a lost machine, or an empty string if etcd-dr cannot do that on this platform."""
+        if not self.accepts_new_nodes:
+            return ""
+        return hint("If the machine is permanently lost, replace it with a blank machine:", new_node_command(name))
 
     def rejoin_hint(self) -> str:
         return hint(
@@ -234,13 +239,14 @@ class SystemdPlatform(Platform):
     Its etcdctl commands take their TLS settings from the ETCDCTL_* environment variables.
     """
 
+    accepts_new_nodes = True
     reload_command = "systemctl daemon-reload"
     start_etcd = "systemctl start --no-block etcd"
     stop_etcd = "systemctl stop etcd"
     restart_etcd = "systemctl restart --no-block etcd"
     timings: ClassVar[Mapping[str, float]] = {"fence_seconds": 5, "stop_seconds": 5, "start_seconds": 3}
     settings_location = "the etcd systemd unit or its environment file (`systemctl cat etcd`)"
-    process_and_log = "systemctl status etcd\njournalctl -u etcd --since -15min"
+    process_and_log = "journalctl -u etcd --since -15min\nsystemctl status etcd"
 
     def renew_certificate_hint(self, role: CertificateRole) -> str:
         return _RENEWAL_HINTS[role]
@@ -253,6 +259,7 @@ class StaticPodPlatform(Platform):
     """
 
     has_kubelet = True
+    accepts_new_nodes = True
     distribution = "Kubernetes"
     timings: ClassVar[Mapping[str, float]] = {"fence_seconds": 6, "stop_seconds": 8, "start_seconds": 4}
     settings_location = (
@@ -261,7 +268,7 @@ class StaticPodPlatform(Platform):
     )
     start_and_log = "cat /etc/kubernetes/manifests/etcd.yaml\ncrictl logs $(crictl ps -aq --name etcd | head -1)"
     process_and_log = (
-        "crictl ps -a --name etcd\ntail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log\njournalctl -u kubelet -n 50"
+        "tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log\ncrictl ps -a --name etcd\nsystemctl status kubelet"
     )
     start_etcd = "ls /etc/kubernetes/manifests/etcd.yaml && systemctl restart --no-block kubelet"
     stop_etcd = "mv /etc/kubernetes/manifests/etcd.yaml /root/"
@@ -315,7 +322,7 @@ class StaticPodPlatform(Platform):
         )
 
     def add_member_hint(self) -> str:
-        return hint("On the new node, join the control plane:", ShellCommand("kubeadm join ... --control-plane"))
+        return hint("To add a blank machine to the control plane, run:", new_node_command())
 
     def rejoin_hint(self) -> str:
         return hint(
@@ -348,7 +355,7 @@ class StatefulSetPlatform(Platform):
     }
     settings_location = "the StatefulSet's pod template or the Helm chart's values"
     start_and_log = "kubectl -n NAMESPACE get pod POD -o yaml\nkubectl -n NAMESPACE logs POD --tail=50"
-    process_and_log = "kubectl -n NAMESPACE describe pod POD\nkubectl -n NAMESPACE logs POD --tail=50"
+    process_and_log = "kubectl -n NAMESPACE logs POD --tail=50\nkubectl -n NAMESPACE describe pod POD"
     start_etcd = "etcd-dr recover run --method start"
     stop_etcd = "etcd-dr recover block-pods\nkubectl -n NAMESPACE delete pod POD"
     restart_etcd = "kubectl -n NAMESPACE delete pod POD"
@@ -390,7 +397,7 @@ class TalosPlatform(Platform):
     supports_any_etcd_version = False
     supports_compaction = False
     settings_location = "cluster.etcd.extraArgs in the machine configuration (`talosctl -n NODE edit machineconfig`)"
-    process_and_log = "talosctl -e NODE -n NODE service etcd\ntalosctl -e NODE -n NODE logs etcd --tail 50"
+    process_and_log = "talosctl -e NODE -n NODE logs etcd --tail 50\ntalosctl -e NODE -n NODE service etcd"
     _COMMANDS: ClassVar[Mapping[tuple[str, ...], str]] = {
         ("defrag",): "defrag",
         ("alarm", "disarm"): "alarm disarm",
@@ -484,7 +491,7 @@ class K3sPlatform(Platform):
     stop_etcd = "systemctl stop k3s"
     _SERVER: ClassVar[DistributionServer] = DistributionServer(K3S)
     settings_location = "etcd-arg in /etc/rancher/k3s/config.yaml or the flags of the k3s unit (`systemctl cat k3s`)"
-    process_and_log = "systemctl status k3s\njournalctl -u k3s --since -15min"
+    process_and_log = "journalctl -u k3s --since -15min\nsystemctl status k3s"
 
     def etcdctl(self, endpoint: str, *arguments: str) -> str:
         return self.etcdctl_on_any_member(shlex.join(arguments)).replace(self._SERVER.endpoint, endpoint)
@@ -523,7 +530,7 @@ class Rke2Platform(K3sPlatform):
 
     distribution = "RKE2"
     settings_location = "etcd-arg in /etc/rancher/rke2/config.yaml"
-    process_and_log = "systemctl status rke2-server\njournalctl -u rke2-server --since -15min"
+    process_and_log = "journalctl -u rke2-server --since -15min\nsystemctl status rke2-server"
     start_etcd = "systemctl start --no-block rke2-server"
     stop_etcd = RKE2.stop_command
     _SERVER: ClassVar[DistributionServer] = DistributionServer(RKE2)
@@ -549,6 +556,10 @@ _PLATFORMS: Mapping[str, Platform] = {
 
 def get_platform(name: str) -> Platform:
     return _PLATFORMS.get(name) or Platform()
+
+
+def new_node_command(name: str = "NAME") -> ShellCommand:
+    return ShellCommand(f"etcd-dr restore --new-node {shlex.quote(name)}=ADDRESS")
 
 
 def show_certificate_command(url: str) -> str:

@@ -19,7 +19,7 @@ MISMATCH_HINT = hint(
     "If the store belongs to another cluster, this cluster has no backup in it. Correct the store, the cluster name or "
     "the endpoints.",
     "If this cluster lost its data or was created again, list the recovery methods:",
-    ShellCommand("etcd-dr recover assess"),
+    ShellCommand("etcd-dr restore"),
     "If the store and the cluster's current data are both correct, back up that data:",
     ShellCommand("etcd-dr snapshot save --accept-new-cluster-id"),
 )

@@ -40,7 +40,9 @@ _ASSUMED_EXTERNAL_INTERVAL = timedelta(days=1)
 _DEFAULT_MAX_DRILL_AGE = timedelta(days=90)
 _MAX_LISTED_IDS = 5
 _SAVE = ShellCommand("etcd-dr snapshot save")
-_SAVE_HINT = hint("Check the existing snapshots, then take a new one:", ShellCommand("etcd-dr snapshot list"), _SAVE)
+_SAVE_HINT = hint(
+    "Take a snapshot:", _SAVE, "To check the existing snapshots, run:", ShellCommand("etcd-dr snapshot list")
+)
 _DRILL_HINT = hint("Run a drill on a machine that has the private key:", ShellCommand("etcd-dr drill run"))
 _SIGN_HINT = hint(
     "Set trust.signing_key wherever snapshots are taken. If the existing snapshots are yours, sign them on a "

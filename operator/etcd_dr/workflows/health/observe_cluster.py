@@ -34,6 +34,7 @@ from etcd_dr.domain.members.observation import (
     ProbeResult,
 )
 from etcd_dr.domain.members.urls import is_loopback, same_host_port
+from etcd_dr.domain.text import format_timeout
 from etcd_dr.errors import EtcdDrError, Failure, MemberTimeout
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, MemberProbe
@@ -55,7 +56,7 @@ _Task = Future[object] | None
 
 
 def _timeout_failure(deadline: float) -> Failure:
-    return Failure.of(MemberTimeout(f"no response within {deadline:g} s"))
+    return Failure.of(MemberTimeout(f"no response within {format_timeout(deadline)}"))
 
 
 @dataclass(slots=True)

@@ -16,6 +16,7 @@ from typing import Protocol
 from etcd_dr.concurrency import UniqueTasks
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
+from etcd_dr.domain.text import format_timeout
 from etcd_dr.errors import ApiUnreachable, EtcdDrError, Failure
 from etcd_dr.ports.context import Clock
 
@@ -52,7 +53,10 @@ class PodsObserver:
             if self._last_result is not None and self._clock.monotonic() - self._last_result[0] < _STALE_SECONDS:
                 return self._last_result[1]
             return ProbeResult.failed(
-                Failure(ApiUnreachable.code, f"the Kubernetes API did not respond within {self._wait_seconds:g} s")
+                Failure(
+                    ApiUnreachable.code,
+                    f"the Kubernetes API did not respond within {format_timeout(self._wait_seconds)}",
+                )
             )
 
         return wait_for_result

@@ -30,7 +30,7 @@ from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport
-from etcd_dr.domain.text import join_host_port
+from etcd_dr.domain.text import format_timeout, join_host_port
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import (
     AccessDenied,
@@ -192,7 +192,9 @@ def examine_hosts(
 
 
 def _timed_out_report(node: DiagnosableNode, deadline: float) -> NodeReport:
-    return NodeReport(node.name, failure=Failure(NodeUnreachable.code, f"no response within {deadline:g} s"))
+    return NodeReport(
+        node.name, failure=Failure(NodeUnreachable.code, f"no response within {format_timeout(deadline)}")
+    )
 
 
 def _resource_query(kind: talos.ResourceKind, resource_id: str) -> TalosQuery:
@@ -322,7 +324,9 @@ def examine_talos(
         nodes = tuple(inspection.report() for inspection in inspections)
         health = health_checks.latest() if health_checks is not None else None
         if health_checks is not None and health is None:
-            timed_out = ProbeResult[Any].failed(Failure(MemberTimeout.code, f"no response within {deadline:g} s"))
+            timed_out = ProbeResult[Any].failed(
+                Failure(MemberTimeout.code, f"no response within {format_timeout(deadline)}")
+            )
             nodes = tuple(replace(node, status=timed_out, members=timed_out) for node in nodes)
     finally:
         for inspection in inspections:
@@ -383,7 +387,7 @@ class _TalosNodeInspection:
         if version.failure_code in _CONNECTION_ERROR_CODES:
             return TalosReport(self.node.address, **dict.fromkeys(_NODE_QUERY_FIELDS, version))
         results = dict(self._results)
-        timed_out = Failure(MemberTimeout.code, f"no response within {self.deadline:g} s")
+        timed_out = Failure(MemberTimeout.code, f"no response within {format_timeout(self.deadline)}")
         for name, _ in self.tasks:
             if name:
                 results.setdefault(name, ProbeResult.failed(timed_out))

@@ -316,14 +316,14 @@ def test_quorum_is_unknown_if_a_majority_denies_access() -> None:
     assert "2 are running but reject the connection" in quorum.reason + quorum.would_tell
 
 
-def test_unknown_quorum_suggests_checking_the_containers() -> None:
+def test_unknown_quorum_suggests_inspecting_the_nodes() -> None:
     health = HealthCheckBuilder()
     health.make_unreachable("m1", "m2", "m3")
 
     quorum = evaluate_quorum(ClusterView.of(health.observation))
 
     assert quorum.verdict is QuorumVerdict.CANNOT_TELL
-    assert "crictl" in quorum.reason + quorum.would_tell
+    assert "etcd-dr doctor" in quorum.would_tell
 
 
 def test_status_responses_alone_do_not_confirm_quorum() -> None:

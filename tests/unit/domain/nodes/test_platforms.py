@@ -13,14 +13,27 @@ from etcd_dr.hints import hint_commands
 TOOLS_MISSING_ON_TALOS = ("etcdctl", "journalctl", "crictl", "kubeadm", "systemctl")
 
 
+@pytest.mark.parametrize("platform", ["talos", "static-pod", "systemd", "pods", "k3s", "rke2", "local", ""])
+@pytest.mark.parametrize("down", [("m3",), ("m2", "m3"), ("m1", "m2", "m3")], ids=len)
+def test_outage_hints_never_mix_journalctl_and_crictl(platform: str, down: tuple[str, ...]) -> None:
+    health = HealthCheckBuilder()
+    health.platform = platform
+    health.make_unreachable(*down)
+    health.lose_quorum()
+
+    hints = "\n".join(finding.next_step for finding in health.report().findings)
+
+    assert "journalctl" not in hints or "crictl" not in hints
+
+
 @pytest.mark.parametrize(
     ("platform", "expected"),
     [
         ("talos", "talosctl -e 10.0.0.2 -n 10.0.0.2 service etcd"),
         ("static-pod", "/var/log/pods/kube-system_etcd-"),
         ("systemd", "systemctl status etcd"),
-        ("", "journalctl -u etcd"),
-        ("local", "journalctl -u etcd"),
+        ("", "etcd-dr doctor"),
+        ("local", "etcd-dr doctor"),
     ],
 )
 def test_process_status_commands_match_the_platform(platform: str, expected: str) -> None:

@@ -18,16 +18,17 @@ from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.disk import nospace_hint
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.members.cluster_view import active_alarms, status_of
+from etcd_dr.domain.members.cluster_view import active_alarms, local_faults, status_of
 from etcd_dr.domain.members.observation import EndpointObservation, increase
-from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, may_be_electing
+from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, count_responses, may_be_electing
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 
 _HOUR_SECONDS = 3600.0
-_ASSESS_HINT = hint(
-    "To check each member's data and find the least destructive recovery method, run:",
-    ShellCommand("etcd-dr recover assess"),
+_RESTORE_HINT = hint(
+    "If that is not possible, recover the cluster. This command offers the least destructive method first, and "
+    "changes nothing until you confirm:",
+    ShellCommand("etcd-dr restore"),
 )
 
 
@@ -35,7 +36,8 @@ _QUORUM_LOST = FindingCode(
     "quorum.lost",
     "critical",
     "Linearizable reads fail because too few voting members respond or agree on a leader.",
-    "Restart the unreachable voting members with their existing data. See `etcd-dr docs runbooks/quorum`.",
+    "Restart the unreachable voting members with their existing data. If you cannot, run `etcd-dr restore`. See "
+    "`etcd-dr docs runbooks/quorum`.",
 )
 
 
@@ -45,17 +47,12 @@ def quorum_lost(check: ClusterCheck) -> Iterator[RuleMatch]:
         unreachable = sorted(
             row.label for row in check.view.listed if not row.member.is_learner and row.observation is None
         )
-        advice = (
-            "Bring the only voting member back online with its data."
-            if check.quorum.voters == 1
-            else "Bring the voting members back online with their data."
-        )
         inspect_command = check.commands.process_status_commands()
         next_step = hint(
-            f"{advice} Acknowledged writes are safe as long as the data directories are intact. Check etcd on "
-            "each unreachable node:",
+            "Bring each unreachable member back online. That loses nothing, as long as its data directory is intact.",
+            _RESTORE_HINT,
+            "To find out why a member stopped, run this on its node:",
             ShellCommand(inspect_command),
-            _ASSESS_HINT,
         )
         if may_be_electing(check.view):
             next_step = hint(
@@ -88,8 +85,8 @@ def talos_quorum_lost(observation: TalosObservation) -> Iterator[RuleMatch]:
         f"quorum is lost: etcd is running on {running} of "
         f"{format_count(len(observation.control_planes), 'control-plane node')}",
         hint(
-            "Check each node's findings for the cause. No data is lost as long as the nodes' disks are intact.",
-            _ASSESS_HINT,
+            "Bring the members back online. That loses nothing, as long as the nodes' disks are intact.",
+            _RESTORE_HINT,
         ),
         evidence=dict(states),
     )
@@ -104,12 +101,21 @@ def talos_quorum_lost(observation: TalosObservation) -> Iterator[RuleMatch]:
     )
 )
 def quorum_unknown(check: ClusterCheck) -> Iterator[RuleMatch]:
-    if check.quorum.verdict is QuorumVerdict.CANNOT_TELL:
-        yield RuleMatch(
-            f"cannot determine from this machine whether the cluster has quorum: {check.quorum.reason}",
-            check.quorum.would_tell,
-            evidence=_quorum_evidence(check.quorum),
+    if check.quorum.verdict is not QuorumVerdict.CANNOT_TELL:
+        return
+    next_step = check.quorum.would_tell
+    if not (check.view.reachable or count_responses(check.view).rejecting or local_faults(check.observation)):
+        next_step = hint(
+            "First make sure that the members are down, and not only unreachable from this machine. Bringing them back "
+            "online with their data loses nothing.",
+            _RESTORE_HINT,
+            next_step,
         )
+    yield RuleMatch(
+        f"cannot determine from this machine whether the cluster has quorum: {check.quorum.reason}",
+        next_step,
+        evidence=_quorum_evidence(check.quorum),
+    )
 
 
 @rule.cluster(
@@ -126,7 +132,7 @@ def no_tolerance(check: ClusterCheck) -> Iterator[RuleMatch]:
     add_member_hint = check.commands.add_member_hint()
     if quorum.verdict is not QuorumVerdict.HELD_WITHOUT_TOLERANCE:
         return
-    summary = f"the cluster will lose quorum if one more voting member fails: {quorum.reason}"
+    summary = "the cluster will lose quorum if one more voting member fails"
     next_step = hint(
         "Take a snapshot now:",
         ShellCommand("etcd-dr snapshot save"),
@@ -682,7 +688,7 @@ def mixed_cluster_data(observation: HostsObservation) -> Iterator[RuleMatch]:
                 ShellCommand("etcd-dr members"),
                 ShellCommand("etcd-dr snapshot list"),
                 "Then plan a recovery:",
-                ShellCommand("etcd-dr recover plan"),
+                ShellCommand("etcd-dr restore"),
             ),
             evidence={cluster: comma_separated(names) for cluster, names in nodes.items()},
         )

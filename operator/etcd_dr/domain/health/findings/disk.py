@@ -129,12 +129,13 @@ def nospace_hint(check: ClusterCheck) -> str:
     )
     unreachable = comma_separated(row.label for row in check.view.listed if row.observation is None and row.has_started)
 
-    caveats = []
+    live_data_caveat = ""
     if full_member:
-        caveats.append(
+        live_data_caveat = (
             f"The history is already compacted, but live data still uses most of the quota on {full_member}. To "
             f"prevent another alarm, delete unneeded data, or {raise_quota}."
         )
+    caveats = []
     if commands.supports_compaction:
         caveats.append(
             "Compact manually, because kube-apiserver cannot compact while the alarm is active. Compaction "
@@ -143,7 +144,7 @@ def nospace_hint(check: ClusterCheck) -> str:
     else:
         caveats.append(
             "After you disarm the alarm, kube-apiserver compacts the history within five minutes. Wait for "
-            "the compaction, then defragment again. To include these steps in `etcd-dr recover plan`, add "
+            "the compaction, then defragment again. To include these steps in `etcd-dr restore`, add "
             "the etcd certificates to the configuration."
         )
     if unreachable:
@@ -154,7 +155,15 @@ def nospace_hint(check: ClusterCheck) -> str:
     defragment = [commands.defragment(endpoint.endpoint) for endpoint, _ in members]
     compact = [commands.compact(first, revision)] if commands.supports_compaction else []
     steps = ["etcd-dr snapshot save", *compact, *defragment, commands.etcdctl(first, "alarm", "disarm")]
-    return hint("Run these commands in order:", *map(ShellCommand, steps), *caveats)
+    return hint(
+        "Compact the history, defragment the members and disarm the alarm. No keys are lost. To have etcd-dr do this, "
+        "run this command and choose the repair method:",
+        ShellCommand("etcd-dr restore"),
+        live_data_caveat,
+        "To do it manually, run these commands in order:",
+        *map(ShellCommand, steps),
+        *caveats,
+    )
 
 
 def _defragment_command(check: ClusterCheck, endpoint: EndpointObservation) -> str:
@@ -453,7 +462,7 @@ def data_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
             "At least one other node still has data. If this node's data is permanently lost, plan a recovery:"
             if other_node_has_data
             else "If the data is permanently lost, plan a restore from a snapshot:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         ),
         evidence={"set_aside": comma_separated(data.set_aside) or None},
     )
@@ -470,13 +479,13 @@ def data_damaged(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
     next_step = hint(
         "etcd cannot start from this directory. Do not move any files manually. Plan a recovery, which moves the "
         "directory aside and replaces it:",
-        ShellCommand("etcd-dr recover plan"),
+        ShellCommand("etcd-dr restore"),
     )
     if has_only_wal(data) and not observation.has_quorum:
         next_step = hint(
             "Start etcd on this node first. The database is missing, but etcd may be able to rebuild it from the "
             "WAL at startup. If etcd exits again, plan a recovery:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         )
     yield RuleMatch(f"the data directory {data.directory} is damaged: {data.damage}", next_step)
 

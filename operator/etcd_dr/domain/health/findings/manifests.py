@@ -16,7 +16,7 @@ from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig
-from etcd_dr.domain.nodes.platforms import get_platform, talosctl
+from etcd_dr.domain.nodes.platforms import get_platform, new_node_command, talosctl
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport, forces_new_cluster
 from etcd_dr.domain.text import format_count
@@ -183,7 +183,7 @@ def _rejoin_hint(observation: HostsObservation, node: NodeReport) -> str:
     """
     quorum_hint = hint(
         "Members cannot be removed or added without quorum. If quorum is lost, recover the cluster first:",
-        ShellCommand("etcd-dr recover assess"),
+        ShellCommand("etcd-dr restore"),
     )
     if observation.has_quorum is False:
         return quorum_hint
@@ -198,6 +198,9 @@ def _rejoin_hint(observation: HostsObservation, node: NodeReport) -> str:
         steps = hint(
             "Remove the node's old member:", ShellCommand(running.command(remove) if running else remove), steps
         )
+    if platform.has_kubelet:
+        automatic = hint("Add the node again as a blank machine:", new_node_command(node.name))
+        steps = hint(automatic, "The remaining steps are the manual alternative.", steps)
     return steps if observation.has_quorum else hint(quorum_hint, steps)
 
 
@@ -333,7 +336,8 @@ def config_file(observation: HostsObservation, node: NodeReport) -> Iterator[Rul
         hint(
             _fix_config_hint(observation, node, fault),
             "Do not remove any member or wipe any data until the file is fixed. Without this file, the location of "
-            "the data directory is unknown. After you fix the file, check again:",
+            "the data directory is unknown.",
+            "After you fix the file, check again:",
             ShellCommand("etcd-dr doctor"),
         ),
         evidence={"path": fault.path, "line": fault.line},

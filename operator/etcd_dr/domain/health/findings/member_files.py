@@ -56,7 +56,7 @@ def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Pl
                 "Then take a new snapshot so that etcd-dr can confirm that the downgrade was canceled:",
                 ShellCommand("etcd-dr snapshot save"),
                 "Snapshots taken after the downgrade was enabled are also affected. If you restore such a snapshot "
-                "with etcdutl, etcd 3.5 fails to start. Use `etcd-dr recover run` instead, which cancels the "
+                "with etcdutl, etcd 3.5 fails to start. Use `etcd-dr restore` instead, which cancels the "
                 "downgrade in the restored copy.",
             ),
             evidence={"target": target},

@@ -18,7 +18,7 @@ from etcd_dr.domain.health.report import LOCAL_ONLY_URL_MESSAGE
 from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.members.urls import same_host_port
 from etcd_dr.domain.nodes.etcd import parse_flags
-from etcd_dr.domain.nodes.platforms import talosctl, wipe_etcd_command
+from etcd_dr.domain.nodes.platforms import get_platform, talosctl, wipe_etcd_command
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport, items_or_empty, mapping_or_empty
 from etcd_dr.domain.stored_membership import RoleEvidence
@@ -141,7 +141,7 @@ def _start_or_remove_hint(check: ClusterCheck, member: Member) -> str:
     if member.is_learner or len(potential_voters) < (check.quorum.needed or 0):
         return hint(
             "Starting this member would not restore quorum. Restore quorum first. List the recovery methods:",
-            ShellCommand("etcd-dr recover assess"),
+            ShellCommand("etcd-dr restore"),
         )
     return hint(
         f"{start} Starting the member restores quorum.",
@@ -232,12 +232,12 @@ def never_votes(check: ClusterCheck) -> Iterator[RuleMatch]:
     for dispute in check.view.disputed:
         if dispute.is_actually_learner:
             member_id = format_etcd_id(dispute.member.id)
-            remedy = hint("Restore quorum first. List the recovery methods:", ShellCommand("etcd-dr recover assess"))
+            remedy = hint("Restore quorum first. List the recovery methods:", ShellCommand("etcd-dr restore"))
             if check.quorum.verdict.has_quorum:
                 manual_steps = hint(ShellCommand(check.commands.remove_member(member_id)), check.commands.rejoin_hint())
                 remedy = hint(
                     "Plan a recovery to replace the member:",
-                    ShellCommand("etcd-dr recover plan"),
+                    ShellCommand("etcd-dr restore"),
                     "To replace it manually instead, remove it by ID and then add it again:",
                     manual_steps,
                 )
@@ -334,14 +334,15 @@ def members_without_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
                 else "The member counts toward quorum"
             )
             remedy = hint(
-                "If the node is permanently gone, remove the member by ID, not by name:",
+                get_platform(observation.platform).replace_machine_hint(member.label),
+                "If the node is permanently gone and will not be replaced, remove the member by ID, not by name:",
                 ShellCommand(f"etcdctl member remove {member_id}"),
             )
             if observation.has_quorum is False:
                 remedy = hint(
                     "If the node is permanently gone, restore quorum first, because members cannot be removed "
                     "without quorum. List the recovery methods:",
-                    ShellCommand("etcd-dr recover assess"),
+                    ShellCommand("etcd-dr restore"),
                 )
             yield RuleMatch(
                 f"member {member.label} ({member_id}) does not run on any of the inspected nodes",
@@ -374,7 +375,7 @@ def node_without_member(observation: HostsObservation, node: NodeReport) -> Iter
         + (", and its data directory belongs to a removed member" if has_data else ""),
         hint(
             "The member was removed or never added. Plan a recovery to join the node to the cluster:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
             "The old data must be moved aside first. The plan includes that step." if has_data else "",
         ),
         evidence={
@@ -462,7 +463,7 @@ def talos_members_without_nodes(observation: TalosObservation) -> Iterator[RuleM
                 hint(
                     "Restore quorum first, because members cannot be removed without quorum. List the recovery "
                     "methods:",
-                    ShellCommand("etcd-dr recover assess"),
+                    ShellCommand("etcd-dr restore"),
                 )
                 if observation.has_quorum is False
                 else hint(

@@ -125,7 +125,7 @@ _NEXT_STEPS: Mapping[str, str] = {
         "pod template:",
         ShellCommand("{flags}"),
         "Then run a recovery to update the member list:",
-        ShellCommand("etcd-dr recover plan"),
+        ShellCommand("etcd-dr restore"),
     ),
     "member.no_node": hint(
         "The StatefulSet may have been scaled down. If the member's PVC still exists, scale the StatefulSet up "
@@ -147,7 +147,7 @@ _DELETED_FILES_HINT = hint(
     "Then download the copy:",
     ShellCommand("{fetch}"),
     "Then replace the member, or rebuild the cluster from its data:",
-    ShellCommand("etcd-dr recover plan"),
+    ShellCommand("etcd-dr restore"),
 )
 _COPY_OPEN_DATABASE = "for f in /proc/[0-9]*/fd/*; do case $(readlink $f) in *snap/db*) cp $f /tmp/etcd.db;; esac; done"
 

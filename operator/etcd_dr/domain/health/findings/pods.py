@@ -371,7 +371,7 @@ def _diagnose_pod(report: StatefulSetReport, name: str, *, now: datetime) -> Rul
                 "Check the container log for the cause:",
                 ShellCommand(report.kubectl("logs", name, "-c", crashing["name"], *previous, "--tail=50")),
                 "Then list the recovery methods for the member:",
-                ShellCommand("etcd-dr recover assess"),
+                ShellCommand("etcd-dr restore"),
             ),
             name,
             {"restarts": crashing.get("restartCount")},

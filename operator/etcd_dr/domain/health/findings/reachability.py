@@ -118,15 +118,17 @@ def _describe_unreachable(
         return RuleMatch(
             "the member is running, but cannot authenticate clients until the cluster has quorum",
             hint(
-                "You do not need to repair this member. Bring the other members back online. To check each member's "
-                "data, run:",
-                ShellCommand("etcd-dr recover assess"),
+                "You do not need to repair this member. Bring the other members back online. If you cannot, recover "
+                "the cluster:",
+                ShellCommand("etcd-dr restore"),
             ),
             member=label,
             evidence=evidence | {"reason": NO_LEADER},
             code=code,
         )
     next_step = _unreachable_hint(failure, endpoint.endpoint, check.commands)
+    if member_id is not None and not failure.is_refusal:
+        next_step = hint(next_step, check.commands.replace_machine_hint(label))
     if (
         member_id is not None
         and failure.code == MemberTimeout.code
@@ -191,7 +193,7 @@ def _unreachable_hint(failure: Failure, endpoint: str, commands: Platform) -> st
         )
     doctor_hint = (
         hint("To inspect the nodes from this machine, run:", ShellCommand("etcd-dr doctor"))
-        if commands.supports_doctor
+        if commands.supports_doctor and inspect_command != "etcd-dr doctor"
         else ""
     )
     return hint(

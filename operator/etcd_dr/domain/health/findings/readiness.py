@@ -158,7 +158,7 @@ def _is_copy_overdue(facts: ReadinessFacts, store_name: str) -> bool:
         "quorum.lost",
         "warning",
         "The cluster has lost quorum. A surviving member might have newer data than the store.",
-        "Run `etcd-dr recover assess`.",
+        "Run `etcd-dr restore`.",
     )
 )
 def lost_quorum(facts: ReadinessFacts) -> Iterator[RuleMatch]:
@@ -166,9 +166,9 @@ def lost_quorum(facts: ReadinessFacts) -> Iterator[RuleMatch]:
         yield RuleMatch(
             f"quorum is lost: {facts.quorum.reason}",
             hint(
-                "A surviving member may have newer data than the store. List the recovery methods and the data that "
-                "each would lose:",
-                ShellCommand("etcd-dr recover assess"),
+                "A surviving member may have newer data than the store, and bringing the other members back online "
+                "loses nothing. If you cannot, choose a recovery method:",
+                ShellCommand("etcd-dr restore"),
             ),
         )
 

@@ -270,14 +270,14 @@ def etcd_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleM
         container = node.container("etcd")
         should_run = bool(node.etcd_manifests)
         is_restarting = container is not None and not container.is_running
-        log_commands = "crictl ps -a --name etcd\ntail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log"
+        log_commands = "tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log\ncrictl ps -a --name etcd"
     else:
         unit = node.unit
         should_run = (unit is None or unit.exists) and not node.fences
         is_restarting = unit is not None and unit.active in ("activating", "failed")
         name = unit.name if unit is not None else "etcd"
         log_commands = (
-            f"tail -n 50 {node.log_file}" if node.log_file else f"systemctl status {name}\njournalctl -u {name} -n 50"
+            f"tail -n 50 {node.log_file}" if node.log_file else f"journalctl -u {name} -n 50\nsystemctl status {name}"
         )
     if node.is_running is None or not should_run:
         return
@@ -286,7 +286,7 @@ def etcd_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleM
     if node.is_running is False and attempts < _MIN_REPORTED_RESTARTS:
         yield RuleMatch(
             "etcd is not running" + (f"; last log message: {last_message}" if last_message else ""),
-            hint("Check the etcd log for the cause:", ShellCommand(_on_node(node, log_commands))),
+            hint(f"Check the etcd log on {node.name}:", ShellCommand(_on_node(node, log_commands))),
             evidence={"attempts": attempts or None},
             code="etcd.down",
             severity=Severity.WARNING if any(other.is_running for other in observation.nodes) else Severity.CRITICAL,
@@ -295,7 +295,7 @@ def etcd_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleM
         yield RuleMatch(
             f"etcd keeps crashing (started {attempts + 1} times)"
             + (f"; last log message: {last_message}" if last_message else ""),
-            hint("Check the end of the etcd log for the cause:", ShellCommand(_on_node(node, log_commands))),
+            hint(f"Check the end of the etcd log on {node.name}:", ShellCommand(_on_node(node, log_commands))),
             evidence={"attempts": attempts},
             code="etcd.restarts",
         )
@@ -416,7 +416,7 @@ def not_bootstrapped(observation: TalosObservation) -> Iterator[RuleMatch]:
             "etcd is not running and has no data on any node, so the cluster was either wiped or never bootstrapped",
             hint(
                 "If the cluster existed before, plan a recovery:",
-                ShellCommand("etcd-dr recover plan"),
+                ShellCommand("etcd-dr restore"),
                 "If this is a new cluster, bootstrap exactly one node:",
                 ShellCommand("talosctl bootstrap"),
             ),
@@ -455,14 +455,14 @@ def service_failed(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch
                 "bootstrap. Wipe the etcd data on this node:",
                 ShellCommand(wipe_etcd_command(node.host, node.wipe_labels)),
                 "Then start again with a verified snapshot:",
-                ShellCommand("etcd-dr recover plan"),
+                ShellCommand("etcd-dr restore"),
             )
             if has_data
             else hint(
                 "Talos does not retry the restore. Verify the snapshot:",
                 ShellCommand("etcd-dr snapshot verify latest"),
                 "Then start the recovery again:",
-                ShellCommand("etcd-dr recover plan"),
+                ShellCommand("etcd-dr restore"),
             ),
             evidence={"has_left_over_data": has_data},
             code="etcd.restore_failed",

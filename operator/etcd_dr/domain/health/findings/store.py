@@ -378,7 +378,7 @@ def store_unreachable(check: ClusterCheck) -> Iterator[RuleMatch]:
         "critical",
         "The running cluster is missing data that exists in a snapshot. The cluster was bootstrapped again with "
         "empty data, lost its data, or was restored without a revision bump.",
-        "Do not delete anything until you know the cause. Run `etcd-dr recover assess` to see which data is available.",
+        "Do not delete anything until you know the cause. Run `etcd-dr restore` to see which data is available.",
     )
 )
 def older_than_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
@@ -444,8 +444,8 @@ def older_than_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
                 "revision bump.",
                 "Do not delete any snapshots or data directories until you know the cause. The old data may be on "
                 "an unmounted disk or may have been moved aside.",
-                "List the recovery methods and the data that each would lose:",
-                ShellCommand("etcd-dr recover assess"),
+                "List the recovery methods and the data that each would lose. Nothing changes until you confirm:",
+                ShellCommand("etcd-dr restore"),
                 pin_hint,
             ),
             evidence={

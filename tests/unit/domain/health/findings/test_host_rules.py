@@ -26,6 +26,7 @@ from etcd_dr.domain.nodes.report import (
     NodeReport,
     UnitState,
 )
+from etcd_dr.hints import hint_commands
 from fakes.etcd_logs import ETCD_LOGS
 from fakes.host_observations import (
     DATA_WITHOUT_WAL,
@@ -292,7 +293,8 @@ def test_old_member_is_removed_before_its_node_rejoins() -> None:
     next_step = finding_for(observation, "pod.etcd_missing").next_step
 
     assert re.search(r"member remove 3.*kubeadm join ... --control-plane", next_step, re.DOTALL)
-    assert "recover assess" not in next_step
+    assert "etcd-dr restore" not in hint_commands(next_step)
+    assert next_step.index("etcd-dr restore --new-node cp3=ADDRESS") < next_step.index("kubeadm join")
 
 
 def test_no_member_is_removed_without_quorum() -> None:
@@ -300,7 +302,7 @@ def test_no_member_is_removed_without_quorum() -> None:
 
     next_step = finding_for(observation, "pod.etcd_missing").next_step
 
-    assert "etcd-dr recover assess" in next_step
+    assert "etcd-dr restore" in hint_commands(next_step)
     assert "member remove" not in next_step
 
 
@@ -344,7 +346,7 @@ def test_unmounted_disk_is_mounted_instead_of_replaced() -> None:
     next_step = finding_for(observation, "data.not_mounted").next_step
 
     assert "ssh 10.0.0.3 'mount /var/lib/etcd'" in next_step
-    assert "recover plan" not in next_step
+    assert "etcd-dr restore" not in next_step
 
 
 def test_container_is_restarted_after_mounting_the_disk() -> None:

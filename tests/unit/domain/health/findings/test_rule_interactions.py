@@ -699,6 +699,7 @@ def test_nospace_hint_compacts_and_then_defragments_every_member() -> None:
     [finding] = health.report().by_code("alarm.nospace")
 
     assert hint_commands(finding.next_step) == [
+        "etcd-dr restore",
         "etcd-dr snapshot save",
         "etcdctl --endpoints=https://m2.example:2379 compaction --physical --command-timeout=10m 1000",
         "etcdctl --endpoints=https://m2.example:2379 defrag --command-timeout=10m",

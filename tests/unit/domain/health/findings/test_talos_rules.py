@@ -499,7 +499,8 @@ def test_recovery_is_not_suggested_while_all_voters_respond() -> None:
     gone = finding_for(observe_talos(leaderless[0], unreachable_node(2), unreachable_node(3)), "quorum.lost")
 
     assert "recover" not in paused.next_step
-    assert "recover assess" in gone.next_step
+    assert "etcd-dr restore" not in paused.next_step
+    assert "etcd-dr restore" in gone.next_step
 
 
 HEALTH_CHECK_EXAMPLES: dict[str, TalosObservation] = {

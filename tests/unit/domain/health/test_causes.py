@@ -1,0 +1,212 @@
+"""Grouping findings under their cause."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from graphlib import TopologicalSorter
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from builders.health_check import HealthCheckBuilder
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.causes import Problem, Urgency, group_by_cause
+from etcd_dr.domain.health.explanations import (
+    ADVICE_CODES,
+    EXPLANATIONS,
+    OUTAGE_CODES,
+    RESCUE_CODES,
+    RESTATED_CODES,
+    Explanation,
+    Scope,
+)
+from etcd_dr.domain.health.findings.evaluation import evaluate, finding_codes
+from etcd_dr.domain.health.readiness_facts import ReadinessFacts
+from etcd_dr.hints import ShellCommand, hint, hint_commands
+from fakes.host_observations import HOST_EXAMPLES
+
+CODES = finding_codes().keys() | finding_codes(ReadinessFacts).keys()
+CAUSE_CODES = {code for row in EXPLANATIONS for code in row.causes}
+CONSEQUENCE_CODES = {code for row in EXPLANATIONS for code in row.consequences}
+DATA_AT_RISK = (
+    *("alarm.", "backup.", "changes.", "cluster.", "copy.", "data.", "objective.", "secrets.", "signature."),
+    *("snapshot.", "statefulset.", "watch.", "members.diverged", "member.forces_", "etcd.forces_"),
+    *("log.database_damaged", "log.wal_damaged", "store.lifecycle_expires"),
+)
+"""The prefixes of the codes that warn of lost or endangered data."""
+
+
+def finding(code: str, member: str | None = None, severity: Severity = Severity.WARNING) -> Finding:
+    return Finding(code, severity, f"summary of {code}", member=member, evidence={"voters": 3, "agreeing": 2})
+
+
+def outline(problems: tuple[Problem, ...]) -> list[tuple[str, list[str]]]:
+    return [(problem.cause.code, [effect.code for effect in problem.consequences]) for problem in problems]
+
+
+@st.composite
+def any_finding(draw: st.DrawFn) -> Finding:
+    code = draw(st.sampled_from(sorted(CAUSE_CODES | CONSEQUENCE_CODES)) | st.sampled_from(sorted(CODES)))
+    commands = draw(st.lists(st.sampled_from(["etcd-dr restore", "etcd-dr doctor", "timedatectl"]), max_size=3))
+    base = finding(code, draw(st.sampled_from([None, "m1", "m2"])), draw(st.sampled_from(Severity)))
+    return replace(base, next_step=hint(f"Fix {code}:", *map(ShellCommand, commands)))
+
+
+class TestTable:
+    def test_lists_only_known_codes(self) -> None:
+        listed = CAUSE_CODES | CONSEQUENCE_CODES | OUTAGE_CODES | ADVICE_CODES | RESCUE_CODES | RESTATED_CODES
+
+        assert listed - CODES == set()
+
+    def test_has_no_cycles(self) -> None:
+        graph = TopologicalSorter[str]()
+        for row in EXPLANATIONS:
+            for code in row.consequences:
+                graph.add(code, *row.causes)
+
+        graph.prepare()  # Raises CycleError.
+
+    def test_never_hides_or_defers_a_risk_to_data(self) -> None:
+        hidden = CONSEQUENCE_CODES | ADVICE_CODES
+
+        # A failed attempt loses nothing by itself. `snapshot.stale` and `objective.rpo_*` report the risk.
+        assert {code for code in hidden if code.startswith(DATA_AT_RISK)} == {"snapshot.failing"}
+        assert all(code.startswith(DATA_AT_RISK) for code in CODES if finding(code).is_data_loss)
+
+    @pytest.mark.parametrize("row", EXPLANATIONS, ids=lambda row: f"{row.causes[0]}-{row.consequences[0]}")
+    def test_each_cause_explains_each_consequence_within_its_scope(self, row: Explanation) -> None:
+        rejected = {"error_code": "etcd.tls"} if row.causes == ("certificate.expired",) else {}
+        for cause in row.causes:
+            for code in row.consequences:
+                effect = finding(code, "m1")
+                effect = replace(effect, evidence={**effect.evidence, **rejected})
+
+                assert outline(group_by_cause([effect, finding(cause, "m1")])) == [(cause, [code])]
+                assert len(group_by_cause([effect, finding(cause, "m2")])) == (2 if row.scope is Scope.MEMBER else 1)
+
+
+@given(st.lists(any_finding(), max_size=12), st.lists(any_finding(), max_size=4))
+def test_invariants_hold_for_any_findings(findings: list[Finding], readiness: list[Finding]) -> None:
+    problems = group_by_cause(findings, readiness)
+
+    grouped = [member for problem in problems for member in problem.findings]
+    assert Counter(map(id, grouped)) == Counter(map(id, [*findings, *readiness]))
+    assert [problem.urgency for problem in problems] == sorted(problem.urgency for problem in problems)
+    commands = [command for problem in problems for command in hint_commands(problem.advice)]
+    assert len(commands) == len(set(commands))
+    for problem in problems:
+        assert all(member.severity.rank <= problem.severity.rank for member in problem.findings)
+        assert not any(effect.is_data_loss for effect in problem.consequences)
+        assert len(hint_commands(problem.advice)) <= 1
+        assert problem.has_more_advice or len(hint_commands(problem.cause.next_step)) <= 1
+
+
+def test_lost_quorum_explains_the_missing_leader_and_the_unreachable_members() -> None:
+    health = HealthCheckBuilder()
+    health.make_unreachable("m2", "m3")
+    health.lose_quorum()
+
+    [problem] = group_by_cause(health.report().findings)
+
+    assert outline((problem,)) == [("quorum.lost", ["leader.none", "member.unreachable"])]
+    assert problem.members == ("m2", "m3")
+    assert problem.is_outage
+    assert problem.command == "etcd-dr restore"
+    assert "loses nothing" in problem.advice
+
+
+def test_restore_is_recommended_if_no_member_responds() -> None:
+    health = HealthCheckBuilder()
+    health.make_unreachable("m1", "m2", "m3")
+
+    outage, members = group_by_cause(health.report().findings)
+
+    assert (outage.cause.code, outage.command) == ("quorum.unknown", "etcd-dr restore")
+    assert (members.cause.code, members.command) == ("endpoint.unreachable", "etcd-dr doctor")
+
+
+def test_restore_is_not_recommended_if_the_members_reject_the_connection() -> None:
+    health = HealthCheckBuilder()
+    health.make_unreachable("m1", "m2", "m3", error_code="etcd.tls")
+
+    assert not any("etcd-dr restore" in finding.next_step for finding in health.report().findings)
+
+
+def test_restore_is_not_recommended_during_an_election() -> None:
+    health = HealthCheckBuilder()
+    health.lose_quorum()
+
+    [problem] = group_by_cause(health.report().findings)
+
+    assert "etcd-dr restore" not in problem.cause.next_step
+
+
+@pytest.mark.parametrize(
+    "evidence", [{"error_code": "etcd.tls"}, {"cause": "log.disk_full"}, {"peer_certificate": "expired"}], ids=str
+)
+def test_lost_quorum_does_not_hide_why_a_member_is_unreachable(evidence: dict[str, str]) -> None:
+    diagnosed = replace(finding("member.unreachable", "m2"), evidence=evidence)
+
+    problems = group_by_cause([finding("quorum.lost", severity=Severity.CRITICAL), diagnosed])
+
+    assert outline(problems) == [("quorum.lost", []), ("member.unreachable", [])]
+
+
+def test_member_that_is_down_explains_the_missing_fault_tolerance() -> None:
+    health = HealthCheckBuilder()
+    health.platform = "static-pod"
+    health.make_unreachable("m3")
+
+    [problem] = group_by_cause(health.report().findings)
+
+    assert outline((problem,)) == [("member.unreachable", ["quorum.no_tolerance"])]
+    assert problem.urgency is Urgency.FAULT
+    assert hint_commands(problem.cause.next_step)[-1] == "etcd-dr restore --new-node m3=ADDRESS"
+
+
+def test_learner_that_is_down_does_not_explain_a_cluster_that_is_too_small() -> None:
+    health = HealthCheckBuilder(voters=2, learners=1)
+    health.make_unreachable("m3")
+
+    assert ("quorum.no_tolerance", []) in outline(group_by_cause(health.report().findings))
+
+
+def test_logged_cause_explains_why_etcd_is_down() -> None:
+    problems = group_by_cause(evaluate(HOST_EXAMPLES["log.database_damaged"]))
+
+    assert outline(problems) == [("log.database_damaged", ["etcd.down"])]
+
+
+def test_nospace_alarms_of_several_members_are_one_outage() -> None:
+    health = HealthCheckBuilder()
+    health.raise_alarm("m1", "m2", kind="NOSPACE")
+    health.set_database_size("m1", file_mib=2040)
+
+    [problem] = group_by_cause(health.report().findings)
+
+    assert (problem.cause.code, problem.cause.member, problem.is_outage) == ("alarm.nospace", "m1, m2", True)
+
+
+def test_problem_that_health_and_readiness_both_report_has_the_higher_severity() -> None:
+    from_readiness = Finding("store.unreachable", Severity.UNKNOWN, "cannot read the store")
+
+    [problem] = group_by_cause([finding("store.unreachable")], [from_readiness])
+
+    assert (problem.cause, problem.consequences) == (from_readiness, ())
+
+
+def test_different_problems_with_the_same_code_are_both_kept() -> None:
+    from_readiness = Finding("snapshot.unreadable", Severity.WARNING, "a restore would skip the newest snapshot")
+
+    assert len(group_by_cause([finding("snapshot.unreadable")], [from_readiness])) == 2
+
+
+def test_data_loss_precedes_an_outage_and_advice_comes_last() -> None:
+    codes = ["drill.never", "store.unreachable", "quorum.lost", "data.mass_deletion"]
+
+    problems = group_by_cause(map(finding, codes))
+
+    assert [problem.cause.code for problem in problems] == codes[::-1]
+    assert [problem.can_wait for problem in problems] == [False, False, False, True]
