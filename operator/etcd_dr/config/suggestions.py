@@ -94,7 +94,7 @@ def _format_error(
 ) -> str:
     parts = key_path.split(".") if key_path else []
     value, written_parts, display_parts = _locate(document, parts)
-    if message == UNKNOWN_KEY and (suggestion := _suggest_key(parts, missing)):
+    if message == UNKNOWN_KEY and (suggestion := _suggest_key(parts, written_parts, missing)):
         message += f" ({suggestion})"
     elif message == NOT_A_MAPPING and parts:
         keys = _without_indexes(parts)
@@ -144,7 +144,7 @@ def _without_indexes(parts: Sequence[str]) -> list[str]:
     return [part for part in parts if not part.isdigit()]
 
 
-def _suggest_key(parts: Sequence[str], missing: Sequence[str]) -> str:
+def _suggest_key(parts: Sequence[str], written_parts: Sequence[str], missing: Sequence[str]) -> str:
     """Suggest a correction for an unknown key. A key that resembles a former name leads to the current name."""
     parents = _without_indexes(parts[:-1])
     keys = accepted_keys(parents)
@@ -152,7 +152,7 @@ def _suggest_key(parts: Sequence[str], missing: Sequence[str]) -> str:
     if matches := [name for name in keys if name == key or key in _KEY_SYNONYMS.get(name, "").split()]:
         return f"did you mean {keys[matches[0]]}?"
     if parents and key in accepted_keys(parents[:-1]):
-        return f"move this key up to the same level as {parents[-1]}"
+        return f"move this key up to the same level as {_without_indexes(written_parts[:-1])[-1]}"
 
     nested_keys = [f"{name}.{inner}" for name in keys if (inner := accepted_keys([*parents, name]).get(key))]
     if len(nested_keys) == 1:

@@ -88,8 +88,8 @@ def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: C
             f"cannot read a required companion file: {first.reason}"
             + (f" ({len(missing)} files are missing)" if missing[1:] else ""),
             subject=first.name,
-            next_step="No snapshot was taken. Fix the `control_plane_files` section of the configuration, or set `required: "
-            "false` in it.",
+            next_step="No snapshot was taken. Fix the `control_plane_files` section of the configuration, or set "
+            "`required: false` in it.",
         )
     return GatheredFiles(tuple(files), tuple(missing))
 

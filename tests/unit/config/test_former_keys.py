@@ -261,10 +261,17 @@ def test_kubeadm_value_adds_to_a_section_with_the_former_name() -> None:
     assert (files.kubeadm, files.required) == (True, True)
 
 
-def test_misplaced_former_key_suggests_the_current_path() -> None:
-    error = load_error(f"{STORES}clusters: [{{name: prod, store: own, {ETCD}, fall_percent: 5}}]")
+@pytest.mark.parametrize(
+    ("setting", "suggestion"),
+    [
+        ("fall_percent: 5", "did you mean mass_deletion.threshold_percent?"),
+        ("tripwire: {upkeep: {}}", "move this key up to the same level as tripwire"),
+    ],
+)
+def test_misplaced_former_key_is_recognized(setting: str, suggestion: str) -> None:
+    error = load_error(f"{STORES}clusters: [{{name: prod, store: own, {ETCD}, {setting}}}]")
 
-    assert error.message.endswith("(did you mean mass_deletion.threshold_percent?)")
+    assert error.message.endswith(f"({suggestion})")
 
 
 def test_utility_image_variable_has_both_names() -> None:

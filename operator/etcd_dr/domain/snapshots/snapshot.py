@@ -264,8 +264,8 @@ class Snapshot:
     def damage(self) -> str:
         if self.is_data_missing and (external := self.summary.external_file) is not None:
             return (
-                f"the file {external.name} no longer exists in {external.store}, or clusters[].external_backups does not point to "
-                "that location"
+                f"the file {external.name} no longer exists in {external.store}, or clusters[].external_backups does "
+                "not point to that location"
             )
         if self.is_data_missing:
             return "the snapshot data is missing from the store"

@@ -456,7 +456,8 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         GaugeRow(
             "changes_behind_limit_seconds",
             lambda changes: changes.settings.max_lag,
-            "Maximum allowed lag of the change log. This is six times `change_log.interval`, and at least three minutes.",
+            "Maximum allowed lag of the change log. This is six times `change_log.interval`, and at least three "
+            "minutes.",
         ),
         GaugeRow(
             "changes_revision",

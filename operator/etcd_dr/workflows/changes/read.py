@@ -145,9 +145,8 @@ def _list_entries(archive: Archive, base_snapshot_id: SnapshotId | None) -> list
                 subject=store.url(folder),
                 next_step="If etcd-dr has no permission to delete objects there, add a lifecycle rule for this "
                 "prefix only. "
-                "Set its expiration age to the value of change_log.retention plus one day. Otherwise, check who else writes "
-                "to this prefix. "
-                "Snapshots are not affected.",
+                "Set its expiration age to the value of change_log.retention plus one day. Otherwise, check who "
+                "else writes to this prefix. Snapshots are not affected.",
             )
         base_name, _, name = entry.key.removeprefix(layout.changes).partition("/")
         try:
