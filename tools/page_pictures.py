@@ -16,14 +16,12 @@ from real.peers.chromium import Chromium, find_chromium
 IMAGES_DIR = Path(__file__).resolve().parents[1] / "docs" / "images"
 MAX_BYTES = 200_000
 
-_VERDICT_VIEWPORT = {"width": 1100, "height": 340, "scale": 1.5}
+_STATUS_VIEWPORT = {"width": 1100, "height": 340, "scale": 1.5}
 SCREENSHOTS: dict[str, tuple[str, dict[str, Any]]] = {
-    "status-page-answer-light.png": ("clusters/prod", _VERDICT_VIEWPORT),
-    "status-page-answer-dark.png": ("clusters/prod", {**_VERDICT_VIEWPORT, "dark": True}),
-    "status-page-cluster-light.png": ("clusters/prod?range=7d", {"width": 1100, "height": 1440}),
-    "status-page-cluster-dark.png": ("clusters/edge-berlin", {"width": 1100, "height": 900, "dark": True}),
-    "status-page-overview-light.png": ("", {"width": 1100, "height": 760}),
-    "status-page-phone-light.png": ("clusters/staging", {"width": 390, "height": 844, "scale": 1.5}),
+    "status-page-answer-light.png": ("clusters/prod", _STATUS_VIEWPORT),
+    "status-page-answer-dark.png": ("clusters/prod", {**_STATUS_VIEWPORT, "dark": True}),
+    "status-page-cluster-light.png": ("clusters/prod?range=7d", {"width": 1100, "height": 1300}),
+    "status-page-overview-light.png": ("", {"width": 1100, "height": 800}),
 }
 
 
@@ -40,7 +38,7 @@ def take_screenshots(directory: Path, *, full_page: bool = False) -> list[Path]:
         for name, (path, viewport) in SCREENSHOTS.items():
             tab = browser.open(f"http://127.0.0.1:{client.port}/{path}", **viewport)
             tab.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
-            tab.wait_for("document.getElementById('live').classList.contains('renewed')")
+            tab.wait_for("document.body.dataset.connection === 'ok'")
             (directory / name).write_bytes(tab.screenshot(full_page=full_page))
             paths.append(directory / name)
     return paths

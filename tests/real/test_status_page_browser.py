@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import base64
+import re
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
+from builders.repetition import repeated_statements
 from etcd_dr.domain.monthly_report.report import Month, MonthFacts, ReportOrigin, ReportSettings, ReportSigner
 from etcd_dr.domain.monthly_report.rules import build_monthly_report
 from etcd_dr.domain.readiness.objectives import Objectives
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import Failure
+from etcd_dr.operator.status import StatusBoard
 from etcd_dr.web.monthly_report import render_report
 from fakes.catalog import catalog_of, snapshot
 from fakes.objectives import with_passed_drill
 from fakes.observations import healthy, with_unreachable, without_quorum
 from fakes.page_client import TOKEN, PageClient, serve_status_page
-from fakes.status_board import example_catalog, recent_health_report
+from fakes.page_situations import quorum_lost
+from fakes.status_board import NOW, example_catalog, recent_health_report
 from real.peers.chromium import Chromium, Tab, find_chromium
 from tools.page_pictures import MAX_BYTES, SCREENSHOTS, take_screenshots
 
@@ -57,10 +62,8 @@ def address(client: PageClient, path: str = "/") -> str:
 
 def refresh(tab: Tab) -> Tab:
     """Trigger a refresh with a visibility change, and wait until it completes."""
-    tab.evaluate(
-        "document.getElementById('live').className = 'live'; document.dispatchEvent(new Event('visibilitychange'))"
-    )
-    tab.wait_for("document.getElementById('live').classList.contains('renewed')")
+    tab.evaluate("delete document.body.dataset.connection; document.dispatchEvent(new Event('visibilitychange'))")
+    tab.wait_for("document.body.dataset.connection === 'ok'")
     return tab
 
 
@@ -119,35 +122,88 @@ _START_DELAYED_REFRESH = """
 
 
 def test_page_shows_changes_and_a_lost_connection_without_reloading(browser: Chromium) -> None:
-    """Changes are announced to screen readers, and a late response does not overwrite newer data."""
+    """Changes are announced to screen readers, and neither a late response nor a selection keeps old data."""
     with serve_status_page() as client:
         tab = refresh(browser.open(address(client, "/clusters/prod")))
         tab.evaluate(_START_DELAYED_REFRESH)
 
         client.board.update("prod", catalog=example_catalog(newest="stored"))
-        refresh(tab).wait_for("document.querySelector('#verdict.yes-but') !== null")
+        refresh(tab).wait_for("document.querySelector('#recoverable .yes-but') !== null")
         tab.evaluate("window.releaseResponse(), new Promise((resolve) => setTimeout(resolve, 100))")
-        assert tab.evaluate("document.querySelector('#verdict.yes-but') && document.title").startswith(
-            "yes, with warnings: prod"
-        )
+        assert tab.evaluate("document.querySelector('#recoverable .answer').innerText") == "yes, with warnings"
 
-        client.board.update(
-            "prod", report=recent_health_report(without_quorum(with_unreachable(healthy(3), "m2", "m3")), "prod")
-        )
-        refresh(tab).wait_for("document.querySelector('#verdict .quorum.no') !== null")
+        tab.evaluate("getSelection().selectAllChildren(document.querySelector('h1 .first'))")
+        report = recent_health_report(without_quorum(with_unreachable(healthy(3), "m2", "m3")), "prod")
+        client.board.update("prod", report=replace(report, taken_at=NOW))
+        refresh(tab).wait_for("document.querySelector('.status.no') !== null")
         assert tab.evaluate("typeof window.releaseResponse") == "function", "the page was reloaded"
+        assert tab.evaluate("document.title").startswith("Quorum lost: prod")
         assert (
             tab.evaluate("document.getElementById('said').textContent")
-            == "prod, recoverable now: yes, with warnings; quorum: lost"
+            == "prod: Quorum lost. Recoverable now: yes, with warnings"
         )
-        assert "etcd-dr recover assess --cluster prod" in tab.evaluate("document.querySelector('#verdict').innerText")
+        assert "etcd-dr restore --cluster prod" in tab.evaluate("document.querySelector('#status').innerText")
 
     for _ in range(2):
         tab.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
-    tab.wait_for("!document.getElementById('lost').hidden && document.body.classList.contains('stopped')")
+    tab.wait_for("!document.getElementById('lost').hidden && document.body.dataset.connection === 'lost'")
     assert "Connection lost. This page was last updated at 03:12:40 UTC" in tab.evaluate(
         "document.getElementById('lost').innerText"
     )
+
+    assert tab.evaluate("document.title").startswith("Connection lost")
+
+    tab.evaluate("{ const realNow = Date.now; Date.now = () => realNow() + 600_000; }")
+    tab.wait_for("document.querySelector('.status.overdue') !== null")
+    assert re.match(
+        r"Health check overdue. Checked 1\dm ago", tab.evaluate("document.getElementById('checked').innerText")
+    )
+    assert tab.evaluate("document.querySelector('h1 .first').innerText") == "Last known: Quorum lost"
+
+
+_FIND_LARGEST_TEXT = """
+(() => {
+  const size = (element) => parseFloat(getComputedStyle(element).fontSize);
+  const hasText = (element) => Array.from(element.childNodes).some((node) => node.nodeValue?.trim());
+  const elements = Array.from(document.querySelectorAll("body *")).filter((e) => hasText(e) && e.checkVisibility());
+  const largest = Math.max(...elements.map(size));
+  return elements.filter((element) => size(element) === largest).map((element) => element.innerText.trim());
+})()
+"""
+
+
+def first_screen_texts(tab: Tab, selector: str) -> list[str]:
+    """Return the text of each matching element that is entirely visible without scrolling."""
+    return tab.evaluate(
+        f"""Array.from(document.querySelectorAll({selector!r})).filter((element) => {{
+          const box = element.getBoundingClientRect();
+          const fits = box.top >= 0 && box.left >= 0 && box.bottom <= innerHeight && box.right <= innerWidth;
+          return fits && element.checkVisibility();
+        }}).map((element) => element.innerText.trim())"""
+    )
+
+
+@pytest.mark.parametrize("path", ["/", "/clusters/prod"])
+def test_first_screen_of_an_outage_has_the_cause_the_members_the_risk_and_one_command(
+    browser: Chromium, path: str
+) -> None:
+    """An open disclosure element stays open when the page is updated."""
+    with serve_status_page(StatusBoard([quorum_lost(voters=7)])) as client:
+        tab = refresh(browser.open(address(client, path), width=1280, height=800))
+
+        assert tab.evaluate(_FIND_LARGEST_TEXT) == first_screen_texts(tab, "h1 .first") == ["Quorum lost"]
+        assert [text.split()[0] for text in first_screen_texts(tab, ".badges li")] == [f"m{n}" for n in range(1, 8)]
+        assert "13 min of writes" in first_screen_texts(tab, "#at-risk")[0]
+        assert first_screen_texts(tab, ".command") == ["etcd-dr restore --cluster prod"]
+        assert repeated_statements(tab.evaluate("document.body.innerText")) == []
+
+        tab.evaluate("document.querySelector('.lead summary').click()")
+        client.clock.advance(60)
+        refresh(tab).wait_for("document.getElementById('at-risk').innerText.includes('14 min')")
+
+        assert tab.evaluate("Array.from(document.querySelectorAll('details[open]'), (details) => details.id)") == [
+            "problem-quorum.lost-1"
+        ]
 
 
 def test_page_works_without_javascript(browser: Chromium, client: PageClient) -> None:
@@ -155,6 +211,7 @@ def test_page_works_without_javascript(browser: Chromium, client: PageClient) ->
     tab.disable_scripts()
     tab.navigate(address(client, "/clusters/staging"))
 
+    tab.evaluate("document.getElementById('deferred-summary').click()")
     text = " ".join(name for _, name in tab.roles())
 
     assert "yes, with warnings" in text
@@ -170,10 +227,11 @@ def test_page_has_landmarks_headings_and_labels_for_screen_readers(browser: Chro
     role_names = {role for role, _ in roles}
     assert {"banner", "main", "contentinfo", "table", "columnheader", "rowheader", "status"} <= role_names
     headings = [name for role, name in roles if role == "heading"]
-    assert headings[0].startswith("prod")
-    assert "Recoverable now: yes" in headings[0]
-    first = ["Findings", "Members", "Deleted objects", "Restore points"]
-    assert headings[1:] == [*first, "Database usage", "Drills", "Schedule and store"]
+    assert tab.evaluate("document.querySelector('h1, h2').tagName") == "H1"
+    assert "prod Healthy" in headings
+    headings.remove("prod Healthy")
+    first = ["Members", "Deleted objects", "Restore points"]
+    assert headings == [*first, "Database usage", "Drills", "Schedule and store"]
     assert [name for role, name in roles if role in ("link", "button", "img", "image") and not name.strip()] == []
 
 
@@ -183,8 +241,10 @@ def test_keyboard_navigation_keeps_the_focus_across_a_refresh(browser: Chromium,
 
     tab.press("Tab")
     first = tab.evaluate("document.activeElement.textContent")
-    copy_buttons = tab.evaluate("document.querySelectorAll('#tally .copy').length")
-    for _ in range(copy_buttons + 2):  # The link in the header, each command of the alarm, and the first cluster.
+    controls = tab.evaluate("document.querySelectorAll('.lead > .next .copy, #status summary').length")
+    for _ in range(
+        controls + 3
+    ):  # The link in the header, the cluster in an outage, its controls, and the next cluster.
         tab.press("Tab")
     focused_id = tab.evaluate("document.activeElement.id")
     client.board.update("prod", store_failure=Failure("store.unreachable", "connection refused"))
@@ -192,21 +252,21 @@ def test_keyboard_navigation_keeps_the_focus_across_a_refresh(browser: Chromium,
     tab.wait_for("document.querySelector('#to-prod').closest('tr').classList.contains('unknown')")
 
     assert first == "Skip to main content"
-    assert focused_id == "to-edge-berlin"
+    assert focused_id == "to-edge-oslo"
     assert tab.evaluate("document.activeElement.id") == focused_id
     tab.press("Enter")
-    tab.wait_for("location.pathname === '/clusters/edge-berlin'")
+    tab.wait_for("location.pathname === '/clusters/edge-oslo'")
 
 
 def test_a_command_can_be_copied(browser: Chromium, client: PageClient) -> None:
     """The button copies only the command, without the surrounding sentence."""
-    tab = refresh(browser.open(address(client, "/clusters/staging")))
+    tab = refresh(browser.open(address(client, "/clusters/edge-berlin")))
 
-    label = tab.evaluate("document.querySelector('#verdict .copy').getAttribute('aria-label')")
-    tab.evaluate("document.querySelector('#verdict .copy').click()")
+    label = tab.evaluate("document.querySelector('#status .copy').getAttribute('aria-label')")
+    tab.evaluate("document.querySelector('#status .copy').click()")
 
-    assert label == "Copy etcd-dr drill run --cluster staging"
-    tab.wait_for("/copied|selected/.test(document.querySelector('#verdict .copy').textContent)")
+    assert label == "Copy etcd-dr restore --cluster edge-berlin"
+    tab.wait_for("/copied|selected/.test(document.querySelector('#status .copy').textContent)")
 
 
 def test_user_signs_in_and_out(browser: Chromium, tmp_path: Path) -> None:

@@ -249,6 +249,8 @@ def initial_cluster_state(target: Target, *, now: datetime, reading_interval: ti
         store=target.require_store().name,
         stores=tuple(StoreCondition(store.name) for store in target.stores) if target.copies else (),
         monitored_since=now,
+        health_interval=target.health.interval,
+        health_timeout=target.health.timeout,
         schedule_gap=schedule_interval(target, now=now),
         schedule_jitter=section.jitter if section is not None else timedelta(0),
         objectives=objectives_of(target),

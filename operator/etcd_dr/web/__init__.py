@@ -1,4 +1,4 @@
-"""The status page, which shows at a glance whether each cluster can be recovered.
+"""The status page, which shows at a glance whether each cluster is healthy and can be recovered.
 
 - The page reads only the operator's in-memory `StatusBoard`. It puts no load on etcd or the store, and it works even if
   both are down.

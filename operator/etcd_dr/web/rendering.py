@@ -15,10 +15,9 @@ from typing import Any, TypeAlias
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from markupsafe import Markup
 
-from etcd_dr.documents.readiness import ReasonWeight
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.snapshots.cautions import CautionKind
-from etcd_dr.domain.text import escape_unprintable, format_age, format_duration, format_size
+from etcd_dr.domain.text import escape_unprintable, format_age, format_count, format_duration, format_size
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
@@ -26,9 +25,6 @@ DASH = "\N{EN DASH}"
 _LABELS = {
     "unproven": "unverified",
     **{kind.value: kind.label for kind in CautionKind},
-    "obstacle": "blocker",
-    "doubt": "unknown",
-    "reservation": "warning",
 }
 
 
@@ -69,6 +65,10 @@ def split_hint(text: str) -> list[tuple[str, str]]:
 
 def with_command(sentence: str, line: str) -> str:
     return hint(sentence, ShellCommand(line))
+
+
+def as_sentence(text: str) -> str:
+    return f"{text[:1].upper()}{text[1:].removesuffix('.')}."
 
 
 def label(value: str) -> str:
@@ -112,7 +112,8 @@ def _escape_invisible(value: Any) -> Any:
 
 _FILTERS: dict[str, Any] = {
     "label": label,
-    "weight": ReasonWeight.of,
+    "sentence": as_sentence,
+    "count_of": format_count,
     "with_command": with_command,
     "ago": format_relative_time,
     "to_minute": format_to_minute,

@@ -34,6 +34,8 @@ from etcd_dr.web.views import cluster_view, describe_leadership, overview, repli
 _MAX_FORM_BYTES = 8192
 
 _PUBLIC_PATH_PREFIXES = ("/static/", "/login")
+_PATHS_FOR_ANY_HOST = ("/static/page.css", "/static/icon.svg")
+"""The files that the "Host name not allowed" page needs. They contain no data."""
 _PAGES = ("overview.html", "cluster.html", "login.html", "message.html")
 _ASSET_MEDIA_TYPES = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
 _CACHE_FOREVER = "public, max-age=31536000, immutable"
@@ -100,8 +102,12 @@ class StatusPageApp:
 
     def _select_handler(self, scope: Scope) -> ASGIApp:
         request = Request(scope)
-        if not self._authenticator.is_host_allowed(request.headers.get("host", "")):
-            text = "Without a token, the status page accepts only local host names, such as localhost."
+        is_host_allowed = self._authenticator.is_host_allowed(request.headers.get("host", ""))
+        if not is_host_allowed and scope["path"] not in _PATHS_FOR_ANY_HOST:
+            text = (
+                "Without a token, the status page accepts only local host names. Open the page at localhost, or set "
+                "status_page.token_file."
+            )
             return self._error_response(request, 421, "Host name not allowed", text)  # This prevents DNS rebinding.
         visitor = self._authenticator.authenticate(request)
         if visitor is None and not scope["path"].startswith(_PUBLIC_PATH_PREFIXES):
@@ -216,7 +222,7 @@ class StatusPageApp:
     ) -> Response:
         if _wants_json(request):
             return JSONResponse(error_document(f"page.{status}", text).to_dict(), status_code=status, headers=headers)
-        values = {"title": title, "text": text, "now": self._clock.now()}
+        values = {"title": title, "text": text, "has_link": status != 421, "now": self._clock.now()}
         response = self._render_page(request, "message.html", status_code=status, **values)
         response.headers.update(headers or {})
         return response

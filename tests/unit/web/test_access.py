@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -169,3 +170,12 @@ def test_page_without_authentication_accepts_only_loopback_host_headers() -> Non
             for response in (client.request(path, Host=host) for path in ("/", "/api/v1/clusters", "/static/page.js")):
                 assert response.status == 421, host
                 assert "prod" not in response.body, host
+
+
+def test_page_for_a_rejected_host_name_can_load_its_styles_and_its_icon() -> None:
+    with serve_status_page() as client:
+        page = client.request("/", Host="etcd-dr.example")
+        addresses = re.findall(r'(?:href|src)="(/[^"]+\?v=\w+)"', page.body)
+
+        assert page.status == 421
+        assert [client.request(address, Host="etcd-dr.example").status for address in addresses] == [200, 200]

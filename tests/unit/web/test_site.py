@@ -106,6 +106,10 @@ def visible_text(page: str) -> str:
     return re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", page)).replace(" --cluster prod", "")
 
 
+def listed_clusters(overview: str) -> list[str]:
+    return re.findall(r'<a id="to-[^>]*>([a-z-]+)</a>', overview)
+
+
 def test_usage_comes_from_the_manifest_and_its_names_from_memory(client: PageClient) -> None:
     kinds = StoredUsage(rows=("7 9000 2 1000 /registry/pods/",), etcd_prefixes=("/registry",), has_names=False)
     names = StoredUsage(rows=(f"7 9000 2 1000 /{HOSTILE}/",))
@@ -170,8 +174,9 @@ def test_every_response_has_security_headers(client: PageClient) -> None:
 def test_cluster_page_starts_with_the_verdict_and_its_figures(client: PageClient) -> None:
     page = client.request("/clusters/staging").body.partition("<main")[2]
 
-    assert page.index('class="verdict yes-but"') < page.index('class="figures"') < page.index('id="members"')
-    assert "<dd>13 min</dd>" in page
+    assert page.index('class="status yes"') < page.index('class="figures"') < page.index('id="members"')
+    assert '<dd class="answer yes-but">' in page
+    assert "Data at risk 13 min of writes" in visible_text(page)
     assert '<dd class="note">grows to 1 h ' in page
     assert "etcd-dr drill run --cluster staging" in page
 
@@ -184,22 +189,20 @@ def test_pages_show_that_a_backup_does_not_survive_the_loss_of_all_machines(clie
 
     assert "Survives the loss of all machines: no" in page
     assert "hostPath: {path: /etc/haproxy}" in page
-    assert "does not survive the loss of all machines" in client.request("/").body
+    assert "not on new machines" in client.request("/").body
     assert get_json(client, "prod")["readiness"]["rebuild"]["answer"] == "no"
 
 
 def test_overview_sorts_clusters_by_severity(client: PageClient) -> None:
     page = client.request("/").body
 
-    assert re.findall(r'id="to-([a-z-]+)"', page) == ["edge-berlin", "edge-oslo", "lab", "staging", "prod"]
-    assert re.findall(r"\d+", page.partition("<title>")[2].partition("</title>")[0]) == ["1", "1", "1", "2", "1"]
-    counts = re.findall(r'<li class="([\w-]+)(?: alarm)?">.*?<b>(\d+)</b>', page)
-    assert counts == [("no", "1"), ("no", "1"), ("unknown", "1"), ("yes-but", "2"), ("yes", "1")]
+    assert listed_clusters(page) == ["edge-berlin", "edge-oslo", "lab", "staging", "prod"]
+    assert "<title>1 in an outage, 1 no, 1 unknown, 2 yes, with warnings, 1 yes" in page
 
 
 def test_page_reflects_updates_to_the_status_board(client: PageClient) -> None:
-    assert "<title>yes: prod" in prod_page_with(client)
-    assert "<title>unknown: prod" in prod_page_with(
+    assert "<title>Healthy: prod" in prod_page_with(client)
+    assert "<title>Store is unreachable: prod" in prod_page_with(
         client, store_failure=Failure("store.unreachable", "connection refused")
     )
 
@@ -212,11 +215,12 @@ def test_data_loss_comes_before_the_quorum_of_a_cluster_that_restarted_empty(cli
     page = prod_page_with(client, report=report)
     overview = client.request("/").body
 
-    assert "<title>data loss: prod" in page
-    assert page.index(f"prod: {loss.summary}") < page.index("etcd-dr restore --cluster prod") < page.index("Quorum:")
-    assert "quorum lost" not in page
-    assert "<b>1</b> with data loss" in overview
-    assert re.findall(r'id="to-([a-z-]+)"', overview).index("prod") < 2
+    assert "<title>Data loss detected: prod" in page
+    assert page.index("the cluster is empty") < page.index("etcd-dr restore --cluster prod") < page.index("at-risk")
+    assert "Healthy" not in page
+    assert "Quorum lost" not in page
+    assert "1 with data loss" in overview
+    assert listed_clusters(overview).index("prod") < 2
 
 
 def test_backticks_in_a_hint_become_inline_code(client: PageClient) -> None:
@@ -451,7 +455,7 @@ def test_shows_the_upgrade_verdict_with_its_findings_and_the_check_command(
     client: PageClient,
 ) -> None:
     """From inside Kubernetes, the check is inconclusive for most clusters, so this verdict must not be alarming."""
-    default_card = prod_page_with(client).partition('<div id="next-version"')[2].partition('<section id="vanished"')[0]
+    default_card = prod_page_with(client).partition('id="next-version"')[2].partition('<section id="vanished"')[0]
     page = prod_page_with(client, outlook=example_upgrade_report(**{"enable-v2": "false"}))
     next_version = get_json(client, "prod")["next_version"]
 
@@ -563,11 +567,10 @@ def test_cluster_without_reachable_members_is_listed_first_with_a_hint(client: P
     overview = client.request("/").body
 
     text = visible_text(overview.partition("<main")[2])
-    assert re.findall(r'id="to-([a-z-]+)"', overview)[:2] == ["prod", "edge-berlin"]
-    assert re.findall(r'<li class="no alarm">.*?<b>(\d+)</b>', overview) == ["1", "1"]
-    assert text.index("prod:") < text.index("crictl ps -a --name etcd") < text.index("Next snapshot")
-    assert '<p class="quorum no">' in page
-    assert page.index('<ul class="alarms"') < page.index('id="verdict"')
+    assert listed_clusters(overview)[:2] == ["prod", "edge-berlin"]
+    assert "<title>2 in an outage" in overview
+    assert text.index("No member is responding") < text.index("etcd-dr restore") < text.index("Next snapshot")
+    assert '<section class="status no"' in page
 
 
 @pytest.mark.parametrize(

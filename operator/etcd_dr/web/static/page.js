@@ -3,9 +3,7 @@
 "use strict";
 (() => {
   const REFRESH_INTERVAL_MS = 5000;
-  const live = document.getElementById("live");
-  const liveState = document.getElementById("live-state");
-  const liveTime = document.getElementById("live-time");
+  const main = document.getElementById("main");
   const connectionWarning = document.getElementById("lost");
   const announcer = document.getElementById("said");
   const serverHtml = new Map(); // The last HTML received for each section ID, without the copy buttons.
@@ -30,9 +28,15 @@
       const text = formatAge((now - Date.parse(time.dateTime)) / 1000);
       if (time.textContent !== text) time.textContent = text;
     }
+    for (const status of document.querySelectorAll("[data-overdue-at]:not(.overdue)")) {
+      if (now <= Date.parse(status.dataset.overdueAt)) continue;
+      status.classList.add("overdue");
+      for (const label of status.querySelectorAll(".if-overdue")) label.hidden = false;
+    }
     if (failures > 1) {
-      connectionWarning.textContent = "Connection lost. This page was last updated at " + liveTime.textContent + ", " +
-        formatAge((now - Date.parse(liveTime.dateTime)) / 1000) + ". The current state may be different.";
+      const renderedAt = main.dataset.renderedAt;
+      connectionWarning.textContent = "Connection lost. This page was last updated at " + renderedAt.slice(11, 19) +
+        " UTC, " + formatAge((now - Date.parse(renderedAt)) / 1000) + ". The current state may be different.";
     }
   };
 
@@ -66,10 +70,15 @@
   };
 
   const applyUpdate = (newPage) => {
+    const newMain = newPage.getElementById("main");
+    const hasNewCheck = newMain.dataset.checks !== main.dataset.checks;
+    const openIds = Array.from(document.querySelectorAll("details[open]"), (details) => details.id);
     for (const incoming of newPage.querySelectorAll("[data-live]")) {
       const displayed = document.getElementById(incoming.id);
       const source = incoming.outerHTML;
-      if (displayed === null || serverHtml.get(incoming.id) === source || isBeingSelected(displayed)) continue;
+      if (displayed === null || serverHtml.get(incoming.id) === source) continue;
+      // A click on a command selects it, so a selection must not hold back the result of a health check.
+      if (!hasNewCheck && isBeingSelected(displayed)) continue;
       if (incoming.dataset.say && incoming.dataset.say !== displayed.dataset.say) {
         announcer.textContent = incoming.dataset.say;
       }
@@ -78,21 +87,18 @@
       const replacement = document.importNode(incoming, true);
       displayed.replaceWith(replacement);
       addCopyButtons(replacement);
+      for (const details of replacement.querySelectorAll("details")) details.open = openIds.includes(details.id);
       if (focusedId) document.getElementById(focusedId)?.focus({ preventScroll: true });
     }
     document.title = newPage.title;
-    const renderedAt = newPage.getElementById("live-time");
-    liveTime.dateTime = renderedAt.dateTime;
-    liveTime.textContent = renderedAt.textContent;
-    skewMs = Date.parse(renderedAt.dateTime) - Date.now();
+    Object.assign(main.dataset, newMain.dataset);
+    skewMs = Date.parse(main.dataset.renderedAt) - Date.now();
   };
 
-  const showState = (state) => {
-    live.className = "live " + state;
-    liveState.textContent = state === "renewed" ? "live, as of" : "as of";
-    document.body.classList.toggle("stopped", state === "stopped");
-    if (state === "renewed") connectionWarning.hidden = true;
-    else if (connectionWarning.hidden) { connectionWarning.hidden = false; }
+  const showConnection = (state) => {
+    document.body.dataset.connection = state;
+    connectionWarning.hidden = state !== "lost";
+    if (state === "lost") document.title = "Connection lost · etcd-dr";
   };
 
   const refresh = async () => {
@@ -108,16 +114,17 @@
         applyUpdate(new DOMParser().parseFromString(page, "text/html"));
       }
       failures = 0;
-      showState("renewed");
+      showConnection("ok");
     } catch {
       failures += 1;
-      if (failures > 1) showState("stopped"); // Ignore a single failed request.
+      if (failures > 1) showConnection("lost"); // Ignore a single failed request.
     }
     updateAges();
+    clearTimeout(timer); // Requests can overlap.
     if (!document.hidden) timer = setTimeout(refresh, REFRESH_INTERVAL_MS);
   };
 
-  skewMs = Date.parse(live.dataset.at) - Date.now();
+  skewMs = Date.parse(main.dataset.renderedAt) - Date.now();
   for (const section of document.querySelectorAll("[data-live]")) {
     serverHtml.set(section.id, section.outerHTML);
     addCopyButtons(section);
