@@ -147,7 +147,7 @@ def _start_or_remove_hint(check: ClusterCheck, member: Member) -> str:
         f"{start} Starting the member restores quorum.",
         "If no machine has that peer address, you can rebuild the cluster from the existing data. Find the member's "
         "name with the following command, then rerun the command with --assume-lost NAME:",
-        ShellCommand("etcd-dr recover assess"),
+        ShellCommand("etcd-dr restore"),
     )
 
 

@@ -113,7 +113,7 @@ _NEXT_STEPS: Mapping[str, str] = {
         "Check whether the PVC was recreated:",
         ShellCommand("{claim}"),
         "Then check whether the old volume or another copy of the data still exists:",
-        ShellCommand("etcd-dr recover assess"),
+        ShellCommand("etcd-dr restore"),
     ),
     "etcd.forces_new_cluster": hint(
         "Remove --force-new-cluster from the pod template. In the same edit, set updateStrategy to OnDelete so that "

@@ -100,9 +100,10 @@ def unreadable_or_missing(report: StatefulSetReport | None, failure: str) -> Ite
             f"the StatefulSet {report} {'is scaled to 0' if report.statefulset else 'does not exist'}",
             hint(
                 "If the pods start with new PVCs, etcd bootstraps an empty cluster. Before you start any pods, "
-                "check which data still exists:",
+                "check which data still exists. This command changes nothing until you confirm:",
+                ShellCommand("etcd-dr restore"),
+                "To list the PVCs, run:",
                 ShellCommand(report.kubectl("get", "statefulsets,pvc")),
-                ShellCommand("etcd-dr recover assess"),
             ),
             evidence={"claims": comma_separated(report.claims) or None},
             code="statefulset.missing",
@@ -499,7 +500,7 @@ def no_volume(observation: StatefulSetObservation, statefulset: StatefulSet) -> 
                 ShellCommand("etcd-dr snapshot save"),
                 "Then stop the clients, take another snapshot, and reinstall the StatefulSet with "
                 "volumeClaimTemplates. Finally, restore the snapshot:",
-                ShellCommand("etcd-dr recover run"),
+                ShellCommand("etcd-dr restore"),
             ),
         )
 
