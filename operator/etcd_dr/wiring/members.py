@@ -172,12 +172,12 @@ def make_health_monitor(target: Target, context: Context, *, cluster: str) -> He
         observer=EmptyClusterObserver(context.clock) if has_only_backups else cluster_observer(target, context),
         events=context.events,
         thresholds=Thresholds().with_overrides(target.health.thresholds),
-        platform=_platform_for_hints(target),
+        platform=platform_for_hints(target),
         pods=_pods_observer(target, context),
     )
 
 
-def _platform_for_hints(target: Target) -> str:
+def platform_for_hints(target: Target) -> str:
     """Return the platform, which `etcd.kubeadm` implies even without node access, as in the Helm chart."""
     is_kubeadm = target.etcd is not None and target.etcd.kubeadm
     return target.runs_on or ("static-pod" if is_kubeadm else "")

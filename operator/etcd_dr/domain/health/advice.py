@@ -43,8 +43,10 @@ class ShownAdvice:
         A step that has a new command stays complete, and any other step refers to its commands by name. A procedure
         therefore never has a gap.
         """
-        parts: list[str | ShellCommand] = []
         steps = _steps(advice)
+        if steps and all(step.text in self._paragraphs and self._commands.issuperset(step.commands) for step in steps):
+            return "See above."
+        parts: list[str | ShellCommand] = []
         for step in steps:
             new_text = "" if step.text in self._paragraphs else step.text
             if not self._commands.issuperset(step.commands):
@@ -56,7 +58,7 @@ class ShownAdvice:
                 parts.append(new_text)
         self._paragraphs.update(step.text for step in steps)
         self._commands.update(command for step in steps for command in step.commands)
-        return hint(*parts) or ("See above." if steps else "")
+        return hint(*parts)
 
 
 def _command_name(command: str) -> str:

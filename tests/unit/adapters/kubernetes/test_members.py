@@ -145,13 +145,14 @@ def test_commands_connect_by_statefulset_name_and_explain_access_errors(api: Fak
         members = cli("members", *options, "-o", "json").document["members"]
         api.fail_requests("portforward", 403)
         denied = cli("health", *options)
+        quorum = cli("health", *options, "-o", "json").document["quorum"]
     misspelled = cli("members", *options, "--statefulset", "shop/etdc")
 
     assert [member["endpoint"] for member in members] == [f"http://etcd-{n}.etcd.shop.svc:2379" for n in range(3)]
     assert all(member["answers"] for member in members)
     assert "cannot" in denied.out
     assert "pods/portforward" in denied.out
-    assert "health --statefulset shop/etcd" in denied.out
+    assert "health --statefulset shop/etcd" in quorum["would_tell"]
     assert misspelled.status == ConfigError.exit_status
     assert "StatefulSets in this cluster: shop/etcd\n" in misspelled.err
 

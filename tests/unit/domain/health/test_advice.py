@@ -41,5 +41,6 @@ def test_procedure_keeps_a_step_that_was_shown() -> None:
 
 def test_advice_that_was_shown_is_not_repeated() -> None:
     shown = ShownAdvice()
+    advice = hint("Save:", SAVE)
 
-    assert [shown.add("Wait."), shown.add("Wait."), shown.add("")] == ["Wait.", "See above.", ""]
+    assert [shown.add(advice), shown.add(advice), shown.add("")] == [advice, "See above.", ""]

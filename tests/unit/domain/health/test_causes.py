@@ -24,6 +24,7 @@ from etcd_dr.domain.health.explanations import (
 )
 from etcd_dr.domain.health.findings.evaluation import evaluate, finding_codes
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
+from etcd_dr.domain.operator.notifications import collect_conditions
 from etcd_dr.hints import ShellCommand, hint, hint_commands
 from fakes.host_observations import HOST_EXAMPLES
 
@@ -115,6 +116,14 @@ def test_lost_quorum_explains_the_missing_leader_and_the_unreachable_members() -
     assert problem.is_outage
     assert problem.command == "etcd-dr restore"
     assert "loses nothing" in problem.advice
+
+
+def test_notification_of_lost_quorum_recommends_restore() -> None:
+    health = HealthCheckBuilder()
+    health.make_unreachable("m2", "m3")
+    health.lose_quorum()
+
+    assert hint_commands(collect_conditions(health.report())[0].next_step)[0] == "etcd-dr restore"
 
 
 def test_restore_is_recommended_if_no_member_responds() -> None:
