@@ -109,6 +109,7 @@ EXPLANATIONS = (
         ("store.unreachable",), Scope.CLUSTER, ("snapshot.failing", "store.lifecycle_unknown", "store.versions_unknown")
     ),
     Explanation(("store.marker_damaged",), Scope.CLUSTER, ("snapshot.failing",)),
+    Explanation(("snapshot.damaged_newest",), Scope.CLUSTER, ("snapshot.newest_damaged",)),
 )
 """If several rows explain a finding, the first row wins."""
 
@@ -125,5 +126,11 @@ RESCUE_CODES = frozenset(
 )
 """Codes whose hints can save data that is about to disappear, but only if the user follows every step."""
 
-ADVICE_CODES = frozenset({"drill.never", "drill.stale", "key.never_tried", "nodes.not_checked"})
-"""Warnings about a precaution that was not taken. Nothing is known to be broken."""
+ADVICE_CODES = frozenset(
+    {
+        *("drill.never", "drill.stale", "key.never_tried", "nodes.not_checked"),
+        *("objective.rpo_budget_spent", "objective.schedule_too_slow"),
+        *("objective.rto", "objective.rto_at_risk", "objective.rto_broken"),
+    }
+)
+"""Warnings about precautions and capacity planning. Nothing is known to be broken."""

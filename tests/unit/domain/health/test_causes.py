@@ -28,12 +28,13 @@ from etcd_dr.domain.operator.notifications import collect_conditions
 from etcd_dr.hints import ShellCommand, hint, hint_commands
 from fakes.host_observations import HOST_EXAMPLES
 
-CODES = finding_codes().keys() | finding_codes(ReadinessFacts).keys()
+CODES = finding_codes().keys() | finding_codes(ReadinessFacts).keys() | {"objective.rpo", "objective.rto"}
 CAUSE_CODES = {code for row in EXPLANATIONS for code in row.causes}
 CONSEQUENCE_CODES = {code for row in EXPLANATIONS for code in row.consequences}
 DATA_AT_RISK = (
-    *("alarm.", "backup.", "changes.", "cluster.", "copy.", "data.", "objective.", "secrets.", "signature."),
+    *("alarm.", "backup.", "changes.", "cluster.", "copy.", "data.", "secrets.", "signature."),
     *("snapshot.", "statefulset.", "watch.", "members.diverged", "member.forces_", "etcd.forces_"),
+    *("objective.rpo_at_risk", "objective.rpo_broken"),
     *("log.database_damaged", "log.wal_damaged", "store.lifecycle_expires"),
 )
 """The prefixes of the codes that warn of lost or endangered data."""
@@ -73,7 +74,10 @@ class TestTable:
         hidden = CONSEQUENCE_CODES | ADVICE_CODES
 
         # A failed attempt loses nothing by itself. `snapshot.stale` and `objective.rpo_*` report the risk.
-        assert {code for code in hidden if code.startswith(DATA_AT_RISK)} == {"snapshot.failing"}
+        # `snapshot.newest_damaged` is the readiness code for `snapshot.damaged_newest`, which stays visible.
+        exceptions = {"snapshot.failing", "snapshot.newest_damaged"}
+        assert {code for code in hidden if code.startswith(DATA_AT_RISK)} == exceptions
+        assert "objective.rpo" not in hidden
         assert all(code.startswith(DATA_AT_RISK) for code in CODES if finding(code).is_data_loss)
 
     @pytest.mark.parametrize("row", EXPLANATIONS, ids=lambda row: f"{row.causes[0]}-{row.consequences[0]}")
