@@ -12,6 +12,7 @@ from typing import TypedDict, Unpack
 
 from builders.environment import FakeEnvironment
 from builders.planning_result import PlanningResult
+from builders.restore_output import assert_restore_follows_recommendation
 from etcd_dr.domain.changes.change_log import SegmentName
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
@@ -131,7 +132,8 @@ class PlanningHarness(FakeEnvironment):
     def assess(self, options: PlanOptions = DEFAULT_OPTIONS) -> PlanningResult:
         """Assess the cluster and propose recovery methods.
 
-        Also asserts that the assessment has no side effects, and that the default plan follows the recommendation.
+        Also asserts that the assessment has no side effects, and that both the default plan and `etcd-dr restore`
+        follow the recommendation.
         """
         stored_objects = self._stored_objects()
         expected_calls = [[*calls, "inspect"] for calls in self._node_calls()]
@@ -141,6 +143,7 @@ class PlanningHarness(FakeEnvironment):
 
         if options == DEFAULT_OPTIONS and self.etcdutl_versions is None:
             result.assert_plan_follows_recommendation()
+            assert_restore_follows_recommendation(result)
         assert self._node_calls() == expected_calls, "each node must only be inspected, once"
         assert self._stored_objects() == stored_objects
         assert self.cluster.open_connections.total() == 0

@@ -53,8 +53,7 @@ class TerminalSession(pexpect.spawn):  # type: ignore[type-arg]  # the class is 
         self.sendline(response)
 
     def confirmation(self) -> str:
-        """Skip the details of the plan, and return the text that confirms it."""
-        self.answer("to show every step", "")
+        """Wait for the plan, and return the text that confirms it."""
         self.expect(r"the plan digest \(([^)]*)\): ")
         return str(self.match.group(1))
 

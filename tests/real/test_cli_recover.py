@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from builders.repetition import repeated_statements
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from real.etcd_command_line import poll_health
@@ -100,7 +101,7 @@ def test_interactive_recovery_ends_with_a_healthy_cluster(single_node: LocalNode
     child = single_node.spawn("recover", "run", term=term)
     child.expect("permanently lost")
     confirmation = choose_recommended_method(child)
-    assert "If you quit now, nothing is changed." in child.before
+    assert "No data directory is deleted." in child.before
     child.sendline(confirmation)
 
     assert child.status_after("prod is recovered and verified") == 0
@@ -111,9 +112,8 @@ def test_interactive_recovery_ends_with_a_healthy_cluster(single_node: LocalNode
 def test_rollback_of_a_serving_cluster_requires_consent_and_the_plan_digest(single_node: LocalNodes) -> None:
     """A wrong digest shows that the user has not read this plan."""
     child = single_node.spawn("recover", "run")
-    child.expect(r"(\d) +restore a snapshot")
+    child.expect(r"(\d) +restore a snapshot.*requires confirmation")
     child.answer("Choose a method", child.match.group(1))
-    child.expect("Confirmation required")
     child.answer("Continue with --allow-data-loss", "yes")
     child.confirmation()
     child.sendline("prod 00000000")
@@ -164,7 +164,7 @@ def test_interrupted_recovery_can_be_resumed_or_aborted(
     with nodes.block_start("m1"):  # otherwise, the recovery could finish before the signal arrives
         child = nodes.spawn("recover", "run")
         child.sendline(choose_recommended_method(child))
-        child.expect(r"aside on \S+: done")
+        child.expect(r"\] start etcd on ")
         child.kill(signal.SIGINT)
         assert child.status_after("recover abort") == 130
     [interrupted] = recoveries(nodes)
@@ -172,6 +172,8 @@ def test_interrupted_recovery_can_be_resumed_or_aborted(
     result = nodes.cli("recover", *args)
 
     assert result.status == 0, result.err
+    assert repeated_statements(result.err + result.out) == []
+    assert len((result.err + result.out).splitlines()) <= 25
     [final] = recoveries(nodes)
     assert interrupted["state"] == "under-way"
     assert final["state"] == final_state
@@ -360,9 +362,11 @@ def test_wrong_key_is_reported_before_any_node_is_changed(fresh_cluster: FreshCl
     plan = nodes.plan()
     wrong_key_output = assessed_with(wrong_key)
     child = nodes.spawn("recover", "run")
+    child.expect(r"restore a snapshot.*\(recommended\)")
+    child.answer("Choose a method", "")
     child.expect("No available key can decrypt the snapshot.*Enter the path to the age identity file")
     child.sendline(str(correct_key))
-    child.expect(r"restore a snapshot.*\(recommended\).*Choose a method")
+    child.confirmation()
     child.sendline("q")
     child.wait()
     failed = nodes.cli("recover", "run", "--plan", plan, "--yes", "-o", "json")
@@ -386,7 +390,7 @@ def test_cluster_is_recovered_even_if_the_store_disappears_during_the_run(
     single_node.wipe("m1")
     with single_node.block_start("m1"):  # the store must disappear before the recovery finishes
         child = single_node.spawn("recover", "run", "--plan", str(single_node.plan()), "--yes")
-        child.expect(r"aside on \S+: done")
+        child.expect(r"\] start etcd on ")
         (tmp_path / "store").rename(tmp_path / "elsewhere")
     assert child.status_after("recover resume") == 74
     assert poll_health(single_node.cli, "--no-snapshots").status == 0

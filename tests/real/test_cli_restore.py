@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from builders.command_line import CommandLine
+from builders.restore_output import assert_concise
 from real.kubeadm.user import Transcript, answer_prompts
 from real.local_nodes import PROGRAM, LocalNodes
 from real.peers.control_planes import RunningControlPlane, ssh_host
@@ -106,6 +107,7 @@ def test_specified_snapshot_is_restored_instead_of_the_newest(make_nodes: Callab
 
     assert result.status == 0, result.output
     assert result.prompts == ["plan"], result.output
+    assert_concise(result.output)
     assert not has_key(nodes.cluster, b"/late")
 
 
@@ -121,6 +123,21 @@ def test_method_that_loses_less_is_offered_first(make_nodes: Callable[[int], Loc
     assert "another recovery method loses less data" in unattended.err
     assert result.status == 0, result.output
     assert result.prompts == ["method", "plan"], result.output
+    assert_concise(result.output, max_lines=60)  # The list of methods needs additional lines.
+    assert has_key(nodes.cluster, b"/late")
+
+
+def test_stopped_member_is_started_without_a_store(make_nodes: Callable[[int], LocalNodes]) -> None:
+    nodes = make_nodes(1)
+    nodes.stop("m1")
+    del nodes.document["stores"], nodes.document["clusters"][0]["store"]
+    nodes.write()
+
+    unattended = nodes.cli("restore", "--yes")
+    result = restore_in_terminal(nodes)
+
+    assert "no store is configured" in unattended.err
+    assert result.status == 0, result.output
     assert has_key(nodes.cluster, b"/late")
 
 
@@ -193,6 +210,7 @@ def test_static_pod_is_restored_over_ssh_with_only_the_store_and_the_key(
     assert without_key.status != 0
     assert "--identity" in without_key.err
     assert result.status == 0, result.err
+    assert_concise(result.err + result.out)
     assert "detected etcd as a static pod in /mnt/kubernetes/manifests" in result.err
     assert has_key(cluster, b"/kept")
     assert not has_key(cluster, b"/late")
@@ -223,6 +241,7 @@ def test_talos_cluster_is_restored_with_a_talosconfig(
     assert as_admin.status == 0, as_reader.out + as_admin.out + as_admin.err
     assert result.status == 0, result.err
     assert site.is_recovered()
+    assert_concise(result.err + result.out)
 
 
 def test_kit_check_does_not_promise_a_recovery_unless_it_checked_the_nodes(

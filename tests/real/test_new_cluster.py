@@ -81,12 +81,14 @@ def test_clone_on_empty_machines_warns_about_the_original_members(old: LocalNode
     child = new.spawn("recover", "run", "--snapshot", "latest")
     child.expect(r"running\s+in\s+another\s+cluster")
     child.answer("", "l")
-    child.expect("Choose a method")
-    child.sendline("")
-    child.expect(r"do\s+not\s+change\s+that\s+member")
-    child.answer("", "q")
+    child.expect(r"excluded\s+from\s+the\s+new\s+cluster")
+    child.answer("Choose a method", "")
+    child.confirmation()
+    child.sendline("q")
     child.expect(pexpect.EOF)
+    plan = new.plan("--snapshot", "latest", "--assume-lost", "m1")
 
+    assert "do not change that member" in plan.read_text()
     assert old.cluster.member("m1").is_running
 
 

@@ -84,8 +84,9 @@ def test_one_command_restores_a_deleted_namespace(
     assert len({kind for kind, _ in before}) >= 25
     delete_shop(server, namespace)
 
-    result = restore("--yes", "-o", "json")
+    result = restore("--cluster", "prod", "-o", "json", stdin="test\n")
 
+    assert "written to prod (test in the kubeconfig).\nType the cluster name (prod)" in result.err
     # The finished Job is omitted because it would run again.
     assert result.status == 1, result.err
     assert [item["name"] for item in result.document["left_out"]] == ["migrate"]

@@ -87,7 +87,7 @@ def test_change_log_recovers_the_latest_writes_and_then_reverts_a_mistake(
 
     assert plan["chosen"]["moment"]["revision"] == last_revision
     assert plan_with_flag["chosen"]["moment"]["revision"] == last_revision
-    assert "All earlier writes are restored" in plan["chosen"]["loss"]["text"]
+    assert plan["chosen"]["loss"]["text"].startswith("any writes between ")
     [fetch_facts] = driver.step_facts(parse_plan_file(json.dumps(plan).encode(), subject="plan"), "fetch-snapshot")
     assert fetch_facts["hash"] == original_hash
     assert result["report"]["verification"]["is_as_predicted"] is True

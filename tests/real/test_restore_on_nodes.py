@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.restore_output import assert_concise
 from real.kubeadm.sites import CREDENTIALS, RESTORE_ON_NODE, KubeadmSite, Site, SystemdSite
 from real.kubeadm.user import User
 from real.readme_sandbox import RESTORE, TEST_RECOVERY
@@ -58,6 +59,8 @@ def test_kubeadm_cluster_is_restored_with_one_command(
     assert result.status == 0, result.output
     assert len(result.prompts) <= 3
     assert "a test pod ran on" in result.output
+    # The prompts for the addresses and for discarding a newly bootstrapped cluster need additional lines.
+    assert_concise(result.output, max_lines=65)
     assert site.cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
     site.cluster.wait_until_pods_run()
 
@@ -141,6 +144,7 @@ def test_systemd_cluster_is_restored_with_one_command(systemd_site: SystemdSite,
 
     assert result.status == 0, result.output
     assert result.prompts == ["addresses", "plan"], result.output
+    assert_concise(result.output)
     assert value_on_each_member(systemd_site, "/kept") == ["before"] * 3
 
 

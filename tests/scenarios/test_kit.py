@@ -497,7 +497,7 @@ def test_page_covers_older_keys_and_point_in_time_recovery(facts: KitFacts, snap
 
     page = (kit / "RECOVER.md").read_text()
     assert "The private key for `age1alice` (required for 1 of 1 snapshot, the newest taken at " in page
-    assert "recover run --at" in page
+    assert "restore --at" in page
     assert "python3 moment.py" in page
     assert "moment.py" in (kit / "SHA256SUMS").read_text()
 

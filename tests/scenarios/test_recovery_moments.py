@@ -17,7 +17,7 @@ from etcd_dr import boltdb
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.recovery.prompts import Prompter
-from etcd_dr.cli.recovery.wizard import plan_interactively
+from etcd_dr.cli.recovery.wizard import RecoveryDialog
 from etcd_dr.domain.changes.change_log import SegmentName
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.members.observation import Observation, ProbeResult
@@ -143,7 +143,7 @@ def test_restores_to_the_end_of_the_log_if_all_members_are_lost(recovery: Recove
 
     outcome = recovery.run(plan)
 
-    assert re.match(r"any writes between 2026.* All earlier writes are restored", plan.chosen.loss.text)
+    assert re.match(r"any writes between 2026.* and the failure", plan.chosen.loss.text)
     assert parse_plan_file(json.dumps(plan_document(plan)).encode(), subject="plan.json") == plan
     assert plan.source.revision == history.last_revision
     assert outcome.state is RecoveryState.FINISHED
@@ -374,7 +374,7 @@ def test_wizard_prompts_for_a_valid_time_and_confirms_the_rollback(recovery: Rec
             return make_plan(recovery, options)
 
     with pytest.raises(Cancelled):
-        plan_interactively(cast("RecoverySession", StubSession()), prompter, NO_CHOICE)
+        RecoveryDialog(cast("RecoverySession", StubSession()), prompter).create_plan(NO_CHOICE)
 
     assert assessed_options[-1].roll_back
     assert assessed_options[-1].selector == AtTime(history.time_at(20))

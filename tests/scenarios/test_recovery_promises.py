@@ -40,7 +40,7 @@ def test_names_a_diverged_member_and_advises_a_new_plan(
 
     assert "The data on m2 is damaged" in error.message
     assert recorded(recovery, DataFault.DAMAGED_MEMBERS) == ["m2"]
-    assert list(hint_commands(error.next_step)) == [f"etcd-dr recover abort {plan.recovery_id}", "etcd-dr recover plan"]
+    assert list(hint_commands(error.next_step)) == [f"etcd-dr recover abort {plan.recovery_id}", "etcd-dr restore"]
 
 
 def test_the_snapshot_outvotes_a_majority(recovery: RecoveryHarness, start_plan: Plan) -> None:

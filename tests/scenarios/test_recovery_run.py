@@ -211,7 +211,7 @@ def test_cancellation_during_the_staleness_check_releases_the_lock(recovery: Rec
     with pytest.raises(Cancelled) as raised:
         run_plan(recovery.plan, recovery.recovery_ports(), by="me", read_facts=read_facts)
 
-    assert "etcd-dr recover plan" in raised.value.next_step
+    assert "etcd-dr restore" in raised.value.next_step
     assert "recover resume" not in raised.value.next_step
     assert not recovery.is_locked
     assert [entry.kind for entry in recovery.journal] == [EntryKind.ABORTED]

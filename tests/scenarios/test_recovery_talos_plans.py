@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.cli.output import Screen
-from etcd_dr.cli.recovery.result_pages import RecoveryProgressPrinter
+from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
@@ -96,7 +96,8 @@ def test_verification_queries_etcd_directly_only_on_serving_nodes(runner: TalosR
     assert report.verification["members"] == 3
 
 
-def test_progress_shows_the_nodes_that_are_joining() -> None:
+@pytest.mark.parametrize("verbose", [False, True])
+def test_progress_shows_the_nodes_that_are_joining(verbose: bool) -> None:
     """Each node takes minutes to join. Without output, the command would appear to hang."""
     plan = load_plan("talos-start")
     output = io.StringIO()
@@ -105,6 +106,6 @@ def test_progress_shows_the_nodes_that_are_joining() -> None:
         number=1, recovery_id=plan.recovery_id, at=plan.made_at, kind=EntryKind.INTENT, step=await_step.id, by=USER
     )
 
-    RecoveryProgressPrinter(Screen(output), plan).show(intent)
+    RecoveryProgressPrinter(Screen(output), plan, verbose=verbose).show(intent)
 
-    assert "wait until 10.0.0.1, 10.0.0.2 joined ..." in output.getvalue()
+    assert "wait until 10.0.0.1, 10.0.0.2 joined" in output.getvalue()

@@ -409,7 +409,7 @@ def test_abort_warns_that_an_unreachable_store_may_record_more_steps(recovery: R
 
     outcome = recovery.abort(ports=recovery.recovery_ports(state="office"), by=BOB, take_over=True)
 
-    assert any("recover assess" in warning and "store main" in warning for warning in outcome.warnings)
+    assert any("etcd-dr doctor" in warning and "store main" in warning for warning in outcome.warnings)
 
 
 def test_damaged_journal_is_reported_if_another_store_is_used_instead(

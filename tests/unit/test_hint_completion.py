@@ -24,7 +24,7 @@ WITH_INSECURE_TLS = HintCompleter(
     GlobalOptions(insecure_skip_tls_verify=True, dial_timeout="9s", command_timeout="1m").specified()
 )
 TIMEOUT_FLAGS = "--dial-timeout 9s --command-timeout 1m"
-LIST = "etcd-dr snapshot list"
+MEMBERS = "etcd-dr members"
 RESUME = "etcd-dr recover resume"
 WITH_RESUME_FLAGS = HintCompleter(flags_by_command={"recover resume": ["--trust-unsigned x"]})
 WITH_ETCDCTL_CA = HintCompleter(etcdctl_flags="--cacert=/ca")
@@ -38,15 +38,18 @@ HTTP_DEFRAG = "etcdctl --endpoints=http://m1 defrag"
     ("completer", "line", "expected"),
     [
         pytest.param(
-            WITH_OPTIONS, LIST, f"{LIST} {TARGET_FLAGS}", id="target options are quoted and omit the password"
-        ),
-        pytest.param(
-            WITH_OPTIONS, f"{LIST} | grep --store x", f"{LIST} {TARGET_FLAGS} | grep --store x", id="before a pipe"
+            WITH_OPTIONS, MEMBERS, f"{MEMBERS} {TARGET_FLAGS}", id="target options are quoted and omit the password"
         ),
         pytest.param(
             WITH_OPTIONS,
-            f"{LIST} && etcd-dr status health",
-            f"{LIST} {TARGET_FLAGS} && etcd-dr status health {TARGET_FLAGS}",
+            f"{MEMBERS} | grep --store x",
+            f"{MEMBERS} {TARGET_FLAGS} | grep --store x",
+            id="before a pipe",
+        ),
+        pytest.param(
+            WITH_OPTIONS,
+            f"{MEMBERS} && etcd-dr status health",
+            f"{MEMBERS} {TARGET_FLAGS} && etcd-dr status health {TARGET_FLAGS}",
             id="two commands",
         ),
         pytest.param(
@@ -69,9 +72,15 @@ HTTP_DEFRAG = "etcdctl --endpoints=http://m1 defrag"
         ),
         pytest.param(
             WITH_OPTIONS,
-            f"{LIST} --cluster a",
-            f"{LIST} {TARGET_FLAGS.replace(' --cluster prod', '')} --cluster a",
+            f"{MEMBERS} --cluster a",
+            f"{MEMBERS} {TARGET_FLAGS.replace(' --cluster prod', '')} --cluster a",
             id="existing option takes precedence",
+        ),
+        pytest.param(
+            HintCompleter({"store": "/b", "ssh_node": ["a", "b"], "endpoints": "https://m1", "cacert": "/ca"}),
+            "etcd-dr snapshot list",
+            "etcd-dr snapshot list --store /b",
+            id="store commands need no access to the cluster",
         ),
         pytest.param(
             WITH_TALOS,
@@ -126,7 +135,7 @@ def test_adds_the_options_of_the_current_run(completer: HintCompleter, line: str
     [
         pytest.param(WITH_OPTIONS, "etcd-dr version", id="version"),
         pytest.param(WITH_OPTIONS, "etcd-dr snapshot download --help", id="help"),
-        pytest.param(HintCompleter(GlobalOptions().specified()), LIST, id="run without options"),
+        pytest.param(HintCompleter(GlobalOptions().specified()), MEMBERS, id="run without options"),
         pytest.param(WITH_RESUME_FLAGS, "etcd-dr recover status", id="options are for another command"),
         pytest.param(WITH_ETCDCTL_CA, HTTP_DEFRAG, id="etcdctl without TLS"),
         pytest.param(
@@ -142,7 +151,7 @@ def test_command_is_unchanged_if_no_option_applies(completer: HintCompleter, lin
 
 
 def test_sentences_are_not_changed() -> None:
-    text = hint(f"The output of `{LIST}` is empty.", f"Do not run {HTTPS_DEFRAG} now.")
+    text = hint(f"The output of `{MEMBERS}` is empty.", f"Do not run {HTTPS_DEFRAG} now.")
 
     assert replace(WITH_OPTIONS, etcdctl_flags="--cacert=/ca").complete(text) == text
 

@@ -18,6 +18,20 @@ from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 _STANDALONE_COMMANDS = {"version", "demo", "docs", "config keygen", "completion", "options"}
 _CONFIG_ONLY_COMMANDS = {"operator", "operator notify test", "config check", "config show", "config systemd-unit"}
+_STORE_ONLY_COMMANDS = {
+    "snapshot list",
+    "snapshot show",
+    "snapshot download",
+    "snapshot pin",
+    "snapshot unpin",
+    "snapshot sign",
+    "snapshot copy",
+    "snapshot prune",
+    "snapshot delete",
+    "snapshot undelete",
+    "drill list",
+}
+"""Commands that connect to neither the members nor the nodes."""
 _KEYS_COMMANDS = {name for name in RUNNABLE_COMMANDS if name.startswith("keys ")}
 """These commands suggest each other, so they all keep the options that `keys restore` needs for its undo record."""
 _ENCRYPTING_COMMANDS = {
@@ -105,17 +119,12 @@ class HintCompleter:
         yield from self._format_options("config")
         if command in _CONFIG_ONLY_COMMANDS:
             return
-        yield from self._format_options(
-            "cluster", "endpoints", "discovery_srv", "discovery_srv_name", "insecure_discovery"
-        )
-        yield from self._format_options("statefulset", "pods_kubeconfig", "pods_context", "cacert", "cert", "key")
-        if self.global_options.get("insecure_skip_tls_verify") and command not in _VERIFIED_TLS_COMMANDS:
-            yield "--insecure-skip-tls-verify"
-        yield from self._format_options("dial_timeout", "command_timeout")
-        if user := self.global_options.get("user"):
-            yield _format_option("user", user.partition(":")[0])  # Remove the password from USER:PASSWORD.
-        yield from self._format_options("password_file", "talosconfig", "talos_context", "talos_nodes", "store")
-        yield from self._format_options("ssh_node", "ssh_user", "ssh_option")
+        yield from self._format_options("cluster", "statefulset")  # The StatefulSet provides the default name.
+        if command in _STORE_ONLY_COMMANDS:
+            yield from self._format_options("store")
+        else:
+            yield from self._member_options(command)
+            yield from self._format_options("store", "ssh_node", "ssh_user", "ssh_option")
         yield from self._format_options("signer", "signing_key")
         if command in _ENCRYPTING_COMMANDS:
             yield from self._format_options("recipient", "recipients_file")
@@ -123,6 +132,16 @@ class HintCompleter:
                 yield "--no-encryption"
         if command in _DECRYPTING_COMMANDS:
             yield from self._format_options("identity")
+
+    def _member_options(self, command: str) -> Iterator[str]:
+        yield from self._format_options("endpoints", "discovery_srv", "discovery_srv_name", "insecure_discovery")
+        yield from self._format_options("pods_kubeconfig", "pods_context", "cacert", "cert", "key")
+        if self.global_options.get("insecure_skip_tls_verify") and command not in _VERIFIED_TLS_COMMANDS:
+            yield "--insecure-skip-tls-verify"
+        yield from self._format_options("dial_timeout", "command_timeout")
+        if user := self.global_options.get("user"):
+            yield _format_option("user", user.partition(":")[0])  # Remove the password from USER:PASSWORD.
+        yield from self._format_options("password_file", "talosconfig", "talos_context", "talos_nodes")
 
     def _format_options(self, *names: str) -> Iterator[str]:
         for name in names:

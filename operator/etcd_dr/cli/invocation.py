@@ -445,9 +445,12 @@ def confirm(
     *,
     cluster: str,
     yes: bool,
+    other_name: str | None = None,
     preview_hint: str = "To preview the changes, use --dry-run.",
 ) -> None:
     """Prompt the user to confirm an action by typing the cluster name, unless `yes` is set.
+
+    `other_name` is another name of the same cluster, which is accepted too.
 
     Raises Cancelled if the user quits, and UsageError if standard input is not a terminal.
     """
@@ -461,7 +464,7 @@ def confirm(
         )
     screen = Screen(invocation.stderr)
     screen.write(f"{escape_unprintable(description)}.\nType the cluster name ({cluster}) to continue: ")
-    while (response := read_user_input(invocation.stdin)).strip() != cluster:
+    while (response := read_user_input(invocation.stdin)).strip() not in (cluster, other_name):
         if not response or response.strip().lower() in STOP_WORDS:
             raise Cancelled(
                 "the operation was not confirmed, so nothing was changed",

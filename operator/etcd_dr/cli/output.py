@@ -4,7 +4,8 @@ Human-readable output is a `Page` of lines, tables and hints, and follows these 
 
 - Color never carries information on its own. NO_COLOR and TERM=dumb are respected.
 - Text is wrapped to the terminal width. Piped output is not wrapped.
-- Words and commands are never split, so that IDs, digests and paths can be searched for and pasted.
+- Words are never split, so that IDs, digests and paths can be searched for and pasted.
+- On a terminal, a long etcd-dr command continues after a backslash, so that it can be pasted.
 - If a table is too wide even after wrapping, each row is printed as a list of labeled values.
 - Tables have no borders, which would waste space and get in the way of copying values.
 - All text is escaped, because names from buckets, members and files are untrusted.
@@ -24,6 +25,7 @@ from functools import lru_cache
 from itertools import chain, islice, pairwise
 from typing import TYPE_CHECKING, TextIO, TypeAlias
 
+from etcd_dr.cli.line_continuation import MAX_COMMAND_COLUMNS, wrap_command
 from etcd_dr.domain.json_text import dump_json, needs_ascii
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import LocalStorageFull
@@ -375,10 +377,17 @@ def _layout_lines(part: PageElement, max_width: int, *, wrap_commands: bool) -> 
 def _hint_lines(text: str, width: int, *, wrap_commands: bool) -> Iterator[str]:
     for part in hint_parts(text):
         if isinstance(part, ShellCommand):
-            line = _COMMAND_INDENT + escape_unprintable(part.text)
-            yield from _wrap_prose(line, width) if wrap_commands else [line]
+            yield from _command_lines(escape_unprintable(part.text), width, as_prose=wrap_commands)
         else:
             yield from _wrap_prose(escape_unprintable(part), width)
+
+
+def _command_lines(command: str, width: int, *, as_prose: bool) -> list[str]:
+    if as_prose:
+        return _wrap_prose(_COMMAND_INDENT + command, width)
+    is_piped = width > _UNLIMITED_WIDTH // 2  # Labels and indentation have been subtracted from the width.
+    columns = width if is_piped else min(width, MAX_COMMAND_COLUMNS)
+    return [_COMMAND_INDENT + line for line in wrap_command(command, columns - len(_COMMAND_INDENT))]
 
 
 def _wrap_prose(text: str, width: int) -> list[str]:

@@ -522,7 +522,7 @@ def _require_decryption_key(plan: Plan, overview: RecoveryOverview) -> None:
             next_step=hint(
                 "Set the Helm value recovery.identitySecretName to a Secret that contains the key. Alternatively, "
                 "run the recovery on a machine that has the key:",
-                ShellCommand(f"etcd-dr recover run --cluster {plan.cluster} --identity FILE"),
+                ShellCommand(f"etcd-dr restore --cluster {plan.cluster} --identity FILE"),
             ),
         )
 

@@ -230,7 +230,7 @@ def test_unstarted_voter_without_a_node_must_be_started_manually_or_declared_los
     assert_contains_in_order(
         start.manual_steps[0],
         "10.0.0.7",
-        f"rebuild the cluster from a surviving member:\n  etcd-dr recover plan --assume-lost {voter_id}",
+        f"rebuild the cluster from a surviving member:\n  etcd-dr restore --assume-lost {voter_id}",
     )
 
 

@@ -191,8 +191,8 @@ RECORDS = table(("ID", "AGE", ""), [(ID, "4h", ""), (ID, "3h", "pinned")])
         pytest.param([f"{DETAIL} again"], f"{DETAIL}\nagain", id="lines are wrapped"),
         pytest.param(
             hint_block(hint("Run:", ShellCommand(COMMAND))),
-            f"next: Run:\n        {COMMAND}",
-            id="commands stay on one line for pasting",
+            "next: Run:\n        etcd-dr snapshot list \\\n          --store s3://bucket/prefix",
+            id="commands continue after a backslash for pasting",
         ),
         pytest.param(
             table(("A", "B"), [("ö 日本", 1), ("b", 2)]),

@@ -19,12 +19,11 @@ from etcd_dr.cli.recovery.pages import (
     candidate_block,
     candidate_page,
     complete_hints,
-    describe_loss,
     merge_similar,
 )
+from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.result_pages import (
-    RecoveryProgressPrinter,
     current_status_lines,
     outcome_page,
     past_recovery_page,
@@ -35,7 +34,7 @@ from etcd_dr.documents.recovery import AssessmentDocument, RecoveryStatusDocumen
 from etcd_dr.domain.recovery.assessment import CurrentClusterState, QuorumStatus, RevisionRegression
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
-from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
+from etcd_dr.domain.recovery.losses import NO_LOSS, Loss, describe_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.errors import PlanStale
@@ -67,7 +66,9 @@ def test_progress_counts_a_repeated_step_once(recovered: RecoveryHarness) -> Non
     completed = [entry for entry in recovered.journal if entry.kind is EntryKind.DONE]
     total = len(recovered.plan.steps)
     out = io.StringIO()
-    printer = RecoveryProgressPrinter(Screen(out), recovered.plan, done=[entry.step for entry in completed[:4]])
+    printer = RecoveryProgressPrinter(
+        Screen(out), recovered.plan, done=[entry.step for entry in completed[:4]], verbose=True
+    )
 
     for entry in completed[2:]:
         printer.show(entry)
@@ -82,7 +83,7 @@ def test_outcome_lists_old_data_by_node_and_starts_with_unrecovered_members(
 ) -> None:
     def page(**facts: object) -> str:
         outcome = replace(finished[1], report=finished[1].report.model_copy(update=facts))
-        return render(outcome_page(outcome, report_path="/state/report.md"))
+        return render(outcome_page(outcome, report_path="/state/report.md", verbose=True))
 
     output = page(set_aside={"cp1": "/d/one", "cp2": "/d/two"})
     first_line = page(still_out=("m2",)).splitlines()[0]
@@ -108,7 +109,7 @@ def test_past_recovery_is_shown_with_the_current_cluster_state(recovered: Recove
 
     assert "3d ago" in output
     assert "quorum is permanently lost" in output
-    assert "  etcd-dr recover run\n" in output
+    assert "  etcd-dr restore\n" in output
     assert "recovered and verified" not in output
 
 
@@ -197,7 +198,7 @@ def test_json_keeps_the_values_that_programs_match(recovered: RecoveryHarness) -
     document: dict[str, Any] = AssessmentDocument.of(recovered.assessment(), [candidate]).to_dict()
     page = render(candidate_block(candidate, number=1))
 
-    assert document["candidates"][0]["needs"] == ["--way replace --member cp2", "--assume-lost cp3"]
+    assert document["candidates"][0]["needs"] == ["--way replace --member cp2", "--lost cp3"]
     assert document["candidates"][0]["loss"]["text"] == "nothing"
     assert "data loss: none" in page
     assert "--method replace --member cp2" in page

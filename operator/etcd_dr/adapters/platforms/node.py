@@ -233,8 +233,8 @@ class ShellNode(Generic[ServiceT]):
                 next_step=hint(
                     "Abort this recovery:",
                     ShellCommand("etcd-dr recover abort"),
-                    "Mount the disk, then assess the cluster again:",
-                    ShellCommand("etcd-dr recover assess"),
+                    "Mount the disk, then start again:",
+                    ShellCommand("etcd-dr restore"),
                 ),
             )
         return installed.data

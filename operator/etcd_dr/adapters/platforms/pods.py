@@ -196,7 +196,7 @@ class PodNode(FetchingPod["PodService"]):
         data = self.inspect(deadline=deadline).data
         # Directories that a recovery moved aside do not count, because they are not exported.
         if data is not None and data.is_empty and not data.moved_manually:
-            next_step = hint("Check which data remains:", ShellCommand("etcd-dr recover assess"))
+            next_step = hint("Recover from the data that remains:", ShellCommand("etcd-dr restore"))
             raise NodeFault(f"{data.directory} has no data to copy", subject=self.name, next_step=next_step)
         super().export_data(write, deadline=deadline)
 

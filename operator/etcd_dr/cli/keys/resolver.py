@@ -88,6 +88,8 @@ class DatabaseResolver:
         self._trusted = list(trusted or ())
         self._at = at
         self._from = from_ or default_selector(trusted, at=at)
+        self.stored_cluster: str | None = None
+        """The cluster's name in the store, after the store has been opened."""
 
     @property
     def is_explicit(self) -> bool:
@@ -124,6 +126,7 @@ class DatabaseResolver:
     def _open_stored(self, choice: RestorePointOptions) -> Iterator[OpenDatabase]:
         selector = parse_choice(choice, default="latest-verified")
         with open_cluster(self._invocation, self._context, all_stores=True) as access:
+            self.stored_cluster = access.cluster
             catalog = read_trusted_catalog(access, self._trusted)
             restore_point = resolve_restore_point(self._invocation, access, catalog, selector)
             tools = ConfiguredToolset(access.target, self._context, access.archive)
@@ -164,6 +167,7 @@ class DatabaseResolver:
 
         configure_allocator()  # Worker threads may read a week of changes in chunks of several megabytes.
         with open_cluster(self._invocation, self._context, all_stores=True) as access:
+            self.stored_cluster = access.cluster
             catalog = read_trusted_catalog(access, self._trusted)
             tools = ConfiguredToolset(access.target, self._context, access.archive)
             with closing(StoredHistory(catalog, read_change_log(access.archive), tools, warn=self._warn)) as store:

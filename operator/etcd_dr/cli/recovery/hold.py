@@ -1,4 +1,4 @@
-"""The `etcd-dr recover block-pods` and `release` commands, which block and unblock pod scheduling for a StatefulSet."""
+"""The `etcd-dr recover block-pods` and `unblock-pods` commands, which control pod scheduling for a StatefulSet."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ def hold(invocation: Invocation) -> None:
         is_new = _require_statefulset(session).hold(stops_failing=True, deadline=_TIMEOUT_SECONDS)
         cluster = session.cluster
         next_step = hint(
-            "Assess the cluster:",
-            ShellCommand("etcd-dr recover assess"),
+            "Recover the cluster:",
+            ShellCommand("etcd-dr restore"),
             "Pod scheduling stays blocked until a recovery ends. To unblock it earlier, run:",
             ShellCommand("etcd-dr recover unblock-pods"),
         )
@@ -134,11 +134,12 @@ def _require_statefulset(session: RecoverySession) -> SchedulingBlocker:
     plane = session.control_plane
     if not isinstance(plane, SchedulingBlocker):
         raise UsageError(
-            "`recover block-pods` and `recover unblock-pods` apply only to etcd in a StatefulSet, and no StatefulSet is specified",
+            "`recover block-pods` and `recover unblock-pods` apply only to etcd in a StatefulSet, and no StatefulSet "
+            "is specified",
             next_step=hint(
                 "Specify the StatefulSet with --statefulset NAMESPACE/NAME.",
-                "On other platforms, you do not need to block pod scheduling. Start by assessing the cluster:",
-                ShellCommand("etcd-dr recover assess"),
+                "On other platforms, you do not need to block pod scheduling. To recover the cluster, run:",
+                ShellCommand("etcd-dr restore"),
             ),
         )
     return plane

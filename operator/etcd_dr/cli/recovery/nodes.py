@@ -16,7 +16,7 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.errors import NodeDenied, NothingPossible, StoreError
+from etcd_dr.errors import EtcdDrError, NodeDenied, NothingPossible, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
@@ -26,11 +26,12 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 def find_nodes(
     invocation: Invocation, target: Target, archive: Archive | None, context: Context, *, is_required: bool
-) -> Target:
-    """Discover the cluster's nodes and return a target that includes them.
+) -> tuple[Target, EtcdDrError | None]:
+    """Discover the cluster's nodes. Return a target that includes them, and the error of any unusable nodes.
 
-    If `is_required` is set, an unreadable store, a rejected SSH login or an uncertain etcd setup raises an error. Such a
-    node is still running and may have newer data than the snapshot, so it must not be ignored.
+    A node is unusable if it rejects the SSH login or its etcd setup is uncertain. Such a node is still running and may
+    have newer data than the snapshot, so it must not be ignored. If `is_required` is set, its error or that of an
+    unreadable store is raised.
     """
     if target.server is not None:
         raise managed_cluster_error(target.server)
@@ -42,7 +43,7 @@ def find_nodes(
             if is_required:
                 raise
     if manifest is not None and "talos" in (manifest.source.platform.lower(), manifest.source.kind):
-        return find_talos_nodes(invocation, target, archive, context)
+        return find_talos_nodes(invocation, target, archive, context), None
     if manifest is not None:
         _raise_if_not_over_ssh(manifest)
     confirm = partial(_confirm_addresses, invocation, context, manifest)
@@ -57,7 +58,7 @@ def find_nodes(
     # Without these flags, a follow-up command would prompt again or fail to find the nodes.
     if not target.ssh_nodes and (discovery.was_confirmed or target.local_setup is None):
         invocation.add_to_hints([node.flag_value for node in discovery.nodes if not node.is_new])
-    return target
+    return target, combine_errors(blocking) if blocking else None
 
 
 def _stored_urls(archive: Archive | None) -> list[str]:

@@ -39,11 +39,10 @@ from etcd_dr.domain.recovery.assessment import (
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.journal import RecoveryLock
-from etcd_dr.domain.recovery.losses import Loss
+from etcd_dr.domain.recovery.losses import Loss, describe_loss
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import Step
+from etcd_dr.domain.recovery.steps import ManualStep, Step
 from etcd_dr.domain.text import (
-    escape_unprintable,
     format_count,
     format_duration,
     format_size,
@@ -51,7 +50,7 @@ from etcd_dr.domain.text import (
     mask_host,
     singular_or_plural,
 )
-from etcd_dr.hints import ShellCommand, hint, problem_summary
+from etcd_dr.hints import ShellCommand, hint, hint_parts, problem_advice, problem_summary
 
 QUORUM_LABELS = {
     QuorumStatus.HELD: ("the cluster has quorum", "good"),
@@ -189,6 +188,22 @@ def assessment_sentences(assessment: Assessment) -> frozenset[str]:
     return frozenset([assessment.reason, assessment.data_conflict, describe_histories(assessment), *evidence])
 
 
+def without_node_errors(page: PageElement, assessment: Assessment) -> PageElement:
+    """Replace the errors of inaccessible nodes in a page that follows the assessment, which has quoted them."""
+    errors = {
+        failure.message
+        for member in assessment.members
+        if (failure := member.node_state.failure) and any(failure.message in text for text in member.evidence[-1:])
+    }
+
+    def replace_errors(text: str) -> str:
+        for error in sorted(errors, key=len, reverse=True):
+            text = text.replace(error, "see the error above")
+        return text
+
+    return complete_hints(page, replace_errors)
+
+
 def members_page(assessment: Assessment, *, verbose: bool = True) -> Page:
     yield _member_table(assessment.members, is_missing_data=assessment.regression is not None)
     if verbose:
@@ -220,16 +235,37 @@ def members_page(assessment: Assessment, *, verbose: bool = True) -> Page:
 
 
 def _member_problems(members: Iterable[MemberAssessment]) -> Iterator[str]:
-    problems: dict[str, list[tuple[str, str]]] = {}
+    """Yield one problem for each group of members whose problems differ only in the node. Advice is not repeated."""
+    groups: dict[str, list[MemberAssessment]] = {}
     for member in members:
         is_blank = member.is_new_machine and member.verdict is MemberVerdict.WIPED
         if member.evidence and not is_blank and (member.cause or not member.verdict.is_reachable):
-            problem = member.evidence[-1].removeprefix(f"{member.node}: ")
-            host = urlsplit(member.endpoint).hostname or ""
-            problems.setdefault(mask_host(problem, host), []).append((member.name or member.node, problem))
-    for shared, affected in problems.items():
-        texts = {problem for _, problem in affected}
-        yield f"{', '.join(name for name, _ in affected)}: {texts.pop() if len(texts) == 1 else shared}"
+            masked = mask_host(mask_host(_problem(member), member.node).replace("HOST", "NODE"), _host(member))
+            groups.setdefault(masked, []).append(member)
+    shown: set[str] = set()
+    for masked, affected in groups.items():
+        problems = list(dict.fromkeys(map(_problem, affected)))
+        summary = problem_summary(problems[0])
+        if len(problems) > 1:
+            nodes = ",".join(member.node for member in affected)
+            hosts = ",".join(map(_host, affected))
+            summary = problem_summary(masked).replace("NODE", f"{{{nodes}}}").replace("HOST", f"{{{hosts}}}")
+        advice: list[str | ShellCommand] = []
+        for part in hint_parts(hint(*map(problem_advice, problems))):
+            if isinstance(part, ShellCommand):
+                advice.append(part)
+            elif part not in shown:
+                advice.append(part)
+                shown.add(part)
+        yield hint(f"{', '.join(member.name or member.node for member in affected)}: {summary}", *advice)
+
+
+def _problem(member: MemberAssessment) -> str:
+    return member.evidence[-1].removeprefix(f"{member.node}: ")
+
+
+def _host(member: MemberAssessment) -> str:
+    return urlsplit(member.endpoint).hostname or ""
 
 
 def _member_table(members: Iterable[MemberAssessment], *, is_missing_data: bool) -> Table:
@@ -327,14 +363,15 @@ def candidate_block(
     mark = "  (recommended)" if candidate.is_recommended and number is not None else ""
     reasons = [problem_summary(reason) if reason in already_shown else reason for reason in candidate.because]
     blocks = [
-        hint_block(describe_loss(candidate.loss), label="data loss: ", style=loss_style(candidate.loss)),
+        loss_block(candidate.loss),
         *warning_blocks(candidate.warnings),
         *(hint_block(reason, label="requires confirmation: ", style="doubtful") for reason in reasons),
     ]
     if candidate.command and number is not None and paste is not None:
         command = ShellCommand(paste.complete_command(candidate.command))
         blocks.append(hint_block(hint("To plan this recovery, run:", command), label=""))
-    blocks += _manual_steps(candidate.manual_steps)
+    if paste is not None:  # Otherwise, the plan follows and has these steps.
+        blocks += _manual_steps(candidate.manual_steps)
     blocks += _notes(reason for reason in candidate.reasons if reason not in (*already_shown, *candidate.warnings))
     if verbose:
         if candidate.summary != method_title(candidate):
@@ -367,14 +404,6 @@ def merge_similar(sentences: Iterable[str], *, placeholder: str = "") -> Iterato
         yield ", ".join(name for name, _ in group) + shared if len(group) > 1 else group[0][1]
 
 
-def describe_loss(loss: Loss) -> str:
-    numbers = [format_duration(loss.seconds)] if loss.seconds else []
-    numbers += [format_count(loss.revisions, "revision")] if loss.revisions else []
-    numbers += [format_count(loss.keys, "key")] if loss.keys else []
-    missing = [number for number in numbers if number not in loss.text]
-    return escape_unprintable(f"{loss.label} (total: {', '.join(missing)})" if missing else loss.label)
-
-
 def method_title(candidate: Candidate) -> str:
     if candidate.moment is not None:
         return f"restore the cluster to {format_timestamp(candidate.moment.at)}"
@@ -383,23 +412,30 @@ def method_title(candidate: Candidate) -> str:
     return candidate.summary
 
 
-def loss_style(loss: Loss) -> str:
+def loss_block(loss: Loss) -> HintBlock:
     if any((loss.seconds, loss.revisions, loss.keys)):
-        return "bad"
-    return "doubtful" if loss.revisions is None else "good"
+        style = "bad"
+    else:
+        style = "doubtful" if loss.revisions is None else "good"
+    return hint_block(describe_loss(loss), label="data loss: ", style=style)
 
 
 def plan_summary_lines(plan: Plan) -> list[PageElement]:
-    loss = plan.chosen.loss
-    return [(method_title(plan.chosen), "strong"), (f"data loss: {describe_loss(loss)}", loss_style(loss))]
+    return [(method_title(plan.chosen), "strong"), loss_block(plan.chosen.loss)]
 
 
-def plan_page(plan: Plan, *, already_shown: Collection[str] = (), verbose: bool = False) -> Page:
+def plan_page(
+    plan: Plan, *, already_shown: Collection[str] = (), verbose: bool = False, is_preview: bool = True
+) -> Page:
+    """Yield the details of a plan.
+
+    Pass `is_preview=False` if the same command runs the plan. It then shows each manual step when that step is due.
+    """
     chosen = plan.chosen
     discarded = plan.chosen.given_up
-    yield warning_blocks(chosen.warnings)
+    yield warning_blocks(warning for warning in chosen.warnings if warning not in already_shown)
     yield _effects(chosen)
-    yield _manual_steps(chosen.manual_steps)
+    yield _manual_steps(chosen.manual_steps) if is_preview else _announce_manual_steps(plan)
     yield _notes(reason for reason in chosen.reasons if reason not in (*already_shown, *chosen.warnings))
     rows = [("recovery", plan.recovery_id), ("digest", str(plan.digest)), *_source_rows(plan)] if verbose else []
     rows += [
@@ -409,11 +445,22 @@ def plan_page(plan: Plan, *, already_shown: Collection[str] = (), verbose: bool 
     if rows:
         yield key_value_table(rows)
     yield bullet_list("The restore undoes these later changes:", [*discarded.lines] if discarded is not None else [])
-    yield bullet_list("Discarded writes:", _discarded_writes_lines(plan))
+    yield _notes(_discarded_writes_notes(plan, is_preview=is_preview))
     yield bullet_list("Environment differences since the snapshot:", [*map(_difference_hint, plan.surroundings)])
     if verbose:
         yield ["", _step_rows(plan.steps)]
-    yield bullet_list("Manual steps after the recovery:", plan.afterwards)
+    if is_preview:
+        yield bullet_list("Manual steps after the recovery:", plan.afterwards)
+
+
+def _announce_manual_steps(plan: Plan) -> list[HintBlock]:
+    """Return the number of manual steps at which the recovery pauses, and the text of all other manual steps."""
+    pauses = [step for step in plan.steps if isinstance(step, ManualStep)]
+    instructions = {text for step in pauses for text in (step.instruction, f"{step.node}: {step.instruction}")}
+    blocks = _manual_steps(step for step in plan.chosen.manual_steps if step not in instructions)
+    if pauses:
+        blocks += _notes([f"the recovery pauses for {format_count(len(pauses), 'manual step')} and shows what to do"])
+    return blocks
 
 
 def _difference_hint(difference: EnvironmentDifference) -> str:
@@ -424,27 +471,20 @@ def _difference_hint(difference: EnvironmentDifference) -> str:
     )
 
 
-def _discarded_writes_lines(plan: Plan) -> list[str]:
-    """Return instructions for finding the writes that a rollback discards.
-
-    The list is empty unless the plan rolls back a cluster that still has quorum.
-    """
+def _discarded_writes_notes(plan: Plan, *, is_preview: bool) -> Iterator[str]:
+    """If the plan rolls back a cluster that has quorum, explain where the discarded writes remain."""
     if plan.method not in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD) or plan.facts.standing != QuorumStatus.HELD:
-        return []
-    lines = ["The cluster keeps accepting writes until etcd is stopped. Those writes are discarded too."]
+        return
+    yield "the cluster keeps accepting writes until etcd is stopped. Those writes are discarded too"
     if plan.safety_snapshot_step is None:
-        return [
-            *lines,
-            "This plan takes no safety snapshot. The discarded writes remain only in the old data directories.",
-        ]
-    return [
-        *lines,
-        "A safety snapshot of the current data is stored first, unless you use --no-store-writes.",
-        hint(
-            "The final report shows the snapshot's ID. To download the snapshot, run:",
+        yield "this plan takes no safety snapshot. The discarded writes remain only in the old data directories"
+        return
+    yield "a safety snapshot of the current data is stored first, unless you use --no-store-writes"
+    if is_preview:
+        yield hint(
+            "the final report shows the snapshot's ID. To download the snapshot, run:",
             ShellCommand("etcd-dr snapshot download ID --to discarded.db"),
-        ),
-    ]
+        )
 
 
 def _source_rows(plan: Plan) -> Iterator[tuple[str, str]]:

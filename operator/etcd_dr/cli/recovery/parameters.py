@@ -68,7 +68,7 @@ roll_back_option = click.option(
 no_bump_option = click.option(
     "--no-bump",
     is_flag=True,
-    help="Do not bump the revision. Watchers will miss events. See `etcd-dr docs recovery-process`.",
+    help="Do not bump the revision. Watchers will miss events. See `etcd-dr docs recovery-methods/the-revision-bump`.",
 )
 put_back_option = click.option(
     "--restore-file",
@@ -78,6 +78,9 @@ put_back_option = click.option(
     help="Replace this file on the nodes with the snapshot's copy. Use `all` to replace all service account keys "
     "that differ from the snapshot. On nodes with a different CA, `all` replaces every file that differs. Can "
     "be repeated.",
+)
+verbose_option = click.option(
+    "--verbose", is_flag=True, help="Show details: the evidence, every step, and how each step is verified and undone."
 )
 state_dir_option = click.option(
     "--state-dir",

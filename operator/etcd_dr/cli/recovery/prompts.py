@@ -32,7 +32,7 @@ class Prompter:
         *,
         subject: str,
         cancellation: Cancellation,
-        retry_command: str = "etcd-dr recover run",
+        retry_command: str = "etcd-dr restore",
     ) -> None:
         self.screen = screen
         self.retry_hint = (

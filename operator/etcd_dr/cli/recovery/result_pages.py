@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime
-from threading import Lock
 
 from etcd_dr.adapters.local_copies import LocalCopy
 from etcd_dr.cli.hint_completion import HintCompleter
@@ -15,103 +14,98 @@ from etcd_dr.cli.output import (
     HintBlock,
     Page,
     PageElement,
-    Screen,
     hint_block,
     hint_cell,
     key_value_table,
     table,
 )
+from etcd_dr.cli.recovery.next_steps import next_steps_list
 from etcd_dr.cli.recovery.pages import (
     NO_EXTRA_FLAGS,
     QUORUM_LABELS,
     as_sentence,
-    bullet_list,
-    describe_loss,
-    step_label,
     warning_blocks,
 )
 from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.recovery.assessment import CurrentClusterState
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState, StepFacts
-from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.journal import RecoveryState, StepFacts
+from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
-from etcd_dr.domain.recovery.steps import AwaitJoined, AwaitMembersStep, TalosAwaitReady
 from etcd_dr.domain.text import (
-    escape_unprintable,
     format_count,
     format_duration,
     format_size,
     format_timestamp,
     singular_or_plural,
 )
-from etcd_dr.hints import ShellCommand, hint, problem_summary
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
 
 _STATE_LABELS = {"under-way": "in progress", "open": "started", "to-do": "pending"}
-_WAIT_STEPS = (AwaitMembersStep, AwaitJoined, TalosAwaitReady)
-_STEP_RESULT_LABELS = {EntryKind.DONE: "done", EntryKind.FAILED: "FAILED", EntryKind.UNDONE: "undone"}
-_LIFECYCLE_MESSAGES = {
-    EntryKind.BEGUN: "recovery {id} started",
-    EntryKind.RESUMED: "recovery {id} resumed",
-    EntryKind.ABORTING: "aborting recovery {id}",
-    EntryKind.FINISHED: "recovery {id} finished",
-    EntryKind.ABORTED: "recovery {id} aborted",
-}
 
 
-def outcome_page(outcome: RecoveryOutcome, *, report_path: str, paste: HintCompleter = NO_EXTRA_FLAGS) -> Page:
-    plan = outcome.plan
+def outcome_page(
+    outcome: RecoveryOutcome,
+    *,
+    report_path: str,
+    copies: Sequence[LocalCopy] = (),
+    paste: HintCompleter = NO_EXTRA_FLAGS,
+    is_loss_shown: bool = False,
+    verbose: bool = False,
+) -> Page:
+    """Yield the result of a recovery and the next steps. Set `is_loss_shown` if the command has printed the plan."""
     report = outcome.report
     is_finished = outcome.state is RecoveryState.FINISHED
-    if not is_finished:
-        yield f"recovery {plan.recovery_id} was aborted, and the previous state was restored", "doubtful"
-    elif plan.method is RecoveryMethod.RESERVE and not report.verification:
-        yield f"the volumes of {plan.cluster} are reattached, but the cluster is not available yet", "doubtful"
-    elif report.still_out:
-        yield (
-            (
-                f"{plan.cluster} is available and verified, but {', '.join(report.still_out)} "
-                f"{singular_or_plural(len(report.still_out), 'is', 'are')} not recovered yet"
-            ),
-            "doubtful",
-        )
-    else:
-        yield f"{plan.cluster} is recovered and verified", "good"
-    yield key_value_table(_outcome_rows(outcome, report_path=report_path, paste=paste))
-    yield bullet_list("Remaining manual steps:", [*map(paste.complete, report.afterwards)] if is_finished else ())
+    yield _outcome_headline(outcome)
+    rows: list[tuple[str, Cell]] = []
+    if is_finished:
+        rows += _result_rows(report, is_loss_shown=is_loss_shown)
+    if verbose:
+        rows += _detail_rows(report)
+    yield key_value_table([*rows, ("report", (report_path, "whole"))])
     yield warning_blocks(map(paste.complete, outcome.warnings), style="doubtful")
+    yield local_copies_page(copies, verbose=verbose)
+    if is_finished:
+        yield next_steps_list([*map(paste.complete, report.afterwards)], verbose=verbose)
 
 
-def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: HintCompleter) -> Iterator[tuple[str, Cell]]:
+def _outcome_headline(outcome: RecoveryOutcome) -> tuple[str, str]:
+    plan = outcome.plan
     report = outcome.report
-    verification = outcome.report.verification
-    yield "recovery", outcome.plan.recovery_id
+    if outcome.state is not RecoveryState.FINISHED:
+        return f"recovery {plan.recovery_id} was aborted, and the previous state was restored", "doubtful"
+    if plan.method is RecoveryMethod.RESERVE and not report.verification:
+        return f"the volumes of {plan.cluster} are reattached, but the cluster is not available yet", "doubtful"
+    if report.still_out:
+        members = f"{', '.join(report.still_out)} {singular_or_plural(len(report.still_out), 'is', 'are')}"
+        return f"{plan.cluster} is available and verified, but {members} not recovered yet", "doubtful"
+    return f"{plan.cluster} is recovered and verified", "good"
+
+
+def _result_rows(report: RecoveryReport, *, is_loss_shown: bool) -> Iterator[tuple[str, Cell]]:
     if report.recovery_seconds is not None:
         yield "recovery time", _recovery_time(report)
-    if outcome.state is RecoveryState.FINISHED:
-        yield "expected data loss", describe_loss(report.planned_loss)
-        if outcome.plan.method in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD):
-            yield "actual data loss", format_actual_loss(report) or "unknown (cannot be measured)"
-        if safety := report.safety_snapshot:
-            yield (
-                "safety snapshot",
-                f"{safety['snapshot_id']} (contains the discarded writes up to revision {safety.get('revision')})",
-            )
-        if verification.get("hash") is not None:
-            members = "1 member" if verification.get("members") == 1 else f"{verification.get('members')} members"
-            text = f"{verification['hash']} on {members} at revision {verification.get('revision')}"
-            yield "HashKV", f"{text}{', as expected' if verification.get('is_as_predicted') else ''}"
-        if joined := verification.get("joined_members"):
-            yield "members", f"{joined}, with matching hashes"
-        if verification.get("written_at_revision") is not None:
-            yield "write and read test", f"passed at revision {verification['written_at_revision']}"
-        yield from (("Kubernetes", hint_cell(text)) for text in _describe_kubernetes_check(report.kubernetes))
+    if report.real_loss_revisions not in (None, report.planned_loss.revisions):
+        yield "data loss", f"{format_actual_loss(report)} (measured after etcd was stopped)"
+    elif not is_loss_shown:
+        yield "data loss", describe_loss(report.planned_loss)
+    yield from (("Kubernetes", hint_cell(text)) for text in _describe_kubernetes_check(report.kubernetes))
+
+
+def _detail_rows(report: RecoveryReport) -> Iterator[tuple[str, Cell]]:
+    verification = report.verification
+    if verification.get("hash") is not None:
+        members = "1 member" if verification.get("members") == 1 else f"{verification.get('members')} members"
+        text = f"{verification['hash']} on {members} at revision {verification.get('revision')}"
+        yield "HashKV", f"{text}{', as expected' if verification.get('is_as_predicted') else ''}"
+    if joined := verification.get("joined_members"):
+        yield "members", f"{joined}, with matching hashes"
+    if verification.get("written_at_revision") is not None:
+        yield "write and read test", f"passed at revision {verification['written_at_revision']}"
     for number, (node, path) in enumerate(sorted(report.set_aside.items())):
         yield "" if number else "old data", f"{node}: {path}"
-    yield "report", report_path
-    yield "step details", (paste.complete_command(f"etcd-dr recover status {outcome.plan.recovery_id}"), "whole")
 
 
 def past_recovery_page(outcome: RecoveryOutcome, current: CurrentClusterState | None, *, now: datetime) -> Page:
@@ -132,20 +126,20 @@ def past_recovery_page(outcome: RecoveryOutcome, current: CurrentClusterState | 
     yield warning_blocks(outcome.warnings, style="doubtful")
 
 
-def local_copies_page(copies: Sequence[LocalCopy]) -> Page:
-    """List the unencrypted copies of etcd's data that remain on this machine at the end of a recovery."""
+def local_copies_page(copies: Sequence[LocalCopy], *, verbose: bool = False) -> Page:
+    """Report the unencrypted copies of etcd's data that remain on this machine at the end of a recovery."""
     if not copies:
         return
     total = format_size(sum(copy.size_bytes for copy in copies))
-    yield ["", (f"Unencrypted copies of etcd's data remain on this machine ({total}):", "doubtful")]
-    for copy in copies:
-        yield f"  {format_size(copy.size_bytes):>8}  {copy.path}", "whole"
-    yield (
-        "These copies contain every key and value, including any Secrets. They may be the only copies of the old data."
+    directories = dict.fromkeys(copy.directory for copy in copies)
+    text = hint(
+        f"Unencrypted copies of etcd's data ({total}), including any Secrets, remain on this machine. They may be the "
+        "only copies of the old data. When you no longer need that data, delete them:",
+        *(ShellCommand(f"rm -r -- {shlex.quote(str(directory))}") for directory in directories),
     )
-    yield "When you no longer need that data, delete them:"
-    for directory in dict.fromkeys(copy.directory for copy in copies):
-        yield f"  rm -r -- {shlex.quote(str(directory))}", "whole"
+    yield hint_block(text, label="", style="doubtful")
+    if verbose:
+        yield from ((f"{format_size(copy.size_bytes):>8}  {copy.path}", "whole") for copy in copies)
 
 
 def current_status_lines(cluster: str, current: CurrentClusterState | None) -> Page:
@@ -159,7 +153,7 @@ def current_status_lines(cluster: str, current: CurrentClusterState | None) -> P
     )
     yield as_sentence(current.reason)
     if current.next_step:
-        action = "Start an interactive recovery:" if current.is_down else "Assess the cluster:"
+        action = "Recover the cluster:" if current.is_down else "Find out why:"
         yield hint_block(hint(action, ShellCommand(current.next_step)))
 
 
@@ -172,8 +166,6 @@ def _describe_kubernetes_check(results: StepFacts) -> Iterator[str]:
         yield hint(
             f"not checked: {results['not_asked']}", "Check the nodes manually:", ShellCommand("kubectl get nodes")
         )
-    if results.get("silent_nodes"):
-        yield f"nodes that have not reported yet: {results['silent_nodes']}"
 
 
 def _recovery_time(report: RecoveryReport) -> str:
@@ -181,9 +173,7 @@ def _recovery_time(report: RecoveryReport) -> str:
     if report.kubernetes_seconds is None:
         return until_etcd
     until_kubernetes = format_duration(report.kubernetes_seconds)
-    return (
-        f"{until_etcd} until etcd was recovered and verified, {until_kubernetes} until Kubernetes could run a test pod"
-    )
+    return f"{until_etcd} for etcd, {until_kubernetes} for Kubernetes"
 
 
 def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:
@@ -244,7 +234,7 @@ def status_page(status: RecoveryStatus, *, now: datetime) -> Page:
     if status.commands:
         yield ["", _next_commands(status)]
     elif status.ended_at is not None:
-        current = hint("To see the current status of the cluster, run:", ShellCommand("etcd-dr recover assess"))
+        current = hint("To see the current status of the cluster, run:", ShellCommand("etcd-dr status"))
         yield ["", hint_block(current, label="")]
 
 
@@ -274,44 +264,3 @@ def _status_rows(status: RecoveryStatus, now: datetime) -> Iterator[tuple[str, s
         )
     if status.lag:
         yield "journal", f"{format_count(status.lag, 'entry', 'entries')} not yet copied to the store"
-
-
-class RecoveryProgressPrinter:
-    """Prints the progress of a recovery as journal entries are written. This class is thread-safe.
-
-    Each step is printed when it finishes. A step that waits for a condition is also printed when it starts, because it
-    can take minutes. Printed lines are never redrawn, so the output works on a dumb terminal.
-
-    For a resumed recovery, `done` contains the IDs of the steps that are already complete.
-    """
-
-    def __init__(self, screen: Screen, plan: Plan, *, done: Iterable[str] = ()) -> None:
-        self._screen = screen
-        self._plan = plan
-        self._done = set(done)  # A step that is repeated on another machine counts only once.
-        self._has_shown = False
-        self._lock = Lock()
-
-    def show(self, entry: JournalEntry) -> None:
-        with self._lock:
-            if entry.kind in _STEP_RESULT_LABELS:
-                self._show_step(entry)
-            elif entry.kind is EntryKind.INTENT and isinstance(self._plan.step(entry.step), _WAIT_STEPS):
-                self._screen.line(f"        {escape_unprintable(step_label(self._plan.step(entry.step)))} ...")
-            elif entry.kind is EntryKind.ABORTED and not self._has_shown:
-                return  # The recovery was rejected before it started, and the caller prints the error.
-            elif entry.kind in _LIFECYCLE_MESSAGES:
-                self._screen.line(_LIFECYCLE_MESSAGES[entry.kind].format(id=entry.recovery_id))
-            self._has_shown = True
-
-    def _show_step(self, entry: JournalEntry) -> None:
-        counter = " " * 7
-        if entry.kind is EntryKind.DONE:
-            self._done.add(entry.step)
-            counter = f"[{len(self._done):>2}/{len(self._plan.steps)}]"
-        elapsed = f" in {format_duration(entry.seconds)}" if entry.seconds is not None else ""
-        detail = f": {problem_summary(entry.detail)}" if entry.kind is EntryKind.FAILED else ""
-        result = f"{_STEP_RESULT_LABELS[entry.kind]}{elapsed}{detail}"
-        if skip_reason := entry.facts.get("skipped"):
-            result = f"skipped: {skip_reason}"
-        self._screen.line(escape_unprintable(f"{counter} {step_label(self._plan.step(entry.step))}: {result}"))

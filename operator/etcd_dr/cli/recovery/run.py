@@ -7,8 +7,8 @@ options cannot be combined with `--plan`, because they apply only when a plan is
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
@@ -36,12 +36,13 @@ from etcd_dr.cli.recovery.parameters import (
     new_node_option,
     plan_options,
     state_dir_option,
+    verbose_option,
     without_store_option,
 )
 from etcd_dr.cli.recovery.planned_nodes import find_unfinished_plan, use_remaining_nodes_in_hints
+from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.result_pages import (
-    RecoveryProgressPrinter,
     current_status_lines,
     local_copies_page,
     outcome_page,
@@ -50,7 +51,7 @@ from etcd_dr.cli.recovery.result_pages import (
     status_table,
 )
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
-from etcd_dr.cli.recovery.wizard import confirm_plan, plan_interactively, run_wizard
+from etcd_dr.cli.recovery.wizard import RecoveryDialog
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.recovery import (
     AssessmentDocument,
@@ -74,8 +75,8 @@ from etcd_dr.domain.recovery.journal import (
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.source_choice import format_restore_point_flags
 from etcd_dr.domain.recovery.steps import CheckMachines, ManualStep
-from etcd_dr.errors import FileUnreadable, NoUsableMember, RecoveryError, UsageError
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.errors import EtcdDrError, FileUnreadable, NoUsableMember, RecoveryError, UsageError
+from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.wiring.recovery import recoveries_dir
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.journal.store import OnEntry, require_plan
@@ -91,9 +92,6 @@ from etcd_dr.workflows.recovery.run import (
 )
 from etcd_dr.workflows.recovery.session import IDENTITY_FLAG, NO_CHOICE, RecoveryChoice, RecoverySession
 
-_verbose_option = click.option(
-    "--verbose", is_flag=True, help="Show details: the evidence, the reasoning, and how to verify and undo each step."
-)
 _recovery_id_argument = click.argument(
     "recovery_id",
     metavar="[RECOVERY]",
@@ -123,6 +121,7 @@ class RecoverResumeOptions:
     state_dir: Path | None
     without_store: bool
     trust_unsigned: tuple[str, ...]
+    verbose: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -133,6 +132,7 @@ class RecoverAbortOptions:
     state_dir: Path | None
     without_store: bool
     trust_unsigned: tuple[str, ...]
+    verbose: bool
 
 
 def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
@@ -149,7 +149,7 @@ def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
         and options.method is not None
         and (options.method is RecoveryMethod.RESERVE or not options.roll_back)
     ):
-        words += ["--method", options.method.value]
+        words += ["--method", options.method.option_value]
     if options.member:
         words += ["--member", options.member]
     if options.control_plane_endpoint:
@@ -165,7 +165,7 @@ def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
         for value in values:
             words += [flag, value]
     for member, statement in choice.statements.items():
-        words += [f"--{statement.value}", member]
+        words += [f"--assume-{statement.value}", member]
     return "".join(f" {shlex.quote(word)}" for word in words)
 
 
@@ -173,7 +173,7 @@ def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
 @lost_option
 @intact_option
 @new_node_option
-@_verbose_option
+@verbose_option
 @pass_invocation
 def assess(
     invocation: Invocation, *, lost: tuple[str, ...], intact: tuple[str, ...], new_node: tuple[str, ...], verbose: bool
@@ -207,7 +207,7 @@ def assess(
 
 @click.command("recover plan", cls=Command, when_stopped=READ_ONLY_HINT)
 @plan_options
-@_verbose_option
+@verbose_option
 @pass_invocation
 def plan(invocation: Invocation, *, plan_flags: RecoveryPlanOptions, verbose: bool) -> None:
     """Create a recovery plan without running it.
@@ -268,6 +268,7 @@ def _complete_hints(invocation: Invocation, page: PageElement) -> PageElement:
 @plan_options
 @state_dir_option
 @without_store_option
+@verbose_option
 @pass_invocation
 def run_recovery(
     invocation: Invocation,
@@ -277,10 +278,13 @@ def run_recovery(
     plan_flags: RecoveryPlanOptions,
     state_dir: Path | None,
     without_store: bool,
+    verbose: bool,
 ) -> None:
     """Run a guided recovery.
 
-    Shows the assessment, the recommended method and the plan. To confirm, type the cluster name and the first
+    Use this command to select a specific method or to run a saved plan. In an outage, start with `etcd-dr restore`.
+
+    Shows the assessment, all recovery methods and the plan. To confirm, type the cluster name and the first
     characters of the plan's digest. If you press Ctrl-C, the recovery stops before the next step. Completed steps are
     recorded in the journal.
 
@@ -319,8 +323,8 @@ def run_recovery(
         nodes=NodeSearch.OPTIONAL,
         new_nodes=plan_flags.new_node,
         find_plan=lambda _: recovery_plan,
-    ) as opened:
-        session = opened
+        verbose=verbose,
+    ) as session:
         cluster = session.cluster
         cancellation = session.context.cancellation
         if recovery_plan is not None:
@@ -332,20 +336,25 @@ def run_recovery(
                 )
             session.require_nodes(recovery_plan)
             session.check_encryption(recovery_plan)
-        prompter = Prompter(invocation.stdin, screen, subject=cluster, cancellation=cancellation)
+        retry_command = f"etcd-dr recover run{format_flags({'--plan': plan})}{choice.flags}"
+        prompter = Prompter(
+            invocation.stdin, screen, subject=cluster, cancellation=cancellation, retry_command=retry_command
+        )
+        dialog = RecoveryDialog(session, prompter, verbose=verbose)
         if recovery_plan is None:
-            confirmed = run_wizard(session, prompter, choice, dialog=plan_interactively)
-            if confirmed is None:
+            recovery_plan = dialog.run(choice)
+            if recovery_plan is None:
                 return
-            session, recovery_plan = confirmed
         elif not yes:
-            confirm_plan(recovery_plan, prompter)
+            dialog.confirm(recovery_plan)
 
         execute_plan(
             invocation,
-            session,
+            dialog.session,
             recovery_plan,
             confirm_manual_step=None if yes else prompter.confirm_manual_step,
+            is_loss_shown=not yes,
+            verbose=verbose,
         )
 
 
@@ -355,17 +364,20 @@ def execute_plan(
     plan: Plan,
     *,
     confirm_manual_step: Callable[[ManualStep], bool] | None,
+    is_loss_shown: bool = True,
+    verbose: bool,
 ) -> None:
     invocation.add_selection_warnings(map(invocation.hints.complete, plan.chosen.selection_warnings))
-    outcome = run_plan(
-        plan,
-        session.for_plan(plan).ports(confirm_manual_step=confirm_manual_step),
-        by=whoami(),
-        read_facts=lambda: session.current_facts(plan),
-        on_entry=_progress_callback(invocation, RecoveryProgressPrinter(Screen(invocation.stderr), plan)),
-    )
+    with _show_progress(invocation, plan, verbose=verbose) as on_entry:
+        outcome = run_plan(
+            plan,
+            session.for_plan(plan).ports(confirm_manual_step=confirm_manual_step),
+            by=whoami(),
+            read_facts=lambda: session.current_facts(plan),
+            on_entry=on_entry,
+        )
     use_remaining_nodes_in_hints(invocation, plan)
-    _print_outcome(invocation, session, outcome)
+    _print_outcome(invocation, session, outcome, is_loss_shown=is_loss_shown, verbose=verbose)
 
 
 def _create_plan_hint(choice: RecoveryChoice) -> str:
@@ -395,6 +407,7 @@ def _open_unfinished(
         nodes=NodeSearch.OPTIONAL,
         resume_flags=_resume_flags(options.take_over, options.trust_unsigned),
         find_plan=partial(find_unfinished_plan, invocation, options.recovery_id),
+        verbose=options.verbose,
     )
 
 
@@ -404,6 +417,7 @@ def _open_unfinished(
 @state_dir_option
 @without_store_option
 @_trust_recovery_option
+@verbose_option
 @collect_options("options", RecoverResumeOptions)
 @pass_invocation
 def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
@@ -442,7 +456,7 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
                     "Release the lock:",
                     ShellCommand(f"etcd-dr recover abort {recovery_id}"),
                     "Then start a new recovery:",
-                    ShellCommand("etcd-dr recover run"),
+                    ShellCommand("etcd-dr restore"),
                 ),
             )
         recovery_plan = require_plan(recovery_id, ports.journal)
@@ -450,20 +464,19 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
         with_recipients = session.for_plan(recovery_plan)
         ports = with_recipients.ports(trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step)
         prior_progress = JournalProgress.of(ports.journal.entries(recovery_id))
-        outcome = resume_recovery(
-            recovery_id,
-            ports,
-            by=whoami(),
-            read_facts=lambda: session.current_facts(recovery_plan),
-            take_over=options.take_over,
-            on_entry=_progress_callback(
-                invocation, RecoveryProgressPrinter(Screen(invocation.stderr), recovery_plan, done=prior_progress.done)
-            ),
-        )
+        with _show_progress(invocation, recovery_plan, done=prior_progress.done, verbose=options.verbose) as on_entry:
+            outcome = resume_recovery(
+                recovery_id,
+                ports,
+                by=whoami(),
+                read_facts=lambda: session.current_facts(recovery_plan),
+                take_over=options.take_over,
+                on_entry=on_entry,
+            )
         if prior_progress.state.is_terminal:
             return _print_past_recovery(invocation, session, outcome)
         use_remaining_nodes_in_hints(invocation, recovery_plan)
-        _print_outcome(invocation, session, outcome)
+        _print_outcome(invocation, session, outcome, verbose=options.verbose)
         return 0
 
 
@@ -474,6 +487,7 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
 @state_dir_option
 @without_store_option
 @_trust_recovery_option
+@verbose_option
 @collect_options("options", RecoverAbortOptions)
 @pass_invocation
 def abort(invocation: Invocation, options: RecoverAbortOptions) -> int:
@@ -532,9 +546,9 @@ def abort(invocation: Invocation, options: RecoverAbortOptions) -> int:
         elif any(isinstance(step, CheckMachines) for step in recovery_plan.steps):
             message += ". The new machines become blank again"
         confirm(invocation, message, cluster=recovery_plan.cluster, yes=options.yes, preview_hint=check_hint)
-        on_entry = _progress_callback(invocation, RecoveryProgressPrinter(Screen(invocation.stderr), recovery_plan))
-        outcome = abort_recovery(recovery_id, ports, by=whoami(), take_over=options.take_over, on_entry=on_entry)
-        _print_outcome(invocation, session, outcome)
+        with _show_progress(invocation, recovery_plan, verbose=options.verbose) as on_entry:
+            outcome = abort_recovery(recovery_id, ports, by=whoami(), take_over=options.take_over, on_entry=on_entry)
+        _print_outcome(invocation, session, outcome, verbose=options.verbose)
         return 0
 
 
@@ -548,7 +562,7 @@ def status(invocation: Invocation, *, recovery_id: str | None, state_dir: Path |
     Shows who holds the recovery lock and what you can do next. With a recovery ID, shows every step of that recovery.
     If there is no unfinished recovery, shows when the last recovery ended and the current state of the cluster.
 
-    Exit status: 69 if the cluster is down and there is no unfinished recovery. In that case, run `etcd-dr recover run`.
+    Exit status: 69 if the cluster is down and there is no unfinished recovery. In that case, run `etcd-dr restore`.
 
     Examples:
       # Show the progress of recoveries
@@ -604,13 +618,26 @@ def _print_past_recovery(invocation: Invocation, session: RecoverySession, outco
     return 0 if current is None or current.is_healthy else NoUsableMember.exit_status
 
 
-def _print_outcome(invocation: Invocation, session: RecoverySession, outcome: RecoveryOutcome) -> None:
+def _print_outcome(
+    invocation: Invocation,
+    session: RecoverySession,
+    outcome: RecoveryOutcome,
+    *,
+    is_loss_shown: bool = False,
+    verbose: bool,
+) -> None:
     recoveries = recoveries_dir(session.state_dir, session.cluster)
     copies = find_local_copies(recoveries)
     page = outcome_page(
-        outcome, report_path=str(recoveries / outcome.plan.recovery_id / "report.md"), paste=invocation.hints
+        outcome,
+        report_path=str(recoveries / outcome.plan.recovery_id / "report.md"),
+        copies=copies,
+        paste=invocation.hints,
+        is_loss_shown=is_loss_shown,
+        verbose=verbose,
     )
-    invocation.print_result(_outcome_document(outcome, copies), [page, local_copies_page(copies)])
+    invocation.note("")
+    invocation.print_result(_outcome_document(outcome, copies), page)
 
 
 def _outcome_document(
@@ -633,8 +660,17 @@ def _outcome_document(
     )
 
 
-def _progress_callback(invocation: Invocation, printer: RecoveryProgressPrinter) -> OnEntry:
-    return (lambda _: None) if invocation.options.quiet else printer.show
+@contextmanager
+def _show_progress(invocation: Invocation, plan: Plan, *, done: Iterable[str] = (), verbose: bool) -> Iterator[OnEntry]:
+    if invocation.options.quiet:
+        yield lambda _: None
+        return
+    printer = RecoveryProgressPrinter(Screen(invocation.stderr), plan, done=done, verbose=verbose)
+    try:
+        yield printer.show
+    except EtcdDrError as error:
+        printer.show_other_failures(error)
+        raise
 
 
 def _read_plan(path: Path) -> Plan:

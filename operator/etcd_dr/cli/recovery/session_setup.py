@@ -13,7 +13,9 @@ from pathlib import Path
 from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Screen
 from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
+from etcd_dr.cli.progress import NoProgress
 from etcd_dr.cli.recovery.planned_nodes import with_planned_nodes
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
@@ -48,6 +50,8 @@ class NodeSearch(Enum):
     """Use only this host, and do not prompt."""
     OPTIONAL = auto()
     """Try to discover the nodes, and continue without node access on failure."""
+    PREFERRED = auto()
+    """Always try to discover the nodes. Record a failure in `RecoverySession.node_error`, and continue."""
     REQUIRED = auto()
     """Discover the nodes, and raise an error on failure."""
     CHECKED = auto()
@@ -62,6 +66,7 @@ def open_session(
     without_store: bool = False,
     changes_cluster: bool = False,
     nodes: NodeSearch = NodeSearch.NONE,
+    verbose: bool = True,
     resume_flags: Sequence[str] = (),
     new_nodes: Sequence[str] = (),
     find_plan: Callable[[RecoverySession], Plan | None] = lambda _: None,
@@ -70,7 +75,8 @@ def open_session(
 
     If an error suggests running `recover resume` or `recover abort`, `resume_flags` are added to the suggested command.
     If the process receives a termination signal, the session is canceled. Event logging is disabled because the
-    recovery commands print their own progress.
+    recovery commands print their own progress. Unless `verbose` is set, transfers are shown only as progress bars that
+    disappear.
 
     `new_nodes` are the values of `--new-node`. If the command runs an existing plan, `find_plan` returns it, so that
     the plan's new machines are used instead.
@@ -88,12 +94,12 @@ def open_session(
         flags = [*resume_flags, "--no-store-writes"] if without_store else resume_flags
         stack.enter_context(_add_flags_to_hints(state_dir_flags, flags))
         context = invocation.context(stack.enter_context(cancel_on_signals()), with_events=False)
+        if not verbose and not Screen(invocation.stderr).can_redraw:
+            context = replace(context, progress=NoProgress())
         store: ObjectStore | None = None
         if target.store is not None:
             target, store = stack.enter_context(open_selected_store(target, context))
-        cluster = _resolve_cluster_name(
-            target, store, context, needs_store=nodes in (NodeSearch.REQUIRED, NodeSearch.CHECKED)
-        )
+        cluster = _resolve_cluster_name(target, store, context, nodes)
         archive = None
         unselected: tuple[Archive, ...] = ()
         if store is not None:
@@ -157,11 +163,12 @@ def _discover_nodes(
 ) -> tuple[Target, EtcdDrError | None]:
     from etcd_dr.cli.recovery.nodes import find_nodes  # Loads cryptography, ssl and yaml.
 
+    is_required = search in (NodeSearch.REQUIRED, NodeSearch.CHECKED)
     try:
-        detected = find_nodes(invocation, target, archive, context, is_required=search is not NodeSearch.OPTIONAL)
+        detected, node_error = find_nodes(invocation, target, archive, context, is_required=is_required)
     except (NodeError, ConfigError, NothingPossible, UsageError) as error:
         has_nothing_else = archive is None and not target.has_members
-        needs_nodes = search is NodeSearch.REQUIRED or (search is NodeSearch.OPTIONAL and target.new_nodes)
+        needs_nodes = search is NodeSearch.REQUIRED or (not is_required and target.new_nodes)
         if needs_nodes or has_nothing_else:
             raise
         if search is NodeSearch.OPTIONAL:
@@ -176,7 +183,8 @@ def _discover_nodes(
         return target, error
     if detected.talos is not None:
         return detected, None
-    return target.replace(etcd=detected.etcd, control_plane=detected.control_plane, new_nodes=detected.new_nodes), None
+    target = target.replace(etcd=detected.etcd, control_plane=detected.control_plane, new_nodes=detected.new_nodes)
+    return target, node_error
 
 
 @contextmanager
@@ -202,16 +210,19 @@ def default_state_dir(environment: Mapping[str, str]) -> Path:
     return home_directory(next_step="Specify a persistent directory with --state-dir DIR") / ".local/state/etcd-dr"
 
 
-def _resolve_cluster_name(target: Target, store: ObjectStore | None, context: Context, *, needs_store: bool) -> str:
+def _resolve_cluster_name(target: Target, store: ObjectStore | None, context: Context, search: NodeSearch) -> str:
     if store is None:
         return target.effective_name
     try:
         return resolve_cluster_name(target, store, context)
     except StoreError as error:
-        if needs_store:
+        if search in (NodeSearch.REQUIRED, NodeSearch.CHECKED):
+            raise
+        error.next_step = hint(error.next_step, "To continue without reading the store, add --cluster NAME.")
+        if search is NodeSearch.PREFERRED:
             raise
         raise RecoveryError(
             f"cannot read the cluster's name from the store: {error.message}",
             subject=store.url(),
-            next_step=hint(error.next_step, "To continue without reading the store, add --cluster NAME."),
+            next_step=error.next_step,
         ) from error

@@ -1,33 +1,36 @@
-"""The interactive recovery wizard.
+"""The dialog that leads from the assessment to a confirmed plan. `restore` and `recover run` share it.
 
 The recovery does not start until the user types the cluster name and the short plan digest, which ensures that the user
-has seen the plan. Everything that the wizard does is also possible with the non-interactive commands.
+has seen the plan. Everything that the dialog does is also possible with the non-interactive commands.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-from etcd_dr.cli.output import Screen, draw, hint_block
+from etcd_dr.cli.output import PageElement, draw, hint_block
 from etcd_dr.cli.recovery.hold import offer_to_block_scheduling, unblock_and_report
 from etcd_dr.cli.recovery.pages import (
+    as_sentence,
     assessment_page,
     assessment_sentences,
-    candidate_block,
     candidate_page,
     complete_hints,
-    describe_loss,
+    loss_block,
     method_title,
     plan_page,
+    plan_summary_lines,
+    quorum_lines,
+    without_node_errors,
 )
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.talos_nodes import show_fingerprints
 from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice
-from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, UserDeclaration
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import SWITCH_FIELDS, Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import build_no_method_error
@@ -36,8 +39,6 @@ from etcd_dr.domain.text import escape_unprintable, format_timestamp
 from etcd_dr.errors import Cancelled, NothingPossible, UsageError
 from etcd_dr.hints import hint, problem_advice, problem_summary
 from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
-
-_DialogResult = TypeVar("_DialogResult", bound=tuple[RecoverySession, Plan] | None)
 
 _UNINSPECTED_VERDICTS = (MemberVerdict.UNKNOWN, MemberVerdict.SAID_INTACT, MemberVerdict.SAID_LOST)
 _STATEMENTS = {
@@ -48,72 +49,148 @@ _STATEMENTS = {
 }
 
 
-def run_wizard(
-    session: RecoverySession,
-    prompter: Prompter,
-    choice: RecoveryChoice,
-    *,
-    dialog: Callable[[RecoverySession, Prompter, RecoveryChoice], _DialogResult],
-) -> _DialogResult:
-    """Start an interactive recovery and return the result of `dialog`, which prompts the user for a plan.
+class RecoveryDialog:
+    """Assesses the cluster, lets the user choose among all recovery methods, and confirms the plan.
 
-    If etcd runs in a StatefulSet, the wizard first offers to block the scheduling of etcd pods. If `dialog` then fails
-    or returns no plan, the wizard unblocks scheduling.
+    The dialog remembers what it has printed, so that it states each fact once. `session` includes any decryption key
+    that the user supplied.
     """
-    blocked_scheduling = offer_to_block_scheduling(session, prompter)
-    has_plan = False
-    try:
-        result = dialog(session, prompter, choice)
-        has_plan = result is not None
-    finally:
-        if blocked_scheduling and not has_plan:
-            unblock_and_report(session, prompter.screen)
-    return result
 
+    def __init__(self, session: RecoverySession, prompter: Prompter, *, verbose: bool = False) -> None:
+        self.session = session
+        self._prompter = prompter
+        self._verbose = verbose
+        self._shown: set[str] = set()
+        self._shown_methods: list[Candidate] = []
+        self._shown_assessment: Assessment | None = None
 
-def plan_interactively(
-    session: RecoverySession, prompter: Prompter, choice: RecoveryChoice
-) -> tuple[RecoverySession, Plan] | None:
-    """Guide the user through choosing a recovery method and confirming the plan.
+    def run(self, choice: RecoveryChoice) -> Plan | None:
+        """Return the confirmed plan, or None if no recovery is needed.
 
-    Returns a (session, plan) tuple, or None if no recovery is needed. The session includes any decryption key that the
-    user supplied. Raises Cancelled if the user quits, or NothingPossible if recovery is not possible.
-    """
-    _print_title(prompter.screen, 1, "Assessment")
-    draw(prompter.screen, "Checking the members, the nodes and the store. This check makes no changes.")
-    overview = _assess(session, prompter, choice)
-    updated_choice = prompt_for_member_states(overview, prompter, choice)
-    if updated_choice != choice:
-        choice = updated_choice
-        overview = _assess(session, prompter, updated_choice)
-    if any(method.way is RecoveryMethod.RESTORE and method.is_recommended for method in overview.candidates):
-        session, overview = _prompt_for_key(session, overview, prompter, choice)
-    candidate = _choose_method(overview, prompter, choice.options)
-    if candidate is None:
-        return None
-    if candidate.way is RecoveryMethod.RESTORE and not candidate.is_recommended:
-        session, overview = _prompt_for_key(session, overview, prompter, choice)
-        candidate = next(method for method in overview.candidates if method.way is RecoveryMethod.RESTORE)
-    selector = _prompt_for_restore_point(overview, candidate, prompter, choice.options)
-    if selector is not None:
+        If etcd runs in a StatefulSet, the dialog first offers to block the scheduling of etcd pods. It unblocks
+        scheduling again unless it returns a plan. Raises Cancelled if the user quits, or NothingPossible if recovery is
+        not possible.
+        """
+        blocked_scheduling = offer_to_block_scheduling(self.session, self._prompter)
+        plan = None
+        try:
+            plan = self.create_plan(choice)
+        finally:
+            if blocked_scheduling and plan is None:
+                unblock_and_report(self.session, self._prompter.screen)
+        return plan
+
+    def create_plan(self, choice: RecoveryChoice) -> Plan | None:
+        prompter = self._prompter
+        overview = self._assess_and_show(choice)
+        if (with_statements := prompt_for_member_states(overview, prompter, choice)) != choice:
+            choice = with_statements
+            overview = self._assess_and_show(choice)
+        candidate = self._choose_method(overview, choice.options)
+        if candidate is None:
+            return None
+        if candidate.way is RecoveryMethod.RESTORE:
+            self.session, overview = _prompt_for_key(self.session, overview, prompter, choice)
+            choice, overview = self._prepare_restore(overview, choice)
+            candidate = restore_candidate(overview)
+        else:
+            choice = replace(choice, options=replace(choice.options, method=candidate.way, selector=None))
+        if candidate.needs:
+            reasons = [reason for reason in candidate.because if reason not in self._shown]
+            self._draw("", [hint_block(reason, label="Confirmation required: ") for reason in reasons])
+            choice = confirm_required_flags(candidate, prompter, choice)
+            overview = self._assess(choice)
+        plan = self.session.plan(overview, choice.options, None if candidate.needs else candidate)
+        self.confirm(plan)
+        return plan
+
+    def confirm(self, plan: Plan) -> None:
+        self._show_plan(plan)
+        _prompt_for_confirmation(plan, self._prompter)
+
+    def _assess(self, choice: RecoveryChoice) -> RecoveryOverview:
+        overview = self.session.assess(choice)
+        self._prompter.raise_if_cancelled()
+        return overview
+
+    def _assess_and_show(self, choice: RecoveryChoice) -> RecoveryOverview:
+        """Show the assessment. After the user has declared the state of members, show only a changed conclusion."""
+        if self._shown_assessment is None:
+            self._draw("Checking the members, the nodes and the store. This check makes no changes.")
+        overview = self._assess(choice)
+        assessment = overview.assessment
+        previous = self._shown_assessment
+        if previous is None:
+            self._draw(assessment_page(assessment, overview.lock, verbose=self._verbose))
+        else:
+            shown_lines = [*quorum_lines(previous), as_sentence(assessment.reason)]  # The reason repeats the answers.
+            if changed := [line for line in quorum_lines(assessment) if line and line not in shown_lines]:
+                self._draw("", changed)
+        self._shown_assessment = previous or assessment
+        self._shown |= assessment_sentences(assessment)
+        return overview
+
+    def _choose_method(self, overview: RecoveryOverview, options: PlanOptions) -> Candidate | None:
+        candidates = overview.candidates
+        possible = {str(number): method for number, method in enumerate(candidates, start=1) if method.is_possible}
+        if not possible:
+            raise build_no_method_error(candidates, overview.assessment)
+        self._show_methods(candidates, heading="Recovery methods:")
+        default = next((number for number, method in possible.items() if _is_preferred(method, options)), None)
+        chosen = self._prompt_for_method(possible, default=default)
+        if chosen.way is RecoveryMethod.NOTHING:
+            self._draw("No recovery is needed.")
+            return None
+        return chosen
+
+    def _show_methods(self, candidates: Sequence[Candidate], *, heading: str) -> None:
+        page = candidate_page(candidates, paste=None, already_shown=frozenset(self._shown), verbose=False)
+        self._draw("", (heading, "strong"), page, "")
+        self._shown_methods += [candidate for candidate in candidates if candidate.is_possible]
+
+    def _prompt_for_method(self, methods: Mapping[str, Candidate], *, default: str | None) -> Candidate:
+        chosen = methods[self._prompter.choose("Choose a method", tuple(methods), default=default)]
+        # The list has each note only under the first method that it applies to. The plan shows the other notes.
+        earlier = self._shown_methods[: self._shown_methods.index(chosen)]
+        notes = set(chosen.reasons).difference(*(method.reasons for method in earlier))
+        self._shown.update(notes, chosen.warnings, chosen.because)
+        return chosen
+
+    def _prepare_restore(
+        self, overview: RecoveryOverview, choice: RecoveryChoice
+    ) -> tuple[RecoveryChoice, RecoveryOverview]:
+        """Settle the restore point after the user has chosen to restore a snapshot."""
+        selector = _prompt_for_restore_point(overview, restore_candidate(overview), self._prompter, choice.options)
+        if selector is None:
+            return choice, overview
         choice = replace(choice, options=replace(choice.options, method=RecoveryMethod.RESTORE, selector=selector))
-        overview = session.assess(choice)
-        prompter.raise_if_cancelled()
-        candidate = next(method for method in overview.candidates if method.way is RecoveryMethod.RESTORE)
-        draw(prompter.screen, candidate_block(candidate))
+        overview = self._assess(choice)
+        candidate = restore_candidate(overview)
         if not candidate.is_possible:
             raise NothingPossible(
                 problem_summary(candidate.obstacle),
                 subject=overview.assessment.cluster,
-                next_step=hint(problem_advice(candidate.obstacle), prompter.retry_hint),
+                next_step=hint(problem_advice(candidate.obstacle), self._prompter.retry_hint),
             )
-    if candidate.needs:
-        choice = confirm_required_flags(candidate, prompter, choice)
-        overview = session.assess(choice)
-        prompter.raise_if_cancelled()
-    plan = session.plan(overview, choice.options, None if candidate.needs else candidate)
-    confirm_plan(plan, prompter)
-    return session, plan
+        return choice, overview
+
+    def _show_plan(self, plan: Plan) -> None:
+        chosen = plan.chosen
+        summary = plan_summary_lines(plan)
+        for listed in self._shown_methods:
+            if method_title(listed) == method_title(chosen):
+                summary = [("Plan:", "strong"), *([] if listed.loss == chosen.loss else [loss_block(chosen.loss)])]
+        self._draw("", summary, plan_page(plan, already_shown=self._shown, verbose=self._verbose, is_preview=False), "")
+
+    def _draw(self, *parts: PageElement) -> None:
+        page = complete_hints(list(parts), self.session.complete_commands)
+        if self._shown_assessment is not None:
+            page = without_node_errors(page, self._shown_assessment)
+        draw(self._prompter.screen, page)
+
+
+def restore_candidate(overview: RecoveryOverview) -> Candidate:
+    return next(candidate for candidate in overview.candidates if candidate.way is RecoveryMethod.RESTORE)
 
 
 def _prompt_for_key(
@@ -141,59 +218,33 @@ def _prompt_for_key(
     return session, overview
 
 
-def _assess(session: RecoverySession, prompter: Prompter, choice: RecoveryChoice) -> RecoveryOverview:
-    overview = session.assess(choice)
-    prompter.raise_if_cancelled()
-    draw(
-        prompter.screen, complete_hints(assessment_page(overview.assessment, overview.lock), session.complete_commands)
-    )
-    return overview
-
-
 def prompt_for_member_states(overview: RecoveryOverview, prompter: Prompter, choice: RecoveryChoice) -> RecoveryChoice:
+    members = [
+        member
+        for member in overview.assessment.members
+        if member.verdict in _UNINSPECTED_VERDICTS and member.declaration is None
+    ]
+    if not members:
+        return choice
+    draw(
+        prompter.screen,
+        "",
+        "If a member that cannot be inspected still has its data, you may only need to start it. A restore would lose "
+        "recent writes.",
+    )
+    if any(not member.node for member in members):
+        draw(
+            prompter.screen,
+            "If a member is running in another cluster, such as the snapshot's source cluster, enter 'l'. "
+            "etcd-dr then excludes the member from the recovery and does not modify it.",
+        )
     statements = dict(choice.statements)
-    for member in overview.assessment.members:
-        if member.verdict not in _UNINSPECTED_VERDICTS or member.declaration is not None:
-            continue
-        prompter.screen.line()
-        draw(
-            prompter.screen,
-            f"Member {member.name} cannot be queried, and its node cannot be inspected from this machine.",
-        )
-        draw(
-            prompter.screen,
-            "If the member still has its data, you may only need to start it. A restore would lose recent writes.",
-        )
-        if not member.node:
-            draw(
-                prompter.screen,
-                "If this member is running in another cluster, such as the snapshot's source cluster, enter 'l'. "
-                "etcd-dr then excludes the member from the recovery and does not modify it.",
-            )
+    for member in members:
         question = f"Is the data of {member.name} permanently lost (l), intact (i) or unknown (u)?"
         response = prompter.choose(question, ("l", "i", "u"), default="u")
         if response in _STATEMENTS:
             statements[member.name or member.node] = _STATEMENTS[response]
     return replace(choice, statements=statements)
-
-
-def _choose_method(overview: RecoveryOverview, prompter: Prompter, options: PlanOptions) -> Candidate | None:
-    _print_title(prompter.screen, 2, "Recovery methods")
-    already_shown = assessment_sentences(overview.assessment)
-    draw(prompter.screen, candidate_page(overview.candidates, paste=None, already_shown=already_shown, verbose=False))
-    possible = {
-        str(number): candidate for number, candidate in enumerate(overview.candidates, start=1) if candidate.is_possible
-    }
-    if not possible:
-        raise build_no_method_error(overview.candidates, overview.assessment)
-    default = next((number for number, candidate in possible.items() if _is_preferred(candidate, options)), None)
-    prompter.screen.line()
-    draw(prompter.screen, "Nothing has been changed. You can review the plan before the recovery starts.")
-    chosen = possible[prompter.choose("Choose a method", tuple(possible), default=default)]
-    if chosen.way is RecoveryMethod.NOTHING:
-        draw(prompter.screen, "No recovery is needed.")
-        return None
-    return chosen
 
 
 def _prompt_for_restore_point(
@@ -255,9 +306,6 @@ def confirm_required_flags(candidate: Candidate, prompter: Prompter, choice: Rec
         # Use the restore point that was displayed, even if a newer one exists by now.
         shown = AtTime(candidate.moment.at) if candidate.moment is not None else parse_selector(candidate.target)
         options = replace(options, selector=shown)
-    prompter.screen.line()
-    for reason in candidate.because:
-        draw(prompter.screen, hint_block(reason, label="Confirmation required: "))
     for required_flag in candidate.needs:
         if prompter.choose(f"Continue with {required_flag}?", ("yes", "no")) == "no":
             raise Cancelled(
@@ -280,41 +328,20 @@ def confirm_required_flags(candidate: Candidate, prompter: Prompter, choice: Rec
     return RecoveryChoice(statements, options)
 
 
-def confirm_plan(plan: Plan, prompter: Prompter) -> None:
-    screen = prompter.screen
-    _print_title(screen, 3, "Plan")
-    draw(screen, (method_title(plan.chosen), "strong"), plan_page(plan, already_shown=plan.chosen.reasons), "")
-    question = "Enter 'see' to show every step, or 'go' to continue to the final confirmation"
-    while prompter.choose(question, ("go", "see"), default="go") == "see":
-        draw(screen, plan_page(plan, verbose=True), "")
-    _print_title(screen, 4, "Confirmation")
-    draw(screen, hint_block(describe_loss(plan.chosen.loss), label="Data loss: "))
-    prompt_for_confirmation(plan, prompter)
-
-
-def prompt_for_confirmation(plan: Plan, prompter: Prompter) -> None:
+def _prompt_for_confirmation(plan: Plan, prompter: Prompter) -> None:
     screen = prompter.screen
     if any(step.kind == "talos-wipe" for step in plan.steps):
         draw(
             screen,
             ("This recovery WIPES nodes. A wipe cannot be undone.", "bad"),
-            "The etcd data on those nodes is copied to this machine first.",
-            "Every step is recorded in a journal, so you can resume an interrupted recovery.",
+            "The etcd data on those nodes is copied to this machine first. You can resume an interrupted recovery.",
         )
     else:
         draw(
-            screen,
-            "No data directory is deleted. Old data that is replaced is moved aside.",
-            "Every step is recorded in a journal. You can interrupt the recovery with Ctrl-C, then resume or abort it.",
+            screen, "No data directory is deleted. You can interrupt the recovery with Ctrl-C, then resume or abort it."
         )
     show_fingerprints(screen, plan)
-    screen.line("If you quit now, nothing is changed.")
     expected = f"{plan.cluster} {plan.short_digest}"
     prompter.confirm_by_typing(
         f"To start the recovery, type the cluster name and the plan digest ({expected})", expected
     )
-
-
-def _print_title(screen: Screen, number: int, text: str) -> None:
-    screen.line()
-    draw(screen, (f"Step {number} of 4: {text}", "strong"))

@@ -24,6 +24,7 @@ from typing import Any
 
 from pydantic.alias_generators import to_camel
 
+from etcd_dr import renamed
 from etcd_dr.domain.operator.recovery_fields import (
     RecoveryPlanSpec,
     RecoveryResourceAssessment,
@@ -43,7 +44,7 @@ from etcd_dr.domain.operator.requests import (
     condition_reason,
 )
 from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.candidate import Candidate
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.losses import loss_label
@@ -59,6 +60,8 @@ _MAX_PLAN_AGE = timedelta(hours=1)
 As long as the cluster accepts writes, the actual data loss keeps growing beyond the plan's estimate.
 """
 _CANDIDATE_FIELDS = ("way", "member", "volume", "snapshot", "at", "revision", "rollBack")
+_SPEC_NAMES = {current: former for former, current in renamed.OPTIONS["recover plan"].items()}
+"""The fields of the spec have the former names of the options."""
 _RESUME_OR_ABORT_COMMAND = re.compile(r"etcd-dr recover (resume|abort) [\w-]+")
 
 
@@ -173,7 +176,7 @@ def _selection_command(request: RequestResource, candidate: Candidate) -> str:
     current_spec = spec_of(request).model_dump(exclude_defaults=True)
     spec_fields: dict[str, Any] = {key: None for key in _CANDIDATE_FIELDS if key in current_spec}
     for flag, *values in map(shlex.split, candidate.command.split(" --")[1:]):
-        name = "way" if flag == "method" else flag.removeprefix("at-").replace("-", "_")
+        name = _SPEC_NAMES.get(f"--{flag}", flag).removeprefix("--").replace("-", "_")
         if name in RecoveryPlanSpec.model_fields:
             key = to_camel(name)
             default = RecoveryPlanSpec.model_fields[name].default
@@ -183,6 +186,8 @@ def _selection_command(request: RequestResource, candidate: Candidate) -> str:
                 spec_fields[key] = True
             elif name == "revision":
                 spec_fields[key] = int(values[0])
+            elif name == "way":
+                spec_fields[key] = next(method.value for method in RecoveryMethod if method.option_value == values[0])
             else:
                 spec_fields[key] = values[0]
     return patch_command(request, spec_fields) if spec_fields and candidate.command else ""
@@ -337,7 +342,7 @@ def unsupported_platform_status(cluster: str, *, at: datetime) -> RequestStatus:
         message,
         hint(
             "Run the recovery from a machine that does not depend on the Kubernetes API:",
-            ShellCommand(f"etcd-dr recover run --cluster {cluster}"),
+            ShellCommand(f"etcd-dr restore --cluster {cluster}"),
         ),
     )
     conditions = (

@@ -101,7 +101,7 @@ def _store_prerequisites(facts: KitFacts) -> Iterator[str]:
             "- Credentials for the store, with list, read, write and delete permissions. A recovery keeps its lock "
             "and its journal in the store."
         )
-    yield "  If you have only read access, add `--no-store-writes` to `recover run` and `recover resume`."
+    yield "  If you have only read access, add `--no-store-writes` to `restore` and `recover resume`."
     for store in facts.stores:
         yield f"  - `{_sanitize_inline_code(store.url)}` requires {store.credentials}."
         yield from (f"    - `{_sanitize_inline_code(file.path)}` ({file.setting})" for file in store.files)
@@ -137,13 +137,10 @@ def _recovery_section(facts: KitFacts) -> Iterator[str]:
         yield f"tar -xf {facts.archive.name} -C /opt   # as root, if etcd-dr is not installed"
         yield f"export PATH=/opt/{facts.archive.directory}/bin:$PATH"
     yield f"etcd-dr recover kit check .{key}              # check the prerequisites"
-    yield (
-        f"{command} recover assess{key}      # show the damage, the recovery methods and the data that each would lose"
-    )
-    yield f"{command} recover run{key}         # run a guided recovery; prompts before it changes anything"
+    yield f"{command} restore{key}             # recover with the least destructive method; prompts before any change"
     if facts.covered_until is not None:
         yield f"{command} snapshot list            # show the point-in-time recovery window"
-        yield f"{command} recover run --at 'YYYY-MM-DD HH:MM:SS'{key}   # restore to a point in time (UTC)"
+        yield f"{command} restore --at 'YYYY-MM-DD HH:MM:SS'{key}   # restore to a point in time (UTC)"
     yield f"{command} recover status           # show the progress of a recovery"
     yield f"{command} recover resume ID{key}   # resume an interrupted recovery from any machine"
     yield f"{command} recover abort ID{key}    # undo the completed steps"
@@ -160,7 +157,7 @@ def _recovery_section(facts: KitFacts) -> Iterator[str]:
             "\nThese commands use the newest data in any store that they can read, so they also work if a store is "
             f"lost. To restore from one specific store, add `--store NAME` with one of these names: {names}."
         )
-    yield "\nDo not start, wipe or reinstall a node manually until you have read the output of `recover assess`."
+    yield "\nDo not start, wipe or reinstall a node manually until you have read the output of `restore`."
     yield (
         "Stopping a member does not delete its data. If a member has lost its data, you can replace the member "
         "while the others are running."
@@ -194,7 +191,7 @@ def _members_section(facts: KitFacts) -> Iterator[str]:
 def _distribution_section(server: DistributionServer) -> Iterator[str]:
     name = server.distribution.name
     yield f"\n### Restore procedure for {name}"
-    yield "\n`recover run` guides you through these steps and fills in the node names."
+    yield "\n`restore` guides you through these steps and fills in the node names."
     for number, step in enumerate(server.restore_steps(), start=1):
         yield f"\n{number}. {_list_item(step)}"
 

@@ -673,8 +673,7 @@ def _unknown_quorum(access_problem: str) -> QuorumAssessment:
         (
             hint(
                 problem_advice(access_problem),
-                "Fix this problem, then run the assessment again:",
-                ShellCommand("etcd-dr recover assess"),
+                "Fix this problem, then run the command again.",
             ),
         ),
     )
@@ -695,9 +694,8 @@ def _diagnostic_hint(member: MemberAssessment) -> str:
     if state is not None:
         return hint(
             f"{name}: Fix the problem on the member's node: {state.problem or 'no etcd manifest or unit was found'}.",
-            "Diagnose the node, then run the assessment again:",
+            "Diagnose the node before you try again:",
             ShellCommand("etcd-dr doctor"),
-            ShellCommand("etcd-dr recover assess"),
             lost,
         )
     if not member.node:
@@ -741,7 +739,5 @@ class CurrentClusterState:
         if quorum is QuorumStatus.HELD and not problem:
             return cls(observed_at, quorum, reason, data_warning=assessment.data_warning)
         if quorum is QuorumStatus.CANNOT_TELL:
-            return cls(observed_at, quorum, reason, "etcd-dr recover assess")
-        return cls(
-            observed_at, quorum, combine_problems([problem, reason]), "etcd-dr recover run", assessment.data_warning
-        )
+            return cls(observed_at, quorum, reason, "etcd-dr doctor")
+        return cls(observed_at, quorum, combine_problems([problem, reason]), "etcd-dr restore", assessment.data_warning)

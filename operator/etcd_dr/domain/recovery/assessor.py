@@ -377,7 +377,7 @@ def _find_proxy_problem(view: ClusterView) -> str:
     return hint(
         f"{proxy} is a gRPC proxy, which hides the individual members",
         "Specify the client URL of each member:",
-        ShellCommand("etcd-dr recover assess --endpoints URL,URL,URL"),
+        ShellCommand("etcd-dr restore --endpoints URL,URL,URL"),
     )
 
 
@@ -492,7 +492,7 @@ def _log_notes(inputs: AssessmentInput) -> Iterator[str]:
         yield hint(
             f"the change log covers {overall_window.describe(now=inputs.at)}{gaps}",
             "To restore to a point in time, run:",
-            ShellCommand("etcd-dr recover run --at TIME"),
+            ShellCommand("etcd-dr restore --at TIME"),
         )
 
 
@@ -520,6 +520,6 @@ def _notes(
     yield from _expired_client_certificate_notes(inputs)
     for member in members:
         if member.contradiction:
-            yield f"ignoring --{member.declaration} for {member.name}: {member.contradiction}"
+            yield f"ignoring --assume-{member.declaration} for {member.name}: {member.contradiction}"
         if member.id is None and not member.is_voter and not member.is_new_machine:
             yield f"node {member.node} is not in the member list"

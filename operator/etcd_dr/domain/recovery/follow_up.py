@@ -4,6 +4,9 @@ The recovered cluster has different revisions and may be missing the latest writ
 and must be restarted. Otherwise, API servers serve stale objects from their watch caches
 (kubernetes/kubernetes#118501), and kubelets run pods that do not match the restored data
 (kubernetes/kubernetes#131115).
+
+The first sentence of each task must name everything that the user has to do, because the result of a recovery may show
+only that sentence.
 """
 
 from __future__ import annotations
@@ -13,13 +16,13 @@ from types import MappingProxyType
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, get_platform, wipe_etcd_command
+from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, get_platform, new_node_command, wipe_etcd_command
 from etcd_dr.domain.recovery import talos_machines
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec
 from etcd_dr.domain.recovery.plan import API_SERVER, api_server_nodes, aside_suffix
 from etcd_dr.domain.recovery.talos import fallback_wipe_labels
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, fill_hint, hint
 
 _ORPHANED_PODS = (
     "Until the kubelet restarts, any pods that are missing from the recovered data keep running but do not appear in "
@@ -51,8 +54,8 @@ _KUBERNETES_TASKS = (
 _KUBEADM_TASKS = (
     (hint("Restart the kubelet on each worker node, one node at a time:", _RESTART_KUBELET)),
     (
-        "Restart your applications' operators. Also restart every kube-apiserver that this recovery did not stop, "
-        "including those on other machines. Until then, they use stale cached data (kubernetes/kubernetes#118501)."
+        "Restart your applications' operators, and every kube-apiserver that this recovery did not stop. This "
+        "includes the API servers on other machines. Until then, they use stale cached data (kubernetes/kubernetes#118501)."
     ),
     hint(
         "Check for problems with service account tokens and webhooks, and for pods that fail to start:",
@@ -69,41 +72,45 @@ _TALOS_TASKS = (
         )
     ),
     (
-        "Restart kube-apiserver, kube-controller-manager and kube-scheduler on nodes that were not rebooted. "
-        "Also restart your applications' operators. Their caches do not match the recovered data "
+        "Restart kube-apiserver, kube-controller-manager and kube-scheduler on nodes that were not rebooted, "
+        "and your applications' operators. Their caches do not match the recovered data "
         "(kubernetes/kubernetes#118501)."
     ),
     (
         hint(
-            "The wiped nodes have lost their images, pod state and local volumes. Check for pods that fail to start:",
+            "Check for pods that fail to start, because the wiped nodes lost their images, pod state and local volumes:",
             ShellCommand("kubectl get pods -A"),
             ShellCommand("kubectl get events -A"),
         )
     ),
 )
 _EXCLUDED_NODE_HINT = hint(
-    "Keep etcd stopped on any excluded node, because its data belongs to the old cluster.",
-    "When the node is reachable again, run this command to move that data aside and add the node to the new cluster:",
-    ShellCommand("etcd-dr recover run"),
+    "Keep etcd stopped on {names}, and run `etcd-dr restore` again when the node is reachable.",
+    "{exclusion} Its data belongs to the old cluster.",
+    "This command moves that data aside and adds the node to the new cluster:",
+    ShellCommand("etcd-dr restore"),
 )
-_LOST_NODE_HINT = "Never start etcd with its old data on a lost machine, because that data belongs to the old cluster."
+_LOST_NODE_HINT = hint(
+    "Never start etcd with its old data on {names}.", "{exclusion} That data belongs to the old cluster."
+)
 _UNCONFIGURED_MEMBER_HINT = hint(
+    "Keep etcd stopped on {names}, unless it serves another cluster.",
+    "{exclusion} Its data belongs to the old cluster.",
     "If an excluded member still serves another cluster, such as the cluster that the snapshot came from, do not "
     "change that member.",
-    "Otherwise, keep etcd stopped on that member, because its data belongs to the old cluster.",
     "To add the member to the new cluster, first add its node to the configuration. Then run this command, which "
     "moves the member's old data aside:",
-    ShellCommand("etcd-dr recover run"),
+    ShellCommand("etcd-dr restore"),
 )
 """Advice about a member that was excluded from the new cluster and whose machine was never inspected.
 
 Following this advice must not endanger the member's data.
 """
 _HELM_RELEASE_HINT = hint(
+    "If you upgraded etcd-dr's Helm release after the restore point, repeat the upgrade now.",
     "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets. etcd-dr then uses "
-    "its old settings for the store, the schedule and retention.",
-    "If you upgraded the Helm release after the restore point, repeat the upgrade now. Otherwise, the old retention "
-    "settings may delete snapshots. To see the restored release, run:",
+    "its old settings for the store, the schedule and retention, which may delete snapshots. To see the restored "
+    "release, run:",
     ShellCommand("helm list --all-namespaces"),
 )
 _CONFIGURED_ADDRESSES_HINT = (
@@ -142,30 +149,30 @@ def follow_up_tasks(
     if new_cluster is not None and not is_talos and not is_store_available:
         tasks.append(
             hint(
-                "The store was unavailable when this plan was created, so the new cluster ID may not be registered. "
                 "If new snapshots are rejected because the cluster ID has changed, accept the new ID:",
                 ShellCommand(f"etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"),
+                "The store was unavailable when this plan was created, so the new cluster ID may not be registered.",
             )
         )
     if is_restore and _stores_kubernetes(assessment):
         tasks.append(_HELM_RELEASE_HINT)
     if leaves_data:
         tasks.append(
-            f"The old data is kept next to the new data, with the suffix .{aside_suffix(recovery_id)}. Delete it after "
-            "the cluster has been stable for a few days."
+            "After the cluster has been stable for a few days, delete the old data on the nodes. The old data is kept "
+            f"next to the new data, with the suffix .{aside_suffix(recovery_id)}."
         )
     if any(m.cause is Cause.NO_SPACE for m in assessment.members):
         tasks.append(
             hint(
                 "Find out what filled the database. If the quota is too small, increase --quota-backend-bytes. To "
                 "see the database size, run:",
-                ShellCommand("etcd-dr status health"),
+                ShellCommand("etcd-dr members"),
             )
         )
     tasks.append(
         hint(
             "Check that the cluster is healthy:",
-            ShellCommand(f"etcd-dr {'doctor' if is_talos else 'health'} --cluster {cluster}"),
+            ShellCommand(f"etcd-dr {'doctor' if is_talos else 'status'} --cluster {cluster}"),
         )
     )
     return tuple(tasks)
@@ -204,8 +211,8 @@ def _new_cluster_tasks(
     if is_talos and lost:
         tasks.append(
             hint(
-                f"If a member that was declared lost ({lost}) comes back online, it could join the new cluster "
-                "with outdated data and cause data inconsistency.",
+                f"Do not let a member that was declared lost ({lost}) reconnect with its old data.",
+                "If it comes back online, it could join the new cluster and cause data inconsistency.",
                 "If the member's node belongs to another running cluster, do not wipe it. Otherwise, wipe the "
                 "node before it can reconnect to the other nodes:",
                 ShellCommand(wipe_etcd_command("NODE", fallback_wipe_labels(assessment))),
@@ -213,9 +220,9 @@ def _new_cluster_tasks(
         )
     if is_talos and any(member.has_data for member in assessment.members):
         tasks.append(
-            "The etcd data was copied to this machine before the wipe. To find the copy, look for a `copies` "
-            f"directory under `{assessment.cluster}/recoveries` in the etcd-dr state directory. Delete the copy when "
-            "you no longer need it."
+            "Keep the copy of the wiped data until you are sure that you do not need it. The etcd data was copied to "
+            "this machine before the wipe. To find the copy, look for a `copies` directory under "
+            f"`{assessment.cluster}/recoveries` in the etcd-dr state directory."
         )
     return tasks
 
@@ -233,16 +240,17 @@ def _excluded_member_tasks(
     groups: dict[tuple[str, str], list[str]] = {}
     for name, reason in excluded.items():
         if assessment.is_talos:
-            advice = ""
+            advice = "{exclusion}"
         elif name in without_node:
             advice = _UNCONFIGURED_MEMBER_HINT
         elif name in lost:
             advice = _LOST_NODE_HINT
         else:
             advice = _EXCLUDED_NODE_HINT
-        groups.setdefault(("declared permanently lost" if name in lost else reason, advice), []).append(name)
+        groups.setdefault((reason, advice), []).append(name)
     for (reason, advice), names in groups.items():
-        yield hint(f"Excluded from the new cluster: {', '.join(names)} ({reason}).", advice)
+        exclusion = f"Excluded from the new cluster: {', '.join(names)} ({reason})."
+        yield fill_hint(advice, {"names": ", ".join(names), "exclusion": exclusion})
 
     omitted_lost = lost & excluded.keys()
     if not omitted_lost:
@@ -285,5 +293,5 @@ def _replace_lost_machines_task(assessment: Assessment) -> str:
         if platform.has_kubelet
         else "Install and configure etcd on the new machine, but do not start it.",
         "Then add the machine to the cluster:",
-        ShellCommand("etcd-dr recover run --new-node NAME=ADDRESS"),
+        new_node_command(),
     )

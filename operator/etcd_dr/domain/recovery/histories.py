@@ -147,17 +147,17 @@ def replacement_loss(assessment: Assessment, member: MemberAssessment) -> Loss:
 
 def diverged_rebuild_loss(assessment: Assessment, source: MemberAssessment) -> Loss:
     cluster_members = _cluster_members(assessment)
-    unapplied = f"Any write that {source.name} had not yet applied is lost"
+    unapplied = f"any write that {source.name} had not yet applied"
     if not cluster_members:
-        return Loss(text=f"possibly the most recent writes. {unapplied}")
+        return Loss(text=f"possibly the most recent writes ({unapplied})")
     names = ", ".join(m.name for m in cluster_members)
     revision = _highest_revision(cluster_members)
     if revision == INITIAL_REVISION:
         return Loss(
-            text=f"possibly the most recent writes. {unapplied}. The current database on {names} contains no keys"
+            text=f"possibly the most recent writes ({unapplied}). The current database on {names} contains no keys"
         )
     revision_note = f" (revision {revision})" if revision is not None else ""
-    return Loss(text=f"all data that exists only on {names}{revision_note}. {unapplied}. {_MOVED_ASIDE_NOTE}")
+    return Loss(text=f"all data that exists only on {names}{revision_note}, and {unapplied}. {_MOVED_ASIDE_NOTE}")
 
 
 def with_diverged_data(loss: Loss, assessment: Assessment) -> Loss:

@@ -16,7 +16,8 @@ def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
     endpoint = checked.get("endpoint")
     if "ca.crt" in new_keys:
         yield hint(
-            "The cluster has a new CA. Replace all kubeconfigs, starting from /etc/kubernetes/admin.conf.",
+            "The cluster has a new CA, so replace all kubeconfigs and join the workers again.",
+            "Create the kubeconfigs from /etc/kubernetes/admin.conf.",
             "To get the join command for the workers, run on a control-plane node:",
             ShellCommand("kubeadm token create --print-join-command"),
             "When a worker's Node is NotReady, reset the worker, which stops its pods, and run the join command on it:",
@@ -25,22 +26,23 @@ def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
     elif old_endpoint != endpoint:
         expression = f"s|server: https://.*|server: https://{endpoint}|"
         yield hint(
-            f"The API endpoint has changed from {old_endpoint} to {endpoint}. Run on each worker:",
+            f"The API endpoint has changed from {old_endpoint} to {endpoint}, so update all workers and other clients.",
+            "Run on each worker:",
             ShellCommand(f"sed -i {shlex.quote(expression)} {KUBELET_KUBECONFIG}"),
             ShellCommand("timeout 60 systemctl restart kubelet"),
             "Also change the endpoint in your kubeconfigs, and in any CNI plugin that connects to it directly.",
         )
     if "sa.key" in new_keys:
         yield (
-            "The cluster has a new service account key. Restart all pods that use the Kubernetes API, and recreate "
+            "The cluster has a new service account key, so restart all pods that use the Kubernetes API, and recreate "
             "the Secrets of long-lived tokens."
         )
     if dropped := checked.get("dropped_edits"):
-        yield f"These settings of the old manifests were not carried over. Apply them if you need them: {dropped}."
+        yield f"Apply the settings of the old manifests that were not carried over, if you need them. They are: {dropped}."
     if carried := checked.get("carried_edits"):
         yield (
-            f"These manual edits of the old manifests were carried over: {carried}. Add them to the kubeadm-config "
-            "ConfigMap, or the next `kubeadm upgrade` removes them."
+            "Add the manual edits of the old manifests to the kubeadm-config ConfigMap, or the next `kubeadm upgrade` "
+            f"removes them. These edits were carried over: {carried}."
         )
     if static_pods := checked.get("static_pods"):
-        yield f"These static pods were copied unchanged. Check any setting that names a machine: {static_pods}."
+        yield f"Check any setting that names a machine in these static pods, which were copied unchanged: {static_pods}."

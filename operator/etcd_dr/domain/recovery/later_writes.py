@@ -44,15 +44,12 @@ class LaterWrites:
 
     @property
     def message_suffix(self) -> str:
-        """A message suffix with the number of lost revisions, or an empty string if there is nothing to report.
-
-        The suffix starts with a period to end the preceding sentence.
-        """
+        """A clause with the number of lost revisions that continues a sentence, or an empty string."""
         if self.unknown_reason:
-            return f". The number of lost revisions is unknown, because {self.unknown_reason}"
+            return f", and the number of revisions is unknown, because {self.unknown_reason}"
         if self.is_exact:
-            return f". The loss is currently {format_count(self.at_least, 'revision')}"
-        return f". The loss is at least {format_count(self.at_least, 'revision')}" if self.at_least else ""
+            return f", currently {format_count(self.at_least, 'revision')}"
+        return f", at least {format_count(self.at_least, 'revision')}" if self.at_least else ""
 
 
 @dataclass(frozen=True, slots=True)

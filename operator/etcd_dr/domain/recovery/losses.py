@@ -39,10 +39,6 @@ class Loss(RecoveryRecord):
     def label(self) -> str:
         return loss_label(self.text)
 
-    @property
-    def summary(self) -> str:
-        return self.label.partition(". ")[0]
-
 
 NO_LOSS = Loss(seconds=0.0, revisions=0, keys=0, text="nothing")
 """The `Loss` value for a recovery method that loses no data.
@@ -55,12 +51,21 @@ def loss_label(text: str) -> str:
     return "none" if text == NO_LOSS.text else text
 
 
+def describe_loss(loss: Loss) -> str:
+    """Return the statement of a loss for the user. It includes the numbers that the loss's text does not mention."""
+    numbers = [format_duration(loss.seconds)] if loss.seconds else []
+    numbers += [format_count(loss.revisions, "revision")] if loss.revisions else []
+    numbers += [format_count(loss.keys, "key")] if loss.keys else []
+    missing = [number for number in numbers if number not in loss.text]
+    return f"{loss.label} (total: {', '.join(missing)})" if missing else loss.label
+
+
 def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites, *, write_rate: float | None) -> Loss:
     """Return the data loss from restoring a snapshot. `write_rate` is in revisions per second."""
     if is_in_future(snapshot.taken_at, now=assessment.assessed_at):
         text = (
-            "all writes after the snapshot was taken. The snapshot's age is unknown because of clock skew. Its "
-            f"timestamp is {describe_future_time(snapshot.taken_at, now=assessment.assessed_at)}"
+            "all writes after the snapshot, whose age is unknown because of clock skew (its timestamp is "
+            f"{describe_future_time(snapshot.taken_at, now=assessment.assessed_at)})"
         )
         return Loss(revisions=later.revisions, text=text + later.message_suffix)
     last_write = None if assessment.has_quorum else last_possible_write_time(assessment)
@@ -68,16 +73,15 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
     if last_write is not None and seconds == 0 and not later.message_suffix:
         return NO_LOSS
     clock = " by the store's clock" if snapshot.clock_lead else ""
-    text = f"up to {format_duration(seconds)} of writes (all writes after {format_timestamp(snapshot.taken_at)}{clock})"
+    period = f"all writes after {format_timestamp(snapshot.taken_at)}{clock}"
     if last_write is not None:
-        text += f". The last write was at {format_timestamp(last_write)}"
-    elif not assessment.has_quorum:
-        text += ". The time of the last write is unknown, so the age of the snapshot is used as the upper limit"
+        period += f"; the last write was at {format_timestamp(last_write)}"
+    text = f"up to {format_duration(seconds)} of writes ({period})"
     estimate = ""
     if write_rate:
         revisions = round(write_rate * seconds)
         unit = singular_or_plural(revisions, "revision", "revisions")
-        estimate = f". At the highest observed write rate, the estimated loss is {revisions:,} {unit}"
+        estimate = f", an estimated {revisions:,} {unit} at the highest observed write rate"
     return Loss(seconds=seconds, revisions=later.revisions, text=text + (later.message_suffix or estimate))
 
 
@@ -86,10 +90,8 @@ def restore_loss_after_data_loss(assessment: Assessment, regression: RevisionReg
     so_far = f" (up to {format_count(regression.new_revisions, 'revision')} so far)" if regression.new_revisions else ""
     return Loss(
         seconds=seconds,
-        text=f"up to {format_duration(seconds)} of writes (all writes after {format_timestamp(at)}). The "
-        "restore discards all "
-        f"writes made since the cluster lost its data{so_far}. The number of writes between the restore point "
-        "and the data loss is unknown",
+        text=f"up to {format_duration(seconds)} of writes (all writes after {format_timestamp(at)}), including those "
+        f"made since the cluster lost its data{so_far}",
     )
 
 
@@ -109,9 +111,7 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
     etcd commits to the database every 100 ms (defaultBatchInterval in server/storage/backend).
     """
     if survivor.revision is None:
-        return Loss(
-            text="not yet known. etcd-dr downloads the member's data and reads its revision before changing any node"
-        )
+        return Loss(text="not yet known, until etcd-dr has downloaded the member's data (before it changes any node)")
     if later.unknown_reason:
         return Loss(text=f"all writes that are missing from {survivor.name}{later.message_suffix}")
     if later.at_least:
@@ -120,12 +120,10 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
 
     missing = []
     if len(assessment.voters) > 1:
-        missing.append(f"Any write that {survivor.name} had not yet applied is lost")
+        missing.append(f"any write that {survivor.name} had not yet applied")
     if not survivor.verdict.is_reachable:
-        missing.append(
-            "Any write that etcd had not yet flushed from its WAL to its database is lost (usually the last 0.1 s)"
-        )
-    return Loss(text=f"possibly the most recent writes. {'. '.join(missing)}") if missing else NO_LOSS
+        missing.append("any write that etcd had not yet flushed from its WAL to its database, usually the last 0.1 s")
+    return Loss(text=f"possibly the most recent writes ({', and '.join(missing)})") if missing else NO_LOSS
 
 
 def end_of_log_loss(
@@ -136,29 +134,28 @@ def end_of_log_loss(
     `at` is the log's end time. `segment_interval` is the longest interval between recent log segments. If changes were
     recorded until the cluster failed, this interval is an upper bound on the loss.
     """
-    restored_note = f"All writes up to {format_timestamp(at)} are restored"
+    restored_note = f"all writes up to {format_timestamp(at)} are restored"
     last_write = last_possible_write_time(assessment)
     if last_write is not None and last_write <= at and not later.at_least and not later.unknown_reason:
-        return Loss(seconds=0.0, revisions=0, text=f"none. {restored_note}, and there were no later writes")
+        return Loss(seconds=0.0, revisions=0, text=f"none ({restored_note}, and there were no later writes)")
     if last_write is not None:
         seconds = max(0.0, (last_write - at).total_seconds())
         return Loss(
             seconds=seconds,
             revisions=later.revisions,
-            text=f"the last {format_duration(seconds)} of writes before the failure. "
-            f"{restored_note}{later.message_suffix}",
+            text=f"the last {format_duration(seconds)} of writes before the failure "
+            f"({restored_note}){later.message_suffix}",
         )
 
     limit_note = ""
     if segment_interval:
         limit_note = (
-            ". If change log recording was running until the failure and the store is not a copy, the loss is at "
-            f"most {format_duration(segment_interval)} of writes"
+            f" (at most {format_duration(segment_interval)} of writes, if change log recording was running until the "
+            "failure and the store is not a copy)"
         )
     return Loss(
         revisions=later.revisions,
-        text=f"any writes between {format_timestamp(at)} and the failure. "
-        f"All earlier writes are restored{limit_note}{later.message_suffix}",
+        text=f"any writes between {format_timestamp(at)} and the failure{limit_note}{later.message_suffix}",
     )
 
 

@@ -83,10 +83,13 @@ class NewMembers:
 
     @property
     def exclusion_notes(self) -> tuple[str, ...]:
+        names_by_reason: dict[str, list[str]] = {}
+        for name, reason in self.excluded.items():
+            if name not in self.replaced:
+                names_by_reason.setdefault(reason, []).append(name)
         return tuple(
-            f"{name} is excluded from the new cluster: {reason}"
-            for name, reason in self.excluded.items()
-            if name not in self.replaced
+            f"{', '.join(names)} {'is' if len(names) == 1 else 'are'} excluded from the new cluster: {reason}"
+            for reason, names in names_by_reason.items()
         )
 
     @property
@@ -113,7 +116,7 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
         state = member.node_state.value
         launch = member.launch
         if reason := _exclusion_reason(member):
-            excluded[member.name] = reason
+            excluded[member.name] = "declared permanently lost" if member.verdict is MemberVerdict.SAID_LOST else reason
         elif state is not None and launch is not None:
             urls = launch.client_urls or member.client_urls
             endpoint = member.endpoint or next(iter(urls), "")

@@ -34,6 +34,7 @@ from etcd_dr.domain.recovery.histories import (
     diverged_members,
     existing_cluster_loss,
 )
+from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.method_order import sort_candidates
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, expected_cluster, plan_new_cluster
 from etcd_dr.domain.recovery.new_cluster_candidates import (
@@ -315,7 +316,7 @@ def _explain_not_chosen(candidate: Candidate) -> str:
 def _method_hint(candidate: Candidate, *, stated: str) -> str:
     reasons = [summary for summary in map(problem_summary, candidate.because) if summary not in stated]
     return hint(
-        f"Data loss with the {_method_label(candidate)}: {candidate.loss.label}.",
+        f"Data loss with the {_method_label(candidate)}: {describe_loss(candidate.loss)}.",
         *(f"Confirmation required: {reason}." for reason in reasons),
         "To plan this recovery, run:",
         ShellCommand(candidate.command),
@@ -515,11 +516,11 @@ def _restart_and_cleanup_advice(steps: StepList, recovery_id: str) -> Iterator[s
     if joined and steps.assessment.platform == "systemd":
         yield (
             hint(
-                f"The recovery adds a systemd drop-in on {', '.join(joined)} so that etcd can join the cluster. "
-                "While the drop-in exists, changes to the command line in the etcd unit have no effect. After etcd "
-                "has been stable for a few days, remove the drop-in:",
+                f"After etcd has been stable for a few days, remove the systemd drop-in on {', '.join(joined)}:",
                 ShellCommand(f"rm /etc/systemd/system/*.d/zy-etcd-dr-join-{recovery_id}.conf"),
                 ShellCommand("systemctl daemon-reload"),
+                "The recovery adds the drop-in so that etcd can join the cluster. While the drop-in exists, changes to "
+                "the command line in the etcd unit have no effect.",
             )
         )
 
@@ -542,7 +543,7 @@ def _define_new_cluster(
             raise NothingPossible(
                 f"snapshot {candidate.target} is no longer in the store",
                 subject=assessment.cluster,
-                next_step=hint("Create a new plan:", ShellCommand("etcd-dr recover plan")),
+                next_step=hint("Start again:", ShellCommand("etcd-dr restore")),
             )
         source = snapshot_source(snapshot, candidate.moment)
 

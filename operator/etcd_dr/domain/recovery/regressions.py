@@ -337,7 +337,7 @@ def find_history_conflict(evidence: AssessmentInput, assessment: Assessment) -> 
         f"(at {format_rfc3339(highest_point.at)}). The restore rolled the cluster back, and it is now at "
         f"revision {current_revision}.",
         "To undo the restore that was done outside etcd-dr, run:",
-        ShellCommand(f"etcd-dr recover plan --at {format_rfc3339(highest_point.at)}"),
+        ShellCommand(f"etcd-dr restore --allow-data-loss --at {format_rfc3339(highest_point.at)}"),
     )
 
 

@@ -16,14 +16,13 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES
-from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.platforms import get_platform, new_node_command
 from etcd_dr.domain.recovery import kubeadm_steps, steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
@@ -201,7 +200,7 @@ def _manual_steps(assessment: Assessment, member: MemberAssessment) -> tuple[str
                 f"If {member.name} is permanently lost, remove it from the cluster:",
                 ShellCommand(assessment.format_command(remove, member)),
                 "To replace it with a blank machine instead, run:",
-                ShellCommand(f"etcd-dr recover run --new-node {shlex.quote(member.name)}=ADDRESS"),
+                new_node_command(member.name),
             )
         ),
     )

@@ -22,7 +22,7 @@ from etcd_dr.domain.nodes.environment import reset_passwords_hint
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.kubeadm_report import new_machine_tasks
-from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord
+from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord, describe_loss
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, TalosVerifyCluster
 from etcd_dr.domain.signatures import sign_elsewhere_hint
@@ -139,7 +139,9 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         *new_machine_tasks(facts_by_kind["check-machines"]),
     ]
     follow_up += [
-        hint(f"Environment difference: {difference.summary}.", difference.after)
+        hint(
+            f"Resolve the environment difference {difference.code}.", f"Cause: {difference.summary}.", difference.after
+        )
         for difference in plan.surroundings
         if difference.hinders and difference.after
     ]
@@ -216,12 +218,10 @@ def _safety_snapshot_advice(snapshot: StepFacts) -> Iterator[str]:
         return
     snapshot_id = snapshot["snapshot_id"]
     trust = f" --trust-unsigned {snapshot_id}" if snapshot.get("unsigned") else ""
-    yield (
-        f"Safety snapshot {snapshot_id} contains the discarded writes up to revision {snapshot.get('revision')}. "
-        "Any later writes exist only in the old data directories on the nodes. The retention policy can delete "
-        "this snapshot unless you pin it."
-    )
     yield hint(
+        f"If you need the discarded writes, pin or download safety snapshot {snapshot_id}.",
+        f"It contains the discarded writes up to revision {snapshot.get('revision')}. Any later writes exist only in "
+        "the old data directories on the nodes. The retention policy can delete this snapshot unless you pin it.",
         "To download the discarded data as an unencrypted file, run:",
         ShellCommand(f"etcd-dr snapshot download {snapshot_id}{trust} --to discarded.db"),
     )
@@ -283,14 +283,14 @@ def unrecovered_member_advice(
         spare = max(0, members - quorum_size(voters))
         failures = format_count(spare, "more failure")
         tolerance = (
-            f" Voting members available: {members} of {voters}. The cluster "
-            f"{f'can tolerate {failures}' if spare else 'cannot tolerate another failure'}."
+            f", so the cluster {f'can tolerate {failures}' if spare else 'cannot tolerate another failure'} "
+            f"(voting members available: {members} of {voters})"
         )
     return (
         hint(
-            f"Not yet recovered: {names}.{tolerance}",
-            "Plan the next recovery step:",
-            ShellCommand(f"etcd-dr recover plan --cluster {plan.cluster}"),
+            f"Not yet recovered: {names}{tolerance}.",
+            "Continue the recovery:",
+            ShellCommand(f"etcd-dr restore --cluster {plan.cluster}"),
         ),
     )
 
@@ -347,7 +347,7 @@ def _format_summary(report: RecoveryReport) -> str:
         f"{method_line}\n"
         f"- Recovery time (from confirmation to verification): {seconds}\n"
         f"{kubernetes}"
-        f"- Expected data loss: {report.planned_loss.label}\n"
+        f"- Expected data loss: {describe_loss(report.planned_loss)}\n"
         f"- Actual data loss: {format_actual_loss(report) or 'unknown'}\n"
         f"{ids}"
         f"- Plan: {report.plan_digest}, created by {report.made_by}"

@@ -50,8 +50,8 @@ _COMPACTION_LOSS = Loss(
     seconds=0.0,
     revisions=0,
     keys=0,
-    text="compaction removes only old revisions. Current values are kept. Clients must restart any watch on a "
-    "compacted revision",
+    text="compaction removes only old revisions (current values are kept, but clients must restart any watch on a "
+    "compacted revision)",
 )
 
 
@@ -157,7 +157,7 @@ def _first_start_instruction(assessment: Assessment, member: MemberAssessment, *
         )
         if_mistyped = hint(
             f"If the peer URL was mistyped and no such machine exists, declare the member lost. {outcome}:",
-            ShellCommand(f"etcd-dr recover plan --assume-lost {member.name}"),
+            ShellCommand(f"etcd-dr restore --assume-lost {member.name}"),
         )
     return hint(
         f"Start etcd on the machine with peer URL {', '.join(member.peer_urls)}.",

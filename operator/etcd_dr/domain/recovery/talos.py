@@ -276,12 +276,12 @@ def new_cluster_effects(assessment: Assessment, planned: NewMembers) -> tuple[No
     effects = []
     for new_member in planned.members:
         member = member_on_node(assessment, new_member.node)
-        preparation = (
-            f"copy the etcd data to this machine, then {_describe_wipe(member)}"
-            if member.has_data
-            else "no wipe is needed, because the node has no etcd data"
-        )
-        effect = f"{preparation}. Member {new_member.name} then starts with the recovered data"
+        effect = "start etcd with the recovered data (no wipe is needed, because the node has no etcd data)"
+        if member.has_data:
+            effect = (
+                f"copy the etcd data to this machine, then {_describe_wipe(member)}. The member then starts with the "
+                "recovered data"
+            )
         if setup := talos_machines.describe_setup(assessment, member.node):
             effect = f"{setup}. Its member then starts with the recovered data"
         effects.append(NodeEffect(node=new_member.node, effect=effect))

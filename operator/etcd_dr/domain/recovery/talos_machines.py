@@ -326,7 +326,7 @@ def follow_up_tasks(assessment: Assessment) -> Iterator[str]:
     if moved := [new.node for new in assessment.new_machines if new.id is None]:
         yield (
             f"Add the new addresses ({', '.join(moved)}) to your talosconfig, the etcd-dr configuration, and any load "
-            "balancer or DNS record for the Kubernetes API. Remove the addresses of the lost machines."
+            "balancer or DNS record for the Kubernetes API, and remove those of the lost machines."
         )
     yield hint(
         "If you no longer have a talosconfig, create one from a stored machine configuration:",

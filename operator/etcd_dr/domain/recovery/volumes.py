@@ -647,10 +647,9 @@ class VolumeReservation:
         ]:
             yield (
                 hint(
-                    f"The replaced {singular_or_plural(len(replaced), 'volume', 'volumes')} ({', '.join(replaced)}) "
-                    f"{singular_or_plural(len(replaced), 'is', 'are')} kept in the Released state. After the cluster "
-                    "has been "
-                    "stable for a few days, delete only the replaced volumes and their disks:",
+                    "After the cluster has been stable for a few days, delete only the replaced "
+                    f"{singular_or_plural(len(replaced), 'volume', 'volumes')} ({', '.join(replaced)}), which "
+                    f"{singular_or_plural(len(replaced), 'is', 'are')} kept in the Released state, including the underlying storage:",
                     ShellCommand(f"kubectl delete persistentvolume {' '.join(replaced)}"),
                 )
             )

@@ -56,7 +56,7 @@ def _check_alarms(newest: Manifest) -> Iterator[Finding]:
             f"{singular_or_plural(len(kinds), 'alarm', 'alarms')}. If "
             "you restore this snapshot manually, the cluster will reject writes",
             hint(
-                "`etcd-dr recover run` clears alarms automatically. After a manual restore, fix the cause, then "
+                "`etcd-dr restore` clears alarms automatically. After a manual restore, fix the cause, then "
                 "clear the alarms:",
                 ShellCommand("etcdctl alarm disarm"),
                 "After the running cluster's alarms are cleared, take a new snapshot:",
@@ -74,7 +74,7 @@ def _check_reset(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
             f"{reset.description}. A recovery would use that snapshot",
             hint(
                 "To restore the data, plan a recovery from the last snapshot before the loss:",
-                ShellCommand(f"etcd-dr recover plan --snapshot {reset.last.id} --allow-data-loss"),
+                ShellCommand(f"etcd-dr restore {reset.last.id} --allow-data-loss"),
                 "If the data was deleted intentionally, pin the first snapshot of the new cluster to confirm:",
                 ShellCommand(f"etcd-dr snapshot pin {reset.first.id}"),
             ),

@@ -69,7 +69,7 @@ def select_recovery_id(journal: JournalStore, id_prefix: str | None, *, lock: Re
             next_step=hint(
                 "A recovery that was started with --no-store-writes is visible only on the machine that started it. "
                 "To start a recovery, run:",
-                ShellCommand("etcd-dr recover run"),
+                ShellCommand("etcd-dr restore"),
             ),
         )
     if not unfinished:

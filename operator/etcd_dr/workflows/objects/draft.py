@@ -180,6 +180,8 @@ class RestoreDraft:
     matches: MatchedObjects
     plan: tuple[PlannedObject, ...]
     missing_contents: dict[str, tuple[StoredObject, ...]]
+    source_uid: str = ""
+    """The UID of the source's `kube-system` namespace, or empty if it is unknown."""
 
     @property
     def has_missing_objects(self) -> bool:
@@ -225,6 +227,7 @@ def draft_restore(
                 server=server,
                 options=request.options,
             )
+            draft = replace(draft, source_uid=lookup.uid)
     else:
         with sources.open_database() as database:
             objects = request.choice.database(database.versions)
@@ -232,6 +235,7 @@ def draft_restore(
             draft = _build_draft(
                 database.headline, find(request.selection), find, server=server, options=request.options
             )
+            draft = replace(draft, source_uid=objects.uid)
     if not draft.plan:
         if request.before_deletion:
             raise _nothing_to_restore(f"no matching objects found in {draft.source}")
@@ -295,7 +299,8 @@ def _draft_undo_from(
         return None
     if not source.from_argument:
         _check_cluster(source, objects, server)
-    return _build_draft(source.name, matches, find, server=server, options=request.options)
+    draft = _build_draft(source.name, matches, find, server=server, options=request.options)
+    return replace(draft, source_uid=objects.uid)
 
 
 def _skip_routine_deletions(

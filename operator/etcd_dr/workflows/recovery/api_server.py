@@ -7,9 +7,9 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import TypeVar
 
-from etcd_dr.domain.health.log_causes import format_log_excerpt
 from etcd_dr.domain.nodes.environment import unavailable_webhooks_difference
 from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.plan import API_SERVER
 from etcd_dr.errors import ApiUnreachable, ConfigError, KubernetesError, MemberTimeout, NodeError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
@@ -41,8 +41,11 @@ class ApiServerPoller:
     expires_at: float
     dropped_seconds: float
 
-    def poll(self, check: Callable[[ApiServer], ResultT]) -> ResultT:
+    def poll(self, check: Callable[[ApiServer], ResultT], *, checks_server: bool = False) -> ResultT:
         """Retry `check` while it raises `ConditionNotMet` or KubernetesError.
+
+        Set `checks_server` if the condition is about the API server itself. Otherwise, the server's log cannot explain
+        an unmet condition, and is quoted only if the last request failed.
 
         Raises NodeFault on a timeout or certificate error, and `ApiServerInaccessible` if the server drops packets or
         rejects the credentials.
@@ -50,10 +53,15 @@ class ApiServerPoller:
         clock = self.execution.context.clock
         started_at = clock.monotonic()
 
+        is_server_failing = checks_server
+
         def attempt() -> ResultT:
+            nonlocal is_server_failing
+            is_server_failing = checks_server
             try:
                 return check(self.server)
             except KubernetesError as error:
+                is_server_failing = True
                 reason = error.context.get("reason") if isinstance(error, ApiUnreachable) else None
                 if reason == "dropped" and clock.monotonic() - started_at >= self.dropped_seconds:
                     raise ApiServerInaccessible(
@@ -65,15 +73,15 @@ class ApiServerPoller:
                         f"{self.node}: the API server rejected the node's admin kubeconfig ({renew})"
                     ) from error
                 if reason == "certificate":
-                    raise self._node_fault(error.message) from error
+                    raise self._node_fault(error.message, quotes_log=False) from error
                 raise ConditionNotMet(error.message) from error
 
         try:
             return self.execution.retry(attempt, seconds=max(0.0, self.expires_at - started_at))
         except MemberTimeout as error:
-            raise self._node_fault(error.message) from error
+            raise self._node_fault(error.message, quotes_log=is_server_failing) from error
 
-    def _node_fault(self, message: str) -> NodeFault:
+    def _node_fault(self, message: str, *, quotes_log: bool) -> NodeFault:
         node = self.execution.kubelet_node(self.node)
         try:
             log = node.writer_log(API_SERVER, deadline=self.execution.limits.node_deadline)
@@ -84,7 +92,7 @@ class ApiServerPoller:
         return NodeFault(
             message,
             subject=self.node,
-            next_step=hint(_ETCD_IS_HEALTHY_HINT, str(advice), format_log_excerpt(log).lstrip("\n")),
+            next_step=hint(_ETCD_IS_HEALTHY_HINT, str(advice), quote_explaining_lines(log) if quotes_log else ""),
             context={"log": "\n".join(log[-8:])},
         )
 

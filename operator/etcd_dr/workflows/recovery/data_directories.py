@@ -185,7 +185,7 @@ def _invalid_directory_error(step: BuildData, message: str) -> VerificationFaile
         next_step=hint(
             "No data was installed on the nodes. Abort the recovery, then create a plan with another source:",
             ShellCommand("etcd-dr recover abort"),
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         ),
     )
 

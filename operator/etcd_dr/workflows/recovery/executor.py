@@ -179,7 +179,7 @@ def _step_failed_error(
         advice = hint(
             "Abort this recovery, then create a new plan. The new plan takes this failure into account:",
             ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         )
     else:
         advice = hint(advice, _resume_or_abort_hint(execution, undo=undo))

@@ -105,7 +105,7 @@ def remove_addresses(step: steps.RemoveAddresses, execution: RecoveryExecution) 
 def await_api_server(step: steps.AwaitApiServer, execution: RecoveryExecution) -> StepFacts:
     try:
         with open_api_server(step.node, execution, seconds=step.deadline_seconds) as poller:
-            released = poller.poll(lambda server: _release_leases_if_ready(server, execution=execution))
+            released = poller.poll(partial(_release_leases_if_ready, execution=execution), checks_server=True)
     except ApiServerInaccessible as reason:
         return {"not_asked": str(reason)}
     return {"ended_leases": ", ".join(released)}

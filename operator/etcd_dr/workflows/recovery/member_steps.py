@@ -256,7 +256,7 @@ def add_learner(step: steps.AddLearner, execution: RecoveryExecution) -> StepFac
                         "The old member must be removed first, because a voting member cannot safely rejoin without "
                         "its data. Abort this recovery, then create a new plan:",
                         ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
-                        ShellCommand("etcd-dr recover plan"),
+                        ShellCommand("etcd-dr restore"),
                     ),
                 )
             if existing is not None:
@@ -513,7 +513,7 @@ def disarm_alarms(step: steps.DisarmAlarmsStep, execution: RecoveryExecution) ->
                     next_step=hint(
                         "Abort this recovery, then create a new plan:",
                         ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
-                        ShellCommand("etcd-dr recover plan"),
+                        ShellCommand("etcd-dr restore"),
                     ),
                 )
             if any(alarm.kind == "NOSPACE" for alarm in selected) and execution.using_etcd_api() is None:

@@ -9,12 +9,12 @@
 from __future__ import annotations
 
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.health.log_causes import format_log_excerpt
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.snapshots.companions import find_companion
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -233,7 +233,7 @@ def etcd_exited_error(message: str, node_state: NodeReport, *, next_step: str) -
     return NodeFault(
         message,
         subject=node_state.name,
-        next_step=hint(next_step, format_log_excerpt(node_state.log_tail).lstrip("\n")),
+        next_step=hint(next_step, quote_explaining_lines(node_state.log_tail)),
         context={"log": "\n".join(node_state.log_tail[-8:])},
     )
 

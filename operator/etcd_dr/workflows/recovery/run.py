@@ -62,7 +62,7 @@ _STALE_PLAN_GRACE_SECONDS = 10.0
 _MIN_STALE_PLAN_CHECKS = 2  # A single check can outlast the grace period if a node is unreachable.
 _POLL_INTERVAL_SECONDS = 1.0
 _UNBLOCK_TIMEOUT_SECONDS = 60.0
-_NEW_PLAN_HINT = hint("Nothing was changed. Create a new plan:", ShellCommand("etcd-dr recover plan"))
+_NEW_PLAN_HINT = hint("Nothing was changed. To create a new plan, run:", ShellCommand("etcd-dr restore"))
 _IRREVERSIBLE_STEP_WARNINGS: Mapping[type[steps.PlanStep] | UnionType, str] = {
     steps.AcceptClusterId: "The old and new cluster IDs both remain registered in the store. No action is needed.",
     steps.TakeSnapshot: "If a snapshot of the new cluster was saved, it remains in the store.",
@@ -179,7 +179,7 @@ def abort_recovery(
                     "still set aside on the nodes. For details, see the report:",
                     ShellCommand(f"etcd-dr recover status {recovery_id}"),
                     "To check the current state of the cluster, run:",
-                    ShellCommand("etcd-dr recover assess"),
+                    ShellCommand("etcd-dr status"),
                 ),
                 context={"state": state.value},
             )
@@ -220,8 +220,8 @@ def unblock_scheduling(control_plane: ControlPlane | None) -> list[str]:
         ]
     warning = hint(
         f"Pod scheduling remains blocked for the StatefulSet to prevent {', '.join(blocked_pods)} from starting with "
-        "missing data. To see which members still need to be recovered, run:",
-        ShellCommand("etcd-dr recover assess"),
+        "missing data. To recover the remaining members, run:",
+        ShellCommand("etcd-dr restore"),
         "To start the blocked pods with whatever data they have, run:",
         ShellCommand("etcd-dr recover unblock-pods"),
     )
@@ -526,7 +526,7 @@ class _RecoveryRun:
                 yield hint(
                     f"The journal in store {store.name} may record more steps, which were not undone. Check the "
                     "state of the cluster:",
-                    ShellCommand("etcd-dr recover assess"),
+                    ShellCommand("etcd-dr doctor"),
                 )
         started_ids = {entry.step for entry in self.execution.recorder.entries}
         started_steps = [step for step in self.execution.plan.steps if step.id in started_ids]

@@ -324,7 +324,7 @@ class RecoverySession:
         except (ConfigError, FileUnreadable) as error:
             reason = f"cannot check the cluster from this machine: {error}"
             now = self.context.clock.now()
-            return CurrentClusterState(now, QuorumStatus.CANNOT_TELL, reason, "etcd-dr recover assess")
+            return CurrentClusterState(now, QuorumStatus.CANNOT_TELL, reason, "etcd-dr doctor")
 
     def is_statefulset_held(self) -> bool:
         section = self.target.control_plane.pods if self.target.control_plane is not None else None

@@ -249,7 +249,7 @@ def _change_log_error(manifest: Manifest, message: str) -> SnapshotDamaged:
             "Abort this recovery:",
             ShellCommand("etcd-dr recover abort"),
             "Then create a new plan, which uses the part of the change log that is still available:",
-            ShellCommand("etcd-dr recover plan"),
+            ShellCommand("etcd-dr restore"),
         ),
     )
 
@@ -277,7 +277,7 @@ def _read_planned_manifest(step: FetchSnapshot, execution: RecoveryExecution, ar
                 "The snapshot manifest in the store changed after the plan was created. Abort this recovery, then "
                 "create a new plan:",
                 ShellCommand("etcd-dr recover abort"),
-                ShellCommand("etcd-dr recover plan"),
+                ShellCommand("etcd-dr restore"),
             ),
         )
     return manifest
@@ -509,7 +509,7 @@ def _unusable_source_error(message: str, *, subject: str, context: Mapping[str, 
     next_step = hint(
         "This data cannot be used for the recovery. Abort the recovery, then create a plan with another source:",
         ShellCommand("etcd-dr recover abort"),
-        ShellCommand("etcd-dr recover plan"),
+        ShellCommand("etcd-dr restore"),
     )
     return SnapshotDamaged(message, subject=subject, next_step=next_step, context=context)
 

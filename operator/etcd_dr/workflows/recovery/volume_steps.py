@@ -140,7 +140,7 @@ def check_volumes(step: steps.CheckVolumes, execution: RecoveryExecution) -> Ste
                 "etcd was not started with this volume. Abort the recovery, then create a new plan. The new plan "
                 "will not use this volume:",
                 ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
-                ShellCommand("etcd-dr recover plan"),
+                ShellCommand("etcd-dr restore"),
             ),
         )
     return {

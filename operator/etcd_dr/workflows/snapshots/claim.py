@@ -287,7 +287,7 @@ def _foreign_cluster_error(
         next_step=(
             hint(
                 "If etcd lost its data, plan a recovery:",
-                ShellCommand(f"etcd-dr recover plan --cluster {archive.cluster}"),
+                ShellCommand(f"etcd-dr restore --cluster {archive.cluster}"),
                 "If this is a different cluster, check the endpoints, or give the cluster its own name.",
                 "If the cluster's current data is correct, run this command once to start backing it up:",
                 ShellCommand(f"etcd-dr snapshot save --cluster {archive.cluster} --accept-new-cluster-id"),

@@ -330,8 +330,18 @@ def test_slow_node_clock_does_not_make_a_restore_appear_lossless() -> None:
 # Restoring a snapshot
 
 
-def test_summary_is_the_first_sentence() -> None:
-    assert Loss(text="up to 0.5 s of writes. Second sentence. Third sentence").summary == "up to 0.5 s of writes"
+@pytest.mark.parametrize(
+    "later", [LaterWrites(), LaterWrites(3), LaterWrites(3, is_exact=True), LaterWrites(unknown_reason="it diverged")]
+)
+@pytest.mark.parametrize("cluster", [running_cluster(), failed_cluster(member())], ids=["running", "failed"])
+def test_loss_is_one_sentence(cluster: Assessment, later: LaterWrites) -> None:
+    losses = [
+        restore_loss(cluster, snapshot_at("11:00"), later, write_rate=2),
+        end_of_log_loss(cluster, later, at=at("11:30"), segment_interval=timedelta(seconds=10)),
+        rebuild_loss(cluster, member(), later),
+    ]
+
+    assert [loss.text for loss in losses if ". " in loss.text] == []
 
 
 def test_restore_of_a_running_cluster_loses_all_writes_until_now() -> None:
@@ -356,8 +366,9 @@ def test_loss_is_estimated_from_the_snapshot_age_if_the_last_write_is_unknown() 
 
     assert loss.revisions is None
     assert loss.text.startswith("up to 1 h")
-    assert "last write is unknown" in loss.text
-    assert "estimated loss is 7,200 revisions" in loss.text
+    assert loss.seconds == 3600
+    assert "the last write was" not in loss.text
+    assert "an estimated 7,200 revisions" in loss.text
 
 
 def test_lost_time_is_unknown_for_a_snapshot_with_a_future_timestamp() -> None:
@@ -403,7 +414,8 @@ def test_nothing_is_lost_if_the_log_reaches_the_last_write() -> None:
 
     loss = end_of_log_loss(cluster, LaterWrites(), at=at("11:30"), segment_interval=None)
 
-    assert (loss.seconds, loss.revisions, loss.summary) == (0, 0, "none")
+    assert (loss.seconds, loss.revisions) == (0, 0)
+    assert loss.text.startswith("none ")
 
 
 @pytest.mark.parametrize("later", [LaterWrites(at_least=3), LaterWrites(unknown_reason="the data has diverged")])
@@ -445,7 +457,7 @@ def test_point_in_time_restore_loses_the_time_until_the_last_write(restore_point
 def test_rebuild_loss_is_unknown_until_the_revision_is_read() -> None:
     survivor = member(revision=None)
 
-    assert rebuild_loss(failed_cluster(survivor), survivor, LaterWrites()).summary == "not yet known"
+    assert rebuild_loss(failed_cluster(survivor), survivor, LaterWrites()).text.startswith("not yet known")
 
 
 def test_rebuild_explains_why_the_missing_writes_cannot_be_counted() -> None:

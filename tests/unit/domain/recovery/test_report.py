@@ -109,7 +109,7 @@ def test_reports_an_unrecovered_member_with_the_next_command() -> None:
 
     assert report.still_out == ("cp2",)
     assert all(value in report.afterwards[0] for value in ("cp2", "wiped", "2 of 3"))
-    assert "etcd-dr recover plan --cluster prod" in report.afterwards[0]
+    assert "etcd-dr restore --cluster prod" in report.afterwards[0]
     assert "not yet recovered: cp2" in report_markdown(report)
     assert compose_report(plan, run[:-1]).still_out == ()
 

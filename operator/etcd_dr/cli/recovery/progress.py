@@ -1,0 +1,119 @@
+"""Terminal output for the progress of a recovery."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from threading import Lock
+
+from etcd_dr.cli.output import Screen, draw, hint_block
+from etcd_dr.cli.recovery.pages import merge_similar, step_label
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.phases import group_into_phases
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.steps import (
+    AwaitApiServer,
+    AwaitJoined,
+    AwaitMembersStep,
+    AwaitNodes,
+    PromoteLearner,
+    StartFirstApiServer,
+    TalosAwaitReady,
+    VerifyKubernetes,
+)
+from etcd_dr.domain.text import escape_unprintable, format_duration
+from etcd_dr.hints import problem_summary
+
+_WAIT_STEPS = (
+    AwaitApiServer,
+    AwaitJoined,
+    AwaitMembersStep,
+    AwaitNodes,
+    PromoteLearner,
+    StartFirstApiServer,
+    TalosAwaitReady,
+    VerifyKubernetes,
+)
+_STEP_RESULT_LABELS = {EntryKind.DONE: "done", EntryKind.FAILED: "FAILED", EntryKind.UNDONE: "undone"}
+_START_MESSAGES = {
+    EntryKind.BEGUN: "recovery {id} started",
+    EntryKind.RESUMED: "recovery {id} resumed",
+    EntryKind.ABORTING: "aborting recovery {id}",
+}
+
+
+class RecoveryProgressPrinter:
+    """Prints the progress of a recovery as journal entries are written. This class is thread-safe.
+
+    Each phase is printed when it starts. If `verbose` is set, each step is printed when it finishes instead, and a step
+    that waits for a condition is also printed when it starts. Printed lines are never redrawn, so the output works on a
+    dumb terminal.
+
+    For a resumed recovery, `done` contains the IDs of the steps that are already complete.
+    """
+
+    def __init__(self, screen: Screen, plan: Plan, *, done: Iterable[str] = (), verbose: bool = False) -> None:
+        self._screen = screen
+        self._plan = plan
+        self._verbose = verbose
+        self._phases = group_into_phases(plan.steps)
+        self._phase_numbers = {
+            step.id: number for number, phase in enumerate(self._phases, start=1) for step in phase.steps
+        }
+        self._current_phase = 0
+        self._done = set(done)  # A step that is repeated on another machine counts only once.
+        self._skip_reasons: set[str] = set()
+        self._failures: list[JournalEntry] = []
+        self._lock = Lock()
+
+    def show(self, entry: JournalEntry) -> None:
+        with self._lock:
+            if entry.kind is EntryKind.FAILED:
+                self._failures.append(entry)
+            if entry.kind in _START_MESSAGES:
+                self._screen.line(_START_MESSAGES[entry.kind].format(id=entry.recovery_id))
+            elif self._verbose:
+                self._show_step(entry)
+            else:
+                self._show_phase(entry)
+
+    def show_other_failures(self, error: Exception) -> None:
+        """Print the failures that `error` does not quote. Steps that run concurrently can fail together."""
+        summaries = (problem_summary(entry.detail) for entry in sorted(self._failures, key=lambda entry: entry.step))
+        others = (summary for summary in summaries if summary not in str(error))
+        for failure in merge_similar(others):
+            names, _, cause = failure.partition(": ")
+            is_same_cause = bool(cause) and str(error).endswith(f": {cause}")
+            text = f"{names}, with the error below" if is_same_cause else failure
+            draw(self._screen, hint_block(text, label="also failed: ", style="bad"))
+
+    def _show_phase(self, entry: JournalEntry) -> None:
+        if entry.kind in (EntryKind.INTENT, EntryKind.UNDO_INTENT):
+            number = self._phase_numbers[entry.step]
+            if number != self._current_phase:
+                self._current_phase = number
+                phase = self._phases[number - 1]
+                title = phase.title if entry.kind is EntryKind.INTENT else f"undo: {phase.undo_title}"
+                draw(self._screen, hint_block(title, label=self._phase_counter(number)))
+        elif (reason := str(entry.facts.get("skipped") or "")) and reason not in self._skip_reasons:
+            self._skip_reasons.add(reason)
+            text = f"{step_label(self._plan.step(entry.step))}: skipped: {reason}"
+            draw(self._screen, hint_block(text, label=" " * len(self._phase_counter(0))))
+
+    def _phase_counter(self, number: int) -> str:
+        total = str(len(self._phases))
+        return f"[{number:>{len(total)}}/{total}] "
+
+    def _show_step(self, entry: JournalEntry) -> None:
+        counter = " " * 7
+        if entry.kind is EntryKind.INTENT and isinstance(step := self._plan.step(entry.step), _WAIT_STEPS):
+            self._screen.line(escape_unprintable(f"{counter} {step_label(step)} ..."))
+        if entry.kind not in _STEP_RESULT_LABELS:
+            return
+        if entry.kind is EntryKind.DONE:
+            self._done.add(entry.step)
+            counter = f"[{len(self._done):>2}/{len(self._plan.steps)}]"
+        elapsed = f" in {format_duration(entry.seconds)}" if entry.seconds is not None else ""
+        result = f"{_STEP_RESULT_LABELS[entry.kind]}{elapsed}"
+        if skip_reason := entry.facts.get("skipped"):
+            result = f"skipped: {skip_reason}"
+        self._screen.line(escape_unprintable(f"{counter} {step_label(self._plan.step(entry.step))}: {result}"))

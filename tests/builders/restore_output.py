@@ -1,0 +1,163 @@
+"""Shows what a user of `etcd-dr restore` sees for a `PlanningResult`.
+
+The dialog and the planner are real. The plan is not executed: each step is recorded as successful instead.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import cast
+
+import pytest
+
+from builders.planning_result import PlanningResult
+from builders.repetition import repeated_statements
+from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.cli.output import Screen, draw
+from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
+from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.recovery.restore_dialog import RestoreDialog
+from etcd_dr.cli.recovery.result_pages import outcome_page
+from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.report import compose_report
+from etcd_dr.errors import EtcdDrError, NothingPossible
+from etcd_dr.workflows.recovery.run import RecoveryOutcome
+from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
+
+Reassess = Callable[[RecoveryChoice], PlanningResult]
+"""Assesses the cluster with the member states that the user has declared."""
+MAX_LINES = 50
+MAX_NEXT_STEP_LINES = 10
+_TERMINAL_CONTROL = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
+_PROGRESS_BAR = re.compile(r"\x1b\[\?25l.*?\x1b\[1A\x1b\[2K", re.DOTALL)
+
+
+def visible_text(output: str) -> str:
+    """Return what remains on a terminal, which has no colors and no progress bars."""
+    return _TERMINAL_CONTROL.sub("", _PROGRESS_BAR.sub("", output)).replace("\r", "")
+
+
+def assert_concise(output: str, *, max_lines: int = MAX_LINES) -> None:
+    """Assert that the output of a complete recovery is short and has no repetition. Lines must not be wrapped."""
+    text = visible_text(output)
+    next_steps = text[text.index("Remaining manual steps") :]
+    assert repeated_statements(text) == [], text
+    assert len(text.splitlines()) <= max_lines, text
+    assert len(next_steps.splitlines()) <= MAX_NEXT_STEP_LINES, text
+
+
+class PlannerSession:
+    """The parts of a `RecoverySession` that the dialogs use."""
+
+    control_plane = None
+    stores = None
+    complete_commands = staticmethod(str)
+
+    def __init__(self, source: PlanningResult | Reassess, *, node_error: EtcdDrError | None = None) -> None:
+        self._source = source
+        self.node_error = node_error
+        self.target = SimpleNamespace(require_store=lambda: None, has_members=True)
+
+    def assess(self, choice: RecoveryChoice) -> RecoveryOverview:
+        result = self._source if isinstance(self._source, PlanningResult) else self._source(choice)
+        self._result = result.with_options(choice.options)
+        return RecoveryOverview(self._result.observed, self._result.candidates)
+
+    def plan(self, _overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None = None) -> Plan:
+        result = self._result.with_options(options)
+        return result.plan if chosen is None else result.plan_for(chosen)
+
+
+class AgreeingUser(io.StringIO):
+    """Standard input at which the user accepts the defaults, answers `yes`, and confirms the plan.
+
+    If `declares_lost` is set, the user declares every member lost that etcd-dr asks about.
+    """
+
+    def __init__(self, terminal: io.StringIO, *, declares_lost: bool) -> None:
+        super().__init__()
+        self._declares_lost = declares_lost
+        self._terminal = terminal
+
+    def readline(self, _size: int = -1, /) -> str:  # type: ignore[override]
+        prompt = self._terminal.getvalue().rpartition("\n")[2]
+        if confirmation := re.search(r"the plan digest \((.+)\): $", prompt):
+            answer = confirmation[1]
+        elif self._declares_lost and "permanently lost (l)" in prompt:
+            answer = "l"
+        elif "(yes/no)" in prompt:
+            answer = "yes"
+        else:
+            answer = "" if "[" in prompt else "q"
+        self._terminal.write(f"{answer}\n")
+        return f"{answer}\n"
+
+
+@dataclass(frozen=True)
+class RestoreRun:
+    plan: Plan
+    output: str
+
+
+def restore_dialog(
+    result: PlanningResult | Reassess,
+    terminal: io.StringIO,
+    *,
+    node_error: EtcdDrError | None = None,
+    verbose: bool = False,
+) -> RestoreDialog:
+    user = AgreeingUser(terminal, declares_lost=callable(result))
+    prompter = Prompter(user, Screen(terminal), subject="prod", cancellation=CancellationSwitch())
+    session = cast("RecoverySession", PlannerSession(result, node_error=node_error))
+    return RestoreDialog(session, prompter, command="etcd-dr restore", verbose=verbose)
+
+
+def restore_choice(*, roll_back: bool = False) -> RecoveryChoice:
+    return RecoveryChoice(options=PlanOptions(method=RecoveryMethod.RESTORE, roll_back=roll_back))
+
+
+def run_restore(result: PlanningResult | Reassess, *, verbose: bool = False) -> RestoreRun:
+    """Run the command. If the cluster can be assessed again, the user declares unreachable members lost."""
+    terminal = io.StringIO()
+    plan = restore_dialog(result, terminal, verbose=verbose).run(restore_choice())
+    assert plan is not None
+    show_successful_run(plan, Screen(terminal), verbose=verbose)
+    return RestoreRun(plan, terminal.getvalue())
+
+
+def show_successful_run(plan: Plan, screen: Screen, *, verbose: bool = False) -> None:
+    entries = list(_successful_journal(plan))
+    printer = RecoveryProgressPrinter(screen, plan, verbose=verbose)
+    for entry in entries:
+        printer.show(entry)
+    outcome = RecoveryOutcome(plan, RecoveryState.FINISHED, compose_report(plan, entries), (), 0)
+    draw(screen, "", outcome_page(outcome, report_path="/state/report.md", is_loss_shown=True, verbose=verbose))
+
+
+def _successful_journal(plan: Plan) -> Iterator[JournalEntry]:
+    events = [(kind, step.id) for step in plan.steps for kind in (EntryKind.INTENT, EntryKind.DONE)]
+    for number, (kind, step_id) in enumerate([(EntryKind.BEGUN, ""), *events, (EntryKind.FINISHED, "")], start=1):
+        facts = {"members": 3, "voters": 3} if "verify-members" in step_id else {}
+        yield JournalEntry(
+            recovery_id=plan.recovery_id, number=number, at=plan.made_at, kind=kind, step=step_id, facts=facts
+        )
+
+
+def assert_restore_follows_recommendation(result: PlanningResult) -> None:
+    """Assert that a user who accepts the defaults of `restore` gets the plan that `recover run` recommends."""
+    recommended = result.recommended
+    if recommended is None:
+        return
+    if recommended.way is RecoveryMethod.NOTHING:
+        with pytest.raises(NothingPossible, match="needs no recovery"):
+            run_restore(result)
+        return
+    run = run_restore(result)
+    assert run.plan.chosen == result.plan.chosen
+    assert [step.id for step in run.plan.steps] == [step.id for step in result.plan.steps]
