@@ -36,6 +36,7 @@ from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
+from etcd_dr.domain.status import BackupState, EtcdState
 from etcd_dr.domain.upgrades.status import RollbackPathName, UpgradeStage
 from etcd_dr.workflows.objects.dry_run import ObjectDiffState
 
@@ -339,7 +340,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "members.verdict": MemberVerdict,
         "candidates": "the recommended method first, then the other methods ordered by the data that they keep",
         "candidates.needs": (
-            "the flags that you must specify to use the method. Each appears under its [former name](renamed.md)"
+            "the flags that you must specify to use the method. Each appears under its [former name](reference/renamed.md)"
         ),
         "candidates.because": "why the flags are required",
         "candidates.command": "the command that creates the plan for this method",
@@ -426,6 +427,17 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "drill": "null for a snapshot, and with `--no-wait`",
     },
     "operator notify test": {"receivers": "in the order of the configuration; the output never includes their URLs"},
+    "status": {
+        "severity": (Severity, "the worst severity of any cluster, which is never `info`"),
+        "clusters": "one entry for each cluster that was checked",
+        "clusters.etcd": EtcdState,
+        "clusters.backups": BackupState,
+        "clusters.health": "the output of [`status health`](#status-health)",
+        "clusters.readiness": "the output of [`status readiness`](#status-readiness)",
+        "clusters.objectives": (
+            "the output of [`status objectives`](#status-objectives), or null if the store cannot be read"
+        ),
+    },
     "status health": {
         "version": "with `--watch`, each change prints one document on a single line",
         "severity": Severity,

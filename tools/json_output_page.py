@@ -66,7 +66,7 @@ a list with one entry for each store. An `error` is null, or has the keys `code`
 | `snapshot verify` | `stores` | `store`, `verified`, `absent`, `unreadable`, `problems`, `repaired` and `error`. The top-level `verified` has the worst result of any store. |
 | `config check` | `clusters.copies` | `store` and `retention`. |
 | `recover kit create` | `stores` | `name`, `url`, and the required `credentials` and `files`. |
-| `readiness` | `redundancy` | One object that describes the newest verified snapshot. `present`, `unknown` and `total` count stores. Each entry in `stores` has `name`, `url`, and `snapshot`, which is `present`, `missing`, `damaged` or `unknown`. |
+| `status readiness` | `redundancy` | One object that describes the newest verified snapshot. `present`, `unknown` and `total` count stores. Each entry in `stores` has `name`, `url`, and `snapshot`, which is `present`, `missing`, `damaged` or `unknown`. |
 """
 
 

@@ -12,7 +12,7 @@ from scenarios.documented_json import differences, examples
 
 
 @pytest.mark.every_etcd
-@pytest.mark.parametrize("command", ["snapshot save", "health", "members"])
+@pytest.mark.parametrize("command", ["snapshot save", "status", "status health", "members"])
 def test_json_output_has_the_documented_keys(shared_cluster: LocalCluster, tmp_path: Path, command: str) -> None:
     result = command_line(shared_cluster, tmp_path)(*command.split(), "-o", "json")
 

@@ -14,6 +14,7 @@ from typing import IO, Any
 import pytest
 
 from builders.command_line import CommandLine, CommandResult
+from builders.status_screen import assert_fits_one_screen
 from fakes.etcd_section import create_authority
 from fakes.polling import poll_until
 from real.etcd_command_line import assert_fails_with, command_line, etcdctl_environment, poll_health
@@ -30,6 +31,13 @@ PIPES: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "
 @pytest.fixture
 def cli(shared_cluster: LocalCluster, tmp_path: Path) -> CommandLine:
     return command_line(shared_cluster, tmp_path)
+
+
+def poll_status(cli: CommandLine, first_words: str) -> CommandResult:
+    """Wait until `etcd-dr status` starts with these words, and check that its output fits on one screen."""
+    result = poll_until(lambda: cli("status"), lambda result: result.out.startswith(first_words))
+    assert_fits_one_screen(result.out, starts_with=first_words)
+    return result
 
 
 @pytest.mark.quick
@@ -58,6 +66,11 @@ def test_save_members_and_health_work_with_etcdctls_environment(fresh_cluster: F
     assert health.status == 0
     assert health.document["severity"] == "ok"
     assert health.document["quorum"]["verdict"] == "held"
+
+    healthy = "WARNING default: etcd is healthy, backups are not scheduled, recoverable with warnings"
+    assert poll_status(cli, healthy).status == 1
+    Path(cli.store).rename(tmp_path / "unmounted")
+    assert poll_status(cli, "UNKNOWN default: etcd is healthy, backup age is unknown,").status == 3
 
 
 def test_save_identifies_its_cluster_in_a_store_with_several_clusters(cli: CommandLine, tmp_path: Path) -> None:
@@ -136,6 +149,7 @@ def test_health_and_save_as_members_fail_one_by_one(fresh_cluster: FreshCluster,
     assert one_down.status == 1
     assert one_down.out.startswith(warning)
     assert "m3" in one_down.out
+    assert "member.unreachable" in poll_status(cli, "CRITICAL default: etcd has no fault tolerance, there is no").out
 
     cluster.member("m2").kill()
     two_down = poll_until(  # The survivor reports a leader until its election timeout.
@@ -145,6 +159,10 @@ def test_health_and_save_as_members_fail_one_by_one(fresh_cluster: FreshCluster,
     assert two_down.status == 2
     assert two_down.document["quorum"]["verdict"] == "lost-may-return"
     assert cli("snapshot", "save").status == 0
+    outage = poll_status(cli, "CRITICAL default: etcd has no quorum,")
+    assert outage.status == 2
+    assert outage.out.count("  code: ") == 1
+    assert "etcd-dr restore" in outage.out
 
     cluster.kill()
     assert cli("snapshot", "save").status == 69

@@ -33,7 +33,13 @@ def write(nodes: LocalNodes, prefix: bytes, *, count: int, kube_system_uid: str 
 
 def cluster_reasons(nodes: LocalNodes) -> list[str]:
     reasons = nodes.cli("readiness", "-o", "json").document["reasons"]
-    return [reason["code"] for reason in reasons if reason["code"].startswith("cluster.")]
+    codes = [reason["code"] for reason in reasons if reason["code"].startswith("cluster.")]
+    [status] = nodes.cli("status", "-o", "json").document["clusters"]
+    assert [
+        reason["code"] for reason in status["readiness"]["reasons"] if reason["code"].startswith("cluster.")
+    ] == codes
+    assert (status["backups"] == "unknown") is ("cluster.mismatch" in codes)
+    return codes
 
 
 def cluster_check(nodes: LocalNodes, *command: object) -> str | None:

@@ -12,7 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from builders.status_screen import assert_fits_one_screen
 from etcd_dr.hints import hint_commands
+from fakes.polling import poll_until
 from real.local_nodes import LocalNodes
 from real.peers.local_cluster import LocalCluster, to_base64
 
@@ -93,6 +95,8 @@ def test_dry_run_and_drill_lead_to_a_plain_yes_in_the_operators_pod(site: Site) 
 
     site.follow(warnings["drill.never"])
     assert site.warnings_without_node_access() == {}
+    status = poll_until(lambda: site.run("status", status=None), lambda result: result.status == 0)
+    assert_fits_one_screen(status.out, starts_with="OK prod: etcd is healthy, backups are current, ready to recover")
 
 
 def test_dry_run_still_counts_after_verification_and_pruning(site: Site) -> None:

@@ -4,17 +4,25 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from builders.command_line import FakeStream
 from builders.operator import OperatorHarness
+from etcd_dr.cli import status_output
+from etcd_dr.cli.global_options import GlobalOptions
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import render_to_string
+from etcd_dr.cli.process import Process
 from etcd_dr.cli.readiness import evaluate_store_readiness
 from etcd_dr.cli.snapshot_facts import SnapshotFactsReader
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.health.findings.evaluation import evaluate
+from etcd_dr.domain.health.findings.evaluation import evaluate, evaluate_readiness
+from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import STATIC_PODS, TalosResource
 from etcd_dr.domain.readiness.verdict import Readiness
+from etcd_dr.domain.status import ClusterStatus
 from etcd_dr.errors import StoreError
 from etcd_dr.wiring.recovery import kit_ports
 from etcd_dr.workflows.health.check_health import HealthMonitor
@@ -22,7 +30,7 @@ from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.nodes.access import check_node_access
 from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_hosts, examine_talos
 from etcd_dr.workflows.readiness.kit import check_kit
-from etcd_dr.workflows.readiness.settings import read_store
+from etcd_dr.workflows.readiness.settings import objectives_of, read_store
 from fakes.clock import NoDeadlineClock
 from fakes.control_plane import FakeControlPlane
 from fakes.etcd import FakeMember
@@ -83,6 +91,30 @@ class StatusCommands:
         except StoreError as error:
             return {error.code}
         return _problem_codes(readiness)
+
+    def status(self) -> ClusterStatus:
+        """Return the result of `etcd-dr status`."""
+        operator = self._operator
+        monitor = HealthMonitor(cluster="prod", observer=self._observer(), events=operator.events)
+        monitor.run_round()
+        facts, state = SnapshotFactsReader(operator.target, operator.archive).read_with_state()
+        if state is None:
+            unread = ReadinessFacts(cluster="prod", now=operator.clock.now(), store_failure=facts.failure)
+            readiness = evaluate_readiness(unread)
+        else:
+            readiness = evaluate_store_readiness(state, nodes=check_node_access(FakeControlPlane.of("m1", "m2", "m3")))
+        return ClusterStatus(
+            health=monitor.reevaluate(facts),
+            readiness=readiness,
+            snapshots=facts,
+            configured_objectives=objectives_of(operator.target),
+        )
+
+    def status_screen(self, *, verbose: bool = False) -> str:
+        """Return the text of `etcd-dr status`."""
+        invocation = Invocation(GlobalOptions(), Process({}, FakeStream(), FakeStream(), FakeStream(), ()))
+        page = status_output.status_page([invocation], [self.status()], verbose=verbose)
+        return render_to_string(invocation.screen, page)
 
     def status_page(self) -> tuple[SeverityByCode, set[str]]:
         """Refresh the operator, and return the findings and the readiness problem codes on its status page."""

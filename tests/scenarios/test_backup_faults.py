@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
 from builders.operator import OperatorHarness
+from builders.status_screen import assert_fits_one_screen
 from etcd_dr.config.cluster import ChangeLogSection, HealthSection, ObjectivesSection
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
+from etcd_dr.domain.status import BackupState, EtcdState
 from etcd_dr.errors import StoreDenied, StoreUnreachable
 from fakes.catalog import with_verification
 from scenarios.status_commands import StatusCommands
@@ -58,6 +62,14 @@ def assert_reported(
     assert commands.status_page() == (health, readiness)
     last_drill_result = operator.metric("etcd_dr_drill_last_result", cluster="prod", store="main")
     assert (last_drill_result == 0) is ("drill.failed" in findings)
+
+    status = commands.status()
+    screen = commands.status_screen()
+    assert {finding.code: finding.severity for finding in status.health.findings} == health
+    assert (status.severity is Severity.OK) is not bool(findings or readiness)
+    assert_fits_one_screen(screen)
+    assert screen.count("  code: ") == bool(findings or readiness), screen
+    assert all(code in commands.status_screen(verbose=True) for code in findings & readiness)
 
 
 def test_healthy_cluster_has_no_problems(operator: OperatorHarness) -> None:
@@ -174,6 +186,7 @@ def test_reports_a_mass_deletion(operator: OperatorHarness) -> None:
     operator.store.add_object(operator.layout.pin(operator.catalog.newest.id), canonical_json(pin))
 
     assert_reported(operator, findings={"data.mass_deletion"}, readiness={"data.mass_deletion"}, kit_checks=set())
+    assert StatusCommands(operator).status().etcd is EtcdState.DATA_LOST
 
 
 def test_reports_an_rpo_violation(operator: OperatorHarness) -> None:
@@ -208,6 +221,81 @@ def test_only_commands_that_query_the_members_report_stopped_members(
     assert commands.readiness() == set()
     assert commands.kit_check() == set()
     assert commands.doctor_with_endpoints().items() >= health.items()
+
+
+@pytest.mark.parametrize(
+    ("stopped_members", "first_line", "codes"),
+    [
+        pytest.param(
+            ["m3"], "WARNING prod: etcd has no fault tolerance,", ["member.unreachable"], id="one member down"
+        ),
+        pytest.param(["m2", "m3"], "CRITICAL prod: etcd has no quorum,", ["quorum.lost"], id="quorum lost"),
+        pytest.param(
+            ["m1", "m2", "m3"],
+            "UNKNOWN prod: etcd health is unknown,",
+            ["quorum.unknown", "endpoint.unreachable"],
+            id="all members down",
+        ),
+    ],
+)
+def test_status_only_counts_advice_that_can_wait_in_an_outage(
+    operator: OperatorHarness, stopped_members: list[str], first_line: str, codes: list[str]
+) -> None:
+    commands = StatusCommands(operator)
+    delete_drill_results(operator)
+    assert "etcd-dr drill run" in commands.status_screen()
+    for name in stopped_members:
+        operator.cluster[name].stop()
+
+    screen = commands.status_screen()
+
+    assert_fits_one_screen(screen, starts_with=first_line)
+    assert re.findall(r"  code: (.*)", screen) == codes
+    assert ("etcd-dr restore" in screen) is (len(stopped_members) > 1)
+    assert "drill" not in screen
+    assert "1 warning that can wait" in screen
+    assert "etcd-dr drill run" in commands.status_screen(verbose=True)
+
+
+def test_status_shows_an_independent_backup_problem_after_the_outage(operator: OperatorHarness) -> None:
+    operator.store.fail("list", StoreUnreachable("no route to host"), times=999)
+    operator.cluster["m2"].stop()
+    operator.cluster["m3"].stop()
+
+    screen = StatusCommands(operator).status_screen()
+
+    assert_fits_one_screen(screen, starts_with="CRITICAL prod: etcd has no quorum, backup age is unknown,")
+    assert screen.index("quorum.lost") < screen.index("store.unreachable")
+
+
+@pytest.mark.parametrize(
+    ("hours", "rpo_hours", "backups", "severity"),
+    [
+        pytest.param(0.1, 2, BackupState.CURRENT, Severity.OK, id="current"),
+        pytest.param(1.6, 9, BackupState.OVERDUE, Severity.WARNING, id="stale"),
+        pytest.param(1.2, 1, BackupState.OVERDUE, Severity.CRITICAL, id="RPO missed"),
+        pytest.param(-1, 2, BackupState.UNKNOWN, Severity.UNKNOWN, id="snapshot dated in the future"),
+    ],
+)
+def test_status_of_the_backups_does_not_affect_the_answer_about_etcd(
+    operator: OperatorHarness, hours: float, rpo_hours: int, backups: BackupState, severity: Severity
+) -> None:
+    operator.configure(objectives=ObjectivesSection(rpo=timedelta(hours=rpo_hours)))
+    operator.clock.advance(hours * HOUR)
+
+    status = StatusCommands(operator).status()
+
+    assert (status.etcd, status.backups, status.severity) == (EtcdState.HEALTHY, backups, severity)
+    assert StatusCommands(operator).status_screen().count("  code: ") <= 1
+
+
+def test_status_explains_an_rto_that_no_drill_has_measured(operator: OperatorHarness) -> None:
+    operator.configure(objectives=ObjectivesSection(rto=timedelta(minutes=15)))
+
+    screen = StatusCommands(operator).status_screen()
+
+    assert screen.startswith("UNKNOWN prod: etcd is healthy, backups are current, ready to recover, RTO is unknown\n")
+    assert "etcd-dr drill run" in screen
 
 
 def test_health_thresholds_apply_to_every_command(operator: OperatorHarness) -> None:

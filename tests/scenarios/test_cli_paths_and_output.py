@@ -219,7 +219,7 @@ ARGUMENTS_BY_COMMAND = {
     "snapshot prune": ["--keep-last", "1", "--dry-run"],
     "snapshot unpin": ["latest", "--yes"],
     "snapshot delete": ["latest", "--force", "--dry-run"],
-    "report": ["--month", "2026-01"],
+    "status report": ["--month", "2026-01"],
 }
 
 

@@ -60,7 +60,7 @@ def test_readiness_warnings_suggest_commands_for_the_same_cluster(cli: CommandLi
     assert result.status == 1
     assert "recoverable now: yes, with warnings" in result.out
     assert "etcd-dr drill run --cluster prod" in result.out
-    assert list(differences(examples()["readiness"], document)) == []
+    assert list(differences(examples()["status readiness"], document)) == []
 
 
 def test_readiness_is_no_after_verification_detects_a_flipped_bit(cli: CommandLine) -> None:
@@ -106,7 +106,7 @@ def test_objectives_prints_the_supporting_figures(cli: CommandLine) -> None:
 
     assert out.startswith(("RPO met", "RPO at risk"))
     assert all(text in out for text in ("RTO unknown", "2 h", "(exceeds the RPO)", "etcd-dr drill run"))
-    assert list(differences(examples()["objectives"], document)) == []
+    assert list(differences(examples()["status objectives"], document)) == []
 
 
 def test_empty_store_meets_no_objective(cli: CommandLine) -> None:

@@ -39,7 +39,7 @@ def test_watch_needs_only_a_read_only_directory(backups: BackupDirectory) -> Non
     )
     assert read_file_state(backups.path) == before
     assert [file["proven"] for file in document["files"]] == ["intact"] * 4
-    assert list(differences(examples()["watch"], document)) == []
+    assert list(differences(examples()["snapshot verify-external"], document)) == []
 
 
 def test_reports_empty_files_and_the_last_good_backup(backups: BackupDirectory) -> None:

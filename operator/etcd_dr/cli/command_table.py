@@ -83,7 +83,7 @@ COMMANDS = {
     "config check": Entry("config:check", "Validate the configuration and summarize it."),
     "config show": Entry("config:show", "Show each setting and its source."),
     "config systemd-unit": Entry("systemd_unit:unit", "Print a systemd unit that runs the operator."),
-    "status": Entry("groups:status", "Check etcd, the backups, and whether you could recover now."),
+    "status": Entry("status:status", "Check etcd, the backups, and whether you could recover now."),
     "status health": Entry("health:health", "Check the health of the members, quorum and snapshots."),
     "status readiness": Entry("readiness:readiness", "Check whether the cluster could be recovered now."),
     "status objectives": Entry("readiness:objectives", "Check whether the cluster meets its RPO and RTO."),

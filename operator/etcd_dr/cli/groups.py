@@ -38,16 +38,6 @@ def root() -> None:
     """
 
 
-@click.group("status", cls=Group)
-def status() -> None:
-    """Check etcd, the backups, and whether you could recover now.
-
-    Examples:
-      # Check the members and quorum
-      etcd-dr status health
-    """
-
-
 @click.group("snapshot", cls=Group)
 def snapshot() -> None:
     """Take, verify and manage snapshots.

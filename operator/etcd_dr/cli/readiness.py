@@ -1,32 +1,35 @@
 """The commands that show whether a cluster is prepared for recovery.
 
-These commands get their information from the backup store, so they work even while etcd is down. `etcd-dr status readiness`
-also checks the nodes and the identity of the running cluster, if it can reach them.
+These commands get their information from the backup store, so they work even while etcd is down.
+`etcd-dr status readiness` also checks the nodes and the identity of the running cluster, if it can reach them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 import click
 
 from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.cli.cluster_access import open_cluster
 from etcd_dr.cli.command import NAGIOS_UNKNOWN, Command
+from etcd_dr.cli.health_output import complete_finding_hints, problem_blocks
 from etcd_dr.cli.invocation import Invocation, pass_invocation
-from etcd_dr.cli.output import STATUS_STYLES, Cell, HintBlock, Page, hint_block, key_value_table
+from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, hint_block, key_value_table
 from etcd_dr.cli.parameters import NON_NEGATIVE
 from etcd_dr.cli.snapshots.drill import drill_table
 from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
-from etcd_dr.documents.readiness import ObjectivesDocument, ReadinessDocument
+from etcd_dr.documents.readiness import DEFAULT_LISTED_DRILLS, ObjectivesDocument, ReadinessDocument
 from etcd_dr.domain.clock_skew import format_time_ago
-from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.health.advice import ShownAdvice
+from etcd_dr.domain.health.causes import group_by_cause
 from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeAccess
-from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatus
+from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatus, RpoStatus
 from etcd_dr.domain.readiness.ownership import RunningCluster
 from etcd_dr.domain.readiness.rpo_history import RpoHistory
 from etcd_dr.domain.readiness.verdict import Readiness
@@ -39,25 +42,24 @@ from etcd_dr.wiring.recovery import find_differences
 from etcd_dr.workflows.readiness.ownership import identify_running_cluster
 from etcd_dr.workflows.readiness.settings import ClusterStoreState, read_store, readiness_settings
 
-_STATUS_LABELS = {
+OBJECTIVE_LABELS = {
     ObjectiveStatus.UNSET: "not set",
     ObjectiveStatus.MET: "met",
     ObjectiveStatus.AT_RISK: "at risk",
     ObjectiveStatus.BROKEN: "missed",
     ObjectiveStatus.UNKNOWN: "unknown",
 }
-_WEIGHT_LABELS = {
-    Severity.INFO: "NOTE",
-    Severity.WARNING: "WARNING",
-    Severity.UNKNOWN: "UNKNOWN",
-    Severity.CRITICAL: "BLOCKER",
-}
 _FactRows = Iterator[tuple[Cell, Cell]]
 
 
 @click.command("status objectives", cls=Command, when_stopped=READ_ONLY_HINT, failure_status=NAGIOS_UNKNOWN)
 @click.option(
-    "--drills", type=NON_NEGATIVE, metavar="N", default=5, show_default=True, help="Number of recent drills to show."
+    "--drills",
+    type=NON_NEGATIVE,
+    metavar="N",
+    default=DEFAULT_LISTED_DRILLS,
+    show_default=True,
+    help="Number of recent drills to show.",
 )
 @pass_invocation
 def objectives(invocation: Invocation, *, drills: int) -> int:
@@ -87,32 +89,30 @@ def objectives(invocation: Invocation, *, drills: int) -> int:
 def _objectives_page(
     invocation: Invocation, report: ObjectivesReport, recent_drills: Sequence[tuple[Snapshot, Verification]]
 ) -> Page:
-    for name, objective in (("RPO", report.rpo), ("RTO", report.rto)):
-        headline = (f"{name} {_STATUS_LABELS[objective.status]}", STATUS_STYLES[objective.status])
-        yield [
-            key_value_table([(headline, objective.reason)]),
-            _next_step_block(invocation, objective.next_step),
-            "",
-        ]
-    yield key_value_table(_objective_rows(report))
+    rto = report.rto
+    if report.rpo.snapshot_id is None:  # The RPO's reason and advice also apply to the RTO.
+        rto = replace(rto, reason="a restore is not possible", next_step="")
+    shown = ShownAdvice()
+    for name, objective in (("RPO", report.rpo), ("RTO", rto)):
+        headline = (f"{name} {OBJECTIVE_LABELS[objective.status]}", STATUS_STYLES[objective.status])
+        yield key_value_table([(headline, objective.reason)])
+        yield hint_block(shown.add(invocation.hints.complete(objective.next_step)), label="  next: ")
+    if rows := list(_objective_rows(report, recent_drills)):
+        yield ["", key_value_table(rows)]
     if report.history is not None:
         yield ["", key_value_table(_history_rows(report.history))]
     if recent_drills:
         yield ["", drill_table(recent_drills)]
 
 
-def _next_step_block(invocation: Invocation, text: str) -> HintBlock:
-    return hint_block(invocation.hints.complete(text), label="  next: ")
-
-
-def _objective_rows(report: ObjectivesReport) -> _FactRows:
+def _objective_rows(report: ObjectivesReport, listed_drills: Sequence[tuple[Snapshot, Verification]]) -> _FactRows:
     rpo = report.rpo
     rto = report.rto
     if rpo.taken_at is not None:
         yield "newest verified snapshot", f"{rpo.snapshot_id}, taken {format_timestamp(rpo.taken_at)}"
     if rpo.covered_until is not None:
         yield "change log", f"recorded up to {format_timestamp(rpo.covered_until)}"
-    elif rpo.projected is not None:
+    elif rpo.projected is not None and not _is_projection_in_reason(rpo):
         yield "projected data loss", f"{format_duration(rpo.projected)} by the next snapshot"
     if rpo.max_scheduled_loss is not None and rpo.covered_until is None:
         warning = " (exceeds the RPO)" if rpo.schedule_is_too_slow else ""
@@ -120,24 +120,31 @@ def _objective_rows(report: ObjectivesReport) -> _FactRows:
             "scheduled worst case",
             (f"up to {format_duration(rpo.max_scheduled_loss)} of data loss even if every snapshot succeeds{warning}"),
         )
-    if rto.measured is not None and rto.drilled_at is not None:
+    is_listed = any(drill.at == rto.drilled_at for _, drill in listed_drills)
+    if rto.measured is not None and rto.drilled_at is not None and not is_listed:
         yield (
             "measured restore time",
             f"{format_duration(rto.measured)} (snapshot {rto.snapshot_id}, {format_timestamp(rto.drilled_at)})",
         )
 
 
+def _is_projection_in_reason(rpo: RpoStatus) -> bool:
+    if rpo.status is not ObjectiveStatus.AT_RISK or rpo.projected is None or rpo.objective is None:
+        return False
+    return rpo.projected > rpo.objective
+
+
 def _history_rows(history: RpoHistory) -> _FactRows:
     budget_left = history.budget_left
     yield "since", format_timestamp(history.since)
     if history.share is not None and budget_left is not None:
-        yield "RPO met", f"{history.share:.3%} of the time (objective: {history.target_share:.3%})"
+        yield "compliance", f"{history.share:.3%} of the time (objective: {history.target_share:.3%})"
+        used = f"{format_duration(history.missed)} of {format_duration(history.allowed)} used"
         yield (
-            "RPO missed",
-            f"for {format_duration(history.missed)} (allowed: {format_duration(history.allowed)})",
+            "error budget",
+            f"{budget_left:.0%} remaining ({used})" if budget_left > 0 else (f"exhausted ({used})", "bad"),
         )
-        yield "error budget", f"{budget_left:.0%} remaining" if budget_left > 0 else ("exhausted", "bad")
-    yield "worst case", f"{format_duration(history.worst)} of writes would have been lost"
+    yield "longest exposure", f"{format_duration(history.worst)} of writes would have been lost"
     if history.unknown:
         yield (
             "no data",
@@ -172,12 +179,17 @@ def readiness(invocation: Invocation) -> int:
         source = reading.catalog.newest_verified
         differences = find_differences(source, access.target, access.archive) if source is not None else ()
         running = identify_running_cluster(source, dependencies=access.toolset) if source is not None else None
-    config = invocation.config()
-    is_configured = config is not None and any(cluster.name == access.cluster for cluster in config.clusters)
-    readiness = evaluate_store_readiness(reading, differences, nodes, running=running, is_configured=is_configured)
+    readiness = evaluate_store_readiness(
+        reading, differences, nodes, running=running, is_configured=is_configured(invocation, access.cluster)
+    )
 
     invocation.print_result(ReadinessDocument.of(readiness), _readiness_page(invocation, readiness))
     return readiness.verdict.exit_status
+
+
+def is_configured(invocation: Invocation, cluster_name: str) -> bool:
+    config = invocation.config()
+    return config is not None and any(cluster.name == cluster_name for cluster in config.clusters)
 
 
 def evaluate_store_readiness(
@@ -212,16 +224,11 @@ def _readiness_page(invocation: Invocation, readiness: Readiness) -> Page:
     yield from rebuild_headline(readiness.rebuild)
     if readiness.source is not None:
         yield ["", key_value_table(_readiness_rows(readiness))]
-    for reason in readiness.reasons:
-        weight = (_WEIGHT_LABELS[reason.severity], STATUS_STYLES[reason.severity])
-        yield [
-            "",
-            key_value_table([(weight, reason.summary)]),
-            f"  code: {reason.code}",
-            _next_step_block(invocation, reason.next_step),
-        ]
-    if readiness.source is not None:
-        yield from rebuild_reasons(invocation, readiness.rebuild)
+    shown = ShownAdvice()
+    problems = group_by_cause((), complete_finding_hints(invocation, readiness.reasons))
+    yield from problem_blocks(problems, verbose=True, shown=shown)
+    if readiness.rebuild.has_usable_snapshot:  # Otherwise, the problems above are the reason.
+        yield from rebuild_reasons(invocation, readiness.rebuild, shown=shown)
 
 
 def _readiness_rows(readiness: Readiness) -> _FactRows:

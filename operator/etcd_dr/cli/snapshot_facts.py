@@ -24,7 +24,12 @@ from etcd_dr.wiring.copies import with_copies
 from etcd_dr.wiring.stores import layout_of, open_store
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.defragmentation_record import try_read_maintenance_record
-from etcd_dr.workflows.readiness.settings import is_main_store_readable, lifecycle_problems, read_store
+from etcd_dr.workflows.readiness.settings import (
+    ClusterStoreState,
+    is_main_store_readable,
+    lifecycle_problems,
+    read_store,
+)
 from etcd_dr.workflows.snapshots.lost_prefixes import decrypt_prefixes
 
 _STORE_TIMEOUT = timedelta(seconds=5)
@@ -39,7 +44,7 @@ class SnapshotFactsReader:
     def __init__(self, target: Target, archive: Archive) -> None:
         self.layout = archive.layout
         self._target = target
-        self._archive = archive
+        self.archive = archive
         self.pending_error: StoreError | None = None
 
     def read(self) -> SnapshotFacts:
@@ -48,24 +53,30 @@ class SnapshotFactsReader:
         Errors are recorded in the result instead of being raised. If the store could not be opened, the first call
         reports that error without contacting the store again.
         """
+        facts, _ = self.read_with_state()
+        return facts
+
+    def read_with_state(self) -> tuple[SnapshotFacts, ClusterStoreState | None]:
+        """Return the same facts as `read`, and the state that they come from, which is None after an error."""
         pending_error = self.pending_error
         self.pending_error = None
         if pending_error is not None:
-            return self._facts_for_error(pending_error)
+            return self._facts_for_error(pending_error), None
         try:
-            reading = read_store(self._target, self._archive, with_recoveries=True)
+            reading = read_store(self._target, self.archive, with_recoveries=True)
         except EtcdDrError as error:
-            return self._facts_for_error(error)
+            return self._facts_for_error(error), None
         facts = reading.snapshot_facts()
         is_readable = is_main_store_readable(reading.catalog)
-        defragmentations = try_read_maintenance_record(self._archive).defragmented if is_readable else ()
+        defragmentations = try_read_maintenance_record(self.archive).defragmented if is_readable else ()
         deletion = facts.mass_deletion
-        return replace(
+        facts = replace(
             facts,
             mass_deletion=self._with_prefixes(deletion) if deletion is not None else None,
             defragmentations=defragmentations,
             lifecycle_problems=tuple(self._lifecycle_problems(reading.catalog)),
         )
+        return facts, reading
 
     def _with_prefixes(self, deletion: MassDeletion) -> MassDeletion:
         """Decrypt the affected prefixes if possible. A failure must not hide the deletion."""
@@ -87,12 +98,12 @@ class SnapshotFactsReader:
 
     def _lifecycle_problems(self, catalog: Catalog) -> Iterator[Finding]:
         unreadable = {store.name for store in catalog.stores if store.failure is not None}
-        for store, archive in zip(self._target.stores, self._archive.per_store, strict=False):
+        for store, archive in zip(self._target.stores, self.archive.per_store, strict=False):
             if store.name not in unreadable:
                 yield from lifecycle_problems(self._target.replace(retention=store.retention), archive, catalog)
 
     def _facts_for_error(self, error: EtcdDrError) -> SnapshotFacts:
-        return SnapshotFacts(store=self._archive.store.url(), failure=Failure.of(error))
+        return SnapshotFacts(store=self.archive.store.url(), failure=Failure.of(error))
 
 
 def open_snapshot_facts_reader(

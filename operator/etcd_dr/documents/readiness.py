@@ -19,6 +19,8 @@ from etcd_dr.domain.readiness.verdict import Readiness, ReadinessVerdict, Recove
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel
 
+DEFAULT_LISTED_DRILLS = 5
+
 Ratio = Annotated[Number, PlainSerializer(lambda ratio: round(ratio, 6))]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Page, hint_block, key_value_table
+from etcd_dr.domain.health.advice import ShownAdvice
 from etcd_dr.domain.readiness.rebuild import RebuildAnswer, RebuildStatus
 
 _STYLES = {RebuildAnswer.YES: "good", RebuildAnswer.UNKNOWN: "doubtful", RebuildAnswer.NO: "bad"}
@@ -13,11 +14,13 @@ def rebuild_headline(status: RebuildStatus) -> Page:
     yield (f"survives the loss of all machines: {status.answer}", _STYLES[status.answer])
 
 
-def rebuild_reasons(invocation: Invocation, status: RebuildStatus) -> Page:
+def rebuild_reasons(invocation: Invocation, status: RebuildStatus, *, shown: ShownAdvice | None = None) -> Page:
+    """Render the reasons. `shown` has the advice that the screen already contains."""
+    shown = shown or ShownAdvice()
     for reason in status.reasons:
         yield [
             "",
             key_value_table([(("REBUILD", _STYLES[RebuildAnswer.of(reason.severity)]), reason.summary)]),
             f"  code: {reason.code}",
-            hint_block(invocation.hints.complete(reason.next_step), label="  next: "),
+            hint_block(shown.add(invocation.hints.complete(reason.next_step)), label="  next: "),
         ]

@@ -69,6 +69,11 @@ class RebuildStatus:
     def answer(self) -> RebuildAnswer:
         return RebuildAnswer.of(worst_severity(self.reasons))
 
+    @property
+    def has_usable_snapshot(self) -> bool:
+        """Whether a snapshot is known to be restorable. If not, its files were not evaluated."""
+        return all(reason.code != RebuildCode.NO_SNAPSHOT for reason in self.reasons)
+
 
 def without_usable_snapshot(*, is_certain: bool) -> RebuildStatus:
     if is_certain:

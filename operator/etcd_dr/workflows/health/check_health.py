@@ -137,6 +137,13 @@ class HealthMonitor:
         pause(seconds_until_recheck(report.seconds))
         return self.run_round(snapshots)
 
+    def reevaluate(self, snapshots: SnapshotFacts) -> HealthReport:
+        """Return the report of the last round with `snapshots`, which were read while that round was running."""
+        if self.last_round is None:
+            raise RuntimeError("no health check has run")
+        cluster_round = replace(self.last_round, history=self._history[:-1], snapshots=snapshots)
+        return build_health_report(cluster_round, cluster=self.cluster)
+
     def _observe(self) -> Observation:
         is_due = (
             self._peers_probed_at is None

@@ -5,13 +5,15 @@ The data is compared because clusters with the same member URLs have the same cl
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Protocol
 
-from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster import Member, format_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint, ClusterMatch
 from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.members.cluster_view import ClusterView
+from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.object_keys import KUBE_SYSTEM_SUFFIX
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.readiness.ownership import RunningCluster
@@ -55,12 +57,41 @@ def identify_running_cluster(snapshot: Snapshot, *, dependencies: OwnershipDepen
     if len(live.cluster_ids) != 1:
         return None
     [cluster_id] = live.cluster_ids
+    return _compare(snapshot, cluster_id, members, live.quorum_revision, dependencies)
+
+
+def identify_observed_cluster(
+    snapshot: Snapshot, observation: Observation, *, dependencies: OwnershipDependencies
+) -> RunningCluster | None:
+    """Return the same result as `identify_running_cluster`, but reuse the responses of a health check."""
+    view = ClusterView.of(observation)
+    statuses = [endpoint.latest_status for endpoint in observation.endpoints if endpoint.is_configured]
+    cluster_ids = {status.cluster_id for status in statuses if status is not None}
+    if len(cluster_ids) != 1:
+        return None
+    [cluster_id] = cluster_ids
+    revisions = [endpoint.quorum_read.value for endpoint in view.reachable]
+    quorum_revision = min((revision for revision in revisions if revision is not None), default=None)
+    if quorum_revision is not None and INITIAL_REVISION < quorum_revision < snapshot.summary.revision:
+        # The snapshot may have been taken after the health check, so only a later read can show a mismatch.
+        return identify_running_cluster(snapshot, dependencies=dependencies)
+    members = view.members.members if view.members is not None else ()
+    return _compare(snapshot, cluster_id, members, quorum_revision, dependencies)
+
+
+def _compare(
+    snapshot: Snapshot,
+    cluster_id: int,
+    members: Sequence[Member],
+    quorum_revision: int | None,
+    dependencies: OwnershipDependencies,
+) -> RunningCluster:
     is_registered = format_etcd_id(cluster_id) in _registered_ids(dependencies.archive)
     # A recovery registers a new ID, and may have gone back to a time before the snapshot.
     was_recovered = is_registered and snapshot.summary.cluster_id not in (None, format_etcd_id(cluster_id))
 
     match = ClusterMatch.UNKNOWN
-    revision = live.quorum_revision or INITIAL_REVISION
+    revision = quorum_revision or INITIAL_REVISION
     if revision > INITIAL_REVISION and (fingerprint := snapshot.content) is not None:
         with suppress(*_CONNECTION_ERRORS), dependencies.open_key_client() as client:
             match = _compare_kube_system(client, fingerprint, cluster=snapshot.summary.cluster)
