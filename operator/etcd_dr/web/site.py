@@ -189,7 +189,7 @@ class StatusPageApp:
         self._events.emit("page.failed", level="error", error=f"{type(error).__name__}: {error}", path=request.url.path)
         text = (
             "This is a bug in etcd-dr. For details, search the operator's log for the event page.failed. To check "
-            "the cluster without the status page, run `etcd-dr status readiness`."
+            "the cluster without the status page, run `etcd-dr status`."
         )
         return self._error_response(request, 500, "Internal server error", text)
 

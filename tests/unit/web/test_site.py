@@ -525,7 +525,7 @@ def test_internal_error_is_logged_and_affects_only_its_request() -> None:
         next_response = client.request("/static/page.css")
 
     assert response.status == 500
-    assert "etcd-dr status readiness" in response.body
+    assert "`etcd-dr status`" in response.body
     assert next_response.status == 200
     assert client.events.named("page.failed")
 
