@@ -32,7 +32,7 @@ stable, so you can use them in notifications, metrics and JSON output. Each repo
 hint. `etcd-dr doctor --explain CODE` prints the description of a code and the check that detects it.
 
 To learn how the checks work, see [Health checks](concepts/health-checks.md) and
-[Diagnose node problems](how-to/run-doctor.md). For the meaning of each severity, see
+[Check the cluster](how-to/check-health.md). For the meaning of each severity, see
 [exit statuses](how-to/check-health.md#exit-status). If the severity of a finding can vary, the most common severity is
 listed first.
 

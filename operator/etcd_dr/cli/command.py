@@ -177,11 +177,11 @@ class Group(Command, click.Group):
         for former, current in renamed.COMMANDS.items():
             if former.rpartition(" ")[0] == self.name:
                 names[former.removeprefix(prefix)] = current.removeprefix(prefix)
-        error = click.NoSuchCommand(word, ctx=ctx)
+        message = f"No such command {word!r}."
         suggestions = " or ".join(repr(names[name]) for name in get_close_matches(word, names))
         if suggestions:
-            error.message += f" Did you mean {suggestions}?"
-        return error
+            message += f" Did you mean {suggestions}?"
+        return click.NoSuchCommand(word, message, ctx=ctx)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
         names = [name for name in self.list_commands(ctx) if name.startswith(incomplete)]

@@ -38,7 +38,7 @@ COMMANDS = {
     "snapshot undelete": Entry(
         "snapshots.undelete:undelete_snapshots", "Restore deleted snapshots that the store has kept."
     ),
-    "restore": Entry("recovery.restore:restore", "Restore the cluster from a snapshot."),
+    "restore": Entry("recovery.restore:restore", "Recover the cluster with the least destructive method."),
     "recover": Entry("groups:recover", "Assess, plan, resume or abort a recovery step by step."),
     "recover block-pods": Entry("recovery.hold:hold", "Prevent a StatefulSet from starting etcd on empty PVCs."),
     "recover assess": Entry("recovery.run:assess", "Show the cluster's state and the available recovery methods."),
