@@ -239,10 +239,6 @@ class ObjectivesSection(Section):
     window: PositiveDuration = timedelta(days=30)
     """Period over which `rpo_target_ratio` is measured."""
 
-    @property
-    def rpo_share(self) -> float:  # Temporary.
-        return self.rpo_target_ratio
-
 
 class MaintenanceSection(Section):
     """Maintenance that keeps the members' databases small (see docs/how-to/defragment.md)."""
@@ -286,14 +282,6 @@ class MassDeletionSection(Section):
                 f"({format_config_duration(self.interval)}) because mass-deletion detection needs two samples"
             )
         return self
-
-    @property
-    def fall_percent(self) -> float:  # Temporary.
-        return self.threshold_percent
-
-    @property
-    def hold(self) -> timedelta:  # Temporary.
-        return self.alert_duration
 
 
 class ScheduleSection(Section):
@@ -339,10 +327,6 @@ class SnapshotSection(Section):
     plaintext_names: bool = False
     """Also list the largest namespaces and key prefixes in the manifests of encrypted snapshots and external backups.
     Manifests are never encrypted."""
-
-    @property
-    def names_in_clear(self) -> bool:  # Temporary.
-        return self.plaintext_names
 
 
 class RetentionSection(Section):
@@ -467,10 +451,6 @@ class ExternalBackupsSection(Section):
     """File with the k3s or RKE2 server token, which is required to restore their snapshots. etcd-dr checks that the
     token matches."""
 
-    @property
-    def newest(self) -> int:  # Temporary.
-        return self.limit
-
 
 class ChangeLogSection(Section):
     """Change log for point-in-time recovery. Records every change between snapshots (see
@@ -520,10 +500,6 @@ class ChangeLogSection(Section):
                 "3650d for long-term retention"
             )
         return retention
-
-    @property
-    def keep(self) -> timedelta:  # Temporary.
-        return self.retention
 
 
 class ClusterSection(Section):
@@ -616,30 +592,3 @@ class ClusterSection(Section):
                 "the change log cannot be recorded through the Talos machine API; set etcd.endpoints and a client "
                 "certificate, or remove `change_log`"
             )
-
-    @property
-    def changes(self) -> ChangeLogSection:  # Temporary.
-        return self.change_log
-
-    @property
-    def companions(self) -> ControlPlaneFilesSection:  # Temporary.
-        return self.control_plane_files
-
-    @property
-    def tripwire(self) -> MassDeletionSection:  # Temporary.
-        return self.mass_deletion
-
-    @property
-    def upkeep(self) -> MaintenanceSection:  # Temporary.
-        return self.maintenance
-
-    @property
-    def watch(self) -> ExternalBackupsSection | None:  # Temporary.
-        return self.external_backups
-
-
-CompanionsSection = ControlPlaneFilesSection  # Temporary.
-UpkeepSection = MaintenanceSection  # Temporary.
-TripwireSection = MassDeletionSection  # Temporary.
-WatchSection = ExternalBackupsSection  # Temporary.
-ChangesSection = ChangeLogSection  # Temporary.

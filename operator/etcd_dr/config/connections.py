@@ -268,14 +268,6 @@ class PodsSection(Section):
             )
         return text
 
-    @property
-    def job_from_bytes(self) -> int:  # Temporary.
-        return self.job_threshold_bytes
-
-    @property
-    def keeper_image(self) -> str | None:  # Temporary.
-        return self.utility_image
-
 
 class EtcdInPods(EtcdSection):
     """Connection settings for etcd in a StatefulSet. Omitted settings are read from the StatefulSet on first use."""

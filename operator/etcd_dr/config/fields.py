@@ -29,13 +29,11 @@ from pydantic import (
     ValidationError,
     ValidationInfo,
     field_validator,
-    model_validator,
 )
 
 from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.domain.validation_messages import describe_validation_errors
-from etcd_dr.renamed import SETTINGS
 
 _VARIABLE_OR_URL = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})|^[a-z]+://")
 CONFIG_DIRECTORY = "directory"
@@ -174,12 +172,6 @@ class Section(BaseModel):
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
-
-    @model_validator(mode="before")
-    @classmethod
-    def _accept_former_arguments(cls, values: object) -> object:  # Temporary.
-        names = {old: new for keys in SETTINGS.values() for old, new in keys.items() if hasattr(cls, old)}
-        return {names.get(key, key): value for key, value in values.items()} if isinstance(values, dict) else values
 
     @classmethod
     def section_at(cls, keys: Sequence[str]) -> type[Section] | None:

@@ -216,9 +216,7 @@ def _shared_fields(section: Config | ClusterSection) -> dict[str, Any]:
     To make a new configuration section available to commands, add a field with the same name to `Target`.
     """
     names = {field.name for field in fields(Target)} - {"name", "store", "copies"}
-    return {
-        name: getattr(section, name) for name in names if hasattr(section, name) and name != "chart_secrets"
-    }  # Temporary.
+    return {name: getattr(section, name) for name in type(section).model_fields if name in names}
 
 
 def _with_pods(target: Target, pods: Layer, options: SpecifiedOptions) -> Target:

@@ -79,10 +79,6 @@ class LeaseSection(Section):
             )
         return self
 
-    @property
-    def claim_life(self) -> timedelta:  # Temporary.
-        return self.claim_ttl
-
 
 class KubernetesSection(Section):
     """Allows the operator to use the Kubernetes API (see docs/how-to/use-custom-resources.md). Backups and monitoring
@@ -106,10 +102,6 @@ class KubernetesSection(Section):
     resync: PositiveDuration = timedelta(minutes=10)
     """Time between full listings of the resources, in addition to the watch."""
     leases: LeaseSection = LeaseSection.model_construct()
-
-    @property
-    def records(self) -> int:  # Temporary.
-        return self.snapshot_history_limit
 
 
 class NotificationSection(Section):
@@ -168,10 +160,6 @@ class NotificationSection(Section):
         if self.routing_key_file is not None and not is_pagerduty:
             raise ValueError(f"receiver {self.name!r}: routing_key_file requires format: pagerduty")
         return self
-
-    @property
-    def settle(self) -> timedelta:  # Temporary.
-        return self.pending_period
 
 
 def _normalize_network(text: str) -> str:
@@ -334,10 +322,6 @@ class OperatorSection(Section):
     catalog_interval: PositiveDuration = timedelta(minutes=5)
     """Time between listings of a cluster's snapshots in the store."""
 
-    @property
-    def catalogue_interval(self) -> timedelta:  # Temporary.
-        return self.catalog_interval
-
 
 class LogSection(Section):
     """Logging to standard error."""
@@ -479,15 +463,8 @@ class Config(Section):
         """
         return next(store for store in self.stores if store.name == name)
 
-    @property
-    def page(self) -> StatusPageSection:  # Temporary.
-        return self.status_page
-
 
 def _reject_duplicates(kind: str, names: list[str]) -> None:
     duplicates = sorted({name for name in names if names.count(name) > 1})
     if duplicates:
         raise ValueError(f"duplicate {kind} name: {', '.join(duplicates)}")
-
-
-PageSection = StatusPageSection  # Temporary.

@@ -141,26 +141,6 @@ class Target:
     scratch_memory_bytes: int = 1 << 30
     upload_grace: timedelta = timedelta(hours=24)
 
-    @property
-    def changes(self) -> ChangeLogSection:  # Temporary.
-        return self.change_log
-
-    @property
-    def companions(self) -> ControlPlaneFilesSection:  # Temporary.
-        return self.control_plane_files
-
-    @property
-    def tripwire(self) -> MassDeletionSection:  # Temporary.
-        return self.mass_deletion
-
-    @property
-    def upkeep(self) -> MaintenanceSection:  # Temporary.
-        return self.maintenance
-
-    @property
-    def watch(self) -> ExternalBackupsSection | None:  # Temporary.
-        return self.external_backups
-
     def replace(self, **changes: Any) -> Self:
         return replace(self, **changes)
 
