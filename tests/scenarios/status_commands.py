@@ -92,7 +92,7 @@ class StatusCommands:
             return {error.code}
         return _problem_codes(readiness)
 
-    def status(self) -> ClusterStatus:
+    def status(self, *, is_configured: bool = True) -> ClusterStatus:
         """Return the result of `etcd-dr status`."""
         operator = self._operator
         monitor = HealthMonitor(cluster="prod", observer=self._observer(), events=operator.events)
@@ -102,7 +102,8 @@ class StatusCommands:
             unread = ReadinessFacts(cluster="prod", now=operator.clock.now(), store_failure=facts.failure)
             readiness = evaluate_readiness(unread)
         else:
-            readiness = evaluate_store_readiness(state, nodes=check_node_access(FakeControlPlane.of("m1", "m2", "m3")))
+            nodes = check_node_access(FakeControlPlane.of("m1", "m2", "m3"))
+            readiness = evaluate_store_readiness(state, nodes=nodes, is_configured=is_configured)
         return ClusterStatus(
             health=monitor.reevaluate(facts),
             readiness=readiness,

@@ -182,7 +182,8 @@ def _backup_rows(status: ClusterStatus) -> Iterator[tuple[Cell, Cell]]:
     source = readiness.source
     configured = status.configured_objectives
     if source is not None:
-        yield "verified snapshot", format_timestamp(source.taken_at)
+        assumption = " (a daily schedule is assumed)" if status.is_schedule_assumed else ""
+        yield "verified snapshot", f"{format_timestamp(source.taken_at)}{assumption}"
     if readiness.redundancy is not None:
         yield "stores", readiness.redundancy.summary
     yield "data at risk", _with_objective(_data_at_risk(status), "RPO", configured.rpo, status.rpo_status)

@@ -130,11 +130,16 @@ class ClusterStatus:
             return BackupState.MISSING if readiness.verdict is ReadinessVerdict.NO else BackupState.UNKNOWN
         if readiness.rpo is None or readiness.rpo.age is None:
             return BackupState.UNKNOWN
-        if any(reason.code == "schedule.none" and reason.severity is Severity.WARNING for reason in readiness.reasons):
+        if _has_problem(readiness.reasons, "schedule.none"):
             return BackupState.UNSCHEDULED
-        if self.health.by_code("snapshot.stale") or readiness.rpo.status is ObjectiveStatus.BROKEN:
+        if _has_problem(self.health.findings, "snapshot.stale") or readiness.rpo.status is ObjectiveStatus.BROKEN:
             return BackupState.OVERDUE
         return BackupState.CURRENT
+
+    @property
+    def is_schedule_assumed(self) -> bool:
+        """Whether the snapshots have a schedule that is not known here, so that a daily schedule is assumed."""
+        return any(reason.code == "schedule.none" and reason.severity is Severity.INFO for reason in self.reasons)
 
     @property
     def _has_unknown_answer(self) -> bool:
@@ -157,6 +162,10 @@ def report_without_members(failure: Failure, snapshots: SnapshotFacts, *, cluste
     )
     quorum = Quorum(QuorumVerdict.CANNOT_TELL, "no member was queried", would_tell=failure.next_step)
     return replace(report, quorum=quorum, findings=worst_first([finding, *report.findings]))
+
+
+def _has_problem(findings: Iterable[Finding], code: str) -> bool:
+    return any(finding.code == code and finding.severity.rank > Severity.INFO.rank for finding in findings)
 
 
 def _without_members(snapshots: SnapshotFacts, now: datetime) -> ClusterCheck:
