@@ -38,6 +38,7 @@ plugins:
         how-to/migrate-from-talos-backup.md: how-to/import-snapshots.md#migrate-from-talos-backup
         how-to/move-to-another-bucket.md: how-to/copy-to-a-second-store.md#move-to-another-bucket
         how-to/restore-an-external-backup.md: how-to/import-snapshots.md#restore-an-external-backup
+        how-to/run-doctor.md: how-to/check-health.md#diagnose-node-problems
 
 markdown_extensions:
   - tables
@@ -106,7 +107,6 @@ nav:
           - how-to/undelete-snapshots.md
       - Monitoring:
           - how-to/check-health.md
-          - how-to/run-doctor.md
           - how-to/set-up-alerts.md
           - how-to/send-notifications.md
           - how-to/use-the-status-page.md
