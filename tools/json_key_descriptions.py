@@ -42,6 +42,7 @@ from etcd_dr.workflows.objects.dry_run import ObjectDiffState
 
 KeyDescription = str | type[StrEnum] | tuple[type[StrEnum], str]
 
+_FORMER_KEY = "a renamed key appears under its [former name](reference/renamed.md#configuration-keys)"
 _CURRENT_STATE = "the current state of the cluster, or null if a recovery is unfinished"
 
 KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
@@ -174,7 +175,10 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "objects": "the keys of all objects that were undeleted, or would be",
     },
     "config check": {"asked_store": "with `--store`: `url`, `seen`, `advice`"},
-    "config show": {"settings.from": "the source of the setting: an environment variable, the file or the default"},
+    "config show": {
+        "settings.key": _FORMER_KEY,
+        "settings.from": "the source of the setting: an environment variable, the file or the default",
+    },
     "config systemd-unit": {"unit": "the complete systemd unit as a string"},
     "config keygen": {
         "recipient": (
@@ -415,6 +419,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
     },
     "recover kit create": {
         "needed": "files that the configuration refers to and that are not included in the kit",
+        "needed.setting": _FORMER_KEY,
         "recipients": "the public keys to which the latest verified snapshot is encrypted",
         "snapshot_id": "the latest verified snapshot, or null if no snapshot is verified yet",
         "needed_keys": "the keys that are required to decrypt the other snapshots",

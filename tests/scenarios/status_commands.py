@@ -22,7 +22,7 @@ from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import STATIC_PODS, TalosResource
 from etcd_dr.domain.readiness.verdict import Readiness
-from etcd_dr.domain.status import ClusterStatus
+from etcd_dr.domain.status import ClusterOverview
 from etcd_dr.errors import StoreError
 from etcd_dr.wiring.recovery import kit_ports
 from etcd_dr.workflows.health.check_health import HealthMonitor
@@ -92,7 +92,7 @@ class StatusCommands:
             return {error.code}
         return _problem_codes(readiness)
 
-    def status(self, *, is_configured: bool = True) -> ClusterStatus:
+    def status(self, *, is_configured: bool = True) -> ClusterOverview:
         """Return the result of `etcd-dr status`."""
         operator = self._operator
         monitor = HealthMonitor(cluster="prod", observer=self._observer(), events=operator.events)
@@ -104,7 +104,7 @@ class StatusCommands:
         else:
             nodes = check_node_access(FakeControlPlane.of("m1", "m2", "m3"))
             readiness = evaluate_store_readiness(state, nodes=nodes, is_configured=is_configured)
-        return ClusterStatus(
+        return ClusterOverview(
             health=monitor.reevaluate(facts),
             readiness=readiness,
             snapshots=facts,

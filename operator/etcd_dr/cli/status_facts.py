@@ -25,7 +25,7 @@ from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.readiness.verdict import Readiness
-from etcd_dr.domain.status import ClusterStatus, report_without_members
+from etcd_dr.domain.status import ClusterOverview, report_without_members
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, MemberUnreachable, NodeError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import check_members, make_health_monitor, node_access
@@ -66,7 +66,7 @@ class _StoreReading:
     archive: Archive | None = None
 
 
-def collect_statuses(invocations: Sequence[Invocation]) -> list[ClusterStatus]:
+def collect_statuses(invocations: Sequence[Invocation]) -> list[ClusterOverview]:
     """Check the cluster of each invocation, all at the same time."""
     clusters = [_SelectedCluster.of(invocation) for invocation in invocations]
     with cancel_on_signals() as cancellation:
@@ -77,7 +77,7 @@ def collect_statuses(invocations: Sequence[Invocation]) -> list[ClusterStatus]:
         )
 
 
-def _collect_status(selected: _SelectedCluster, context: Context) -> ClusterStatus:
+def _collect_status(selected: _SelectedCluster, context: Context) -> ClusterOverview:
     target = selected.target
     log_deadline = context.clock.monotonic() + LOG_DEADLINE_SECONDS
     with ExitStack() as stack, DaemonThreadPool() as pool:
@@ -91,7 +91,7 @@ def _collect_status(selected: _SelectedCluster, context: Context) -> ClusterStat
         else:
             report = replace(monitor.reevaluate(reading.facts), cluster=reading.cluster)
             report = add_causes_from_logs(report, target, context, until=log_deadline)
-        status = ClusterStatus(
+        status = ClusterOverview(
             health=complete_report_hints(selected.invocation, report),
             readiness=readiness.result(),
             snapshots=reading.facts,

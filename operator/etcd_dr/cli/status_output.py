@@ -16,7 +16,7 @@ from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus
 from etcd_dr.domain.readiness.rebuild import RebuildAnswer
 from etcd_dr.domain.readiness.verdict import ReadinessVerdict
-from etcd_dr.domain.status import BackupState, ClusterStatus, EtcdState, worst_status
+from etcd_dr.domain.status import BackupState, ClusterOverview, EtcdState, worst_status
 from etcd_dr.domain.text import format_count, format_duration, format_timestamp, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
@@ -50,7 +50,6 @@ _MAX_WARNINGS_THAT_CAN_WAIT = 2
 """The number that fits on one screen of 24 lines, below the members of a three-member cluster."""
 _RPO_CODES = ("objective.rpo", "objective.rpo_at_risk", "objective.rpo_broken")
 _RESTATED_BY_ROWS = {
-    "snapshot.damaged_newest": ("snapshot.newest_damaged",),
     "snapshot.stale": _RPO_CODES,
     **dict.fromkeys(
         ("snapshot.never", "snapshot.none", "snapshot.none_proven", "signature.none"),
@@ -58,20 +57,9 @@ _RESTATED_BY_ROWS = {
     ),
 }
 """Maps a problem to its effects that need the same fix, and that the rows above the problems already show."""
-_PLANNING_CODES = frozenset(
-    {
-        "schedule.none",
-        "objective.schedule_too_slow",
-        "objective.rpo_budget_spent",
-        "objective.rto",
-        "objective.rto_at_risk",
-        "objective.rto_broken",
-    }
-)
-"""Warnings about the backup plan. Like the advice about drills, they can wait while something is broken."""
 
 
-def status_page(invocations: Sequence[Invocation], statuses: Sequence[ClusterStatus], *, verbose: bool) -> Page:
+def status_page(invocations: Sequence[Invocation], statuses: Sequence[ClusterOverview], *, verbose: bool) -> Page:
     """Render the statuses. Each invocation selects the cluster of the status at the same position."""
     if len(statuses) == 1:
         yield from _cluster_page(invocations[0], statuses[0], verbose=verbose)
@@ -89,13 +77,13 @@ def status_page(invocations: Sequence[Invocation], statuses: Sequence[ClusterSta
         yield ["", hint_block(invocations[statuses.index(worst)].hints.complete(advice))]
 
 
-def _summary_of_clusters(statuses: Sequence[ClusterStatus]) -> str:
+def _summary_of_clusters(statuses: Sequence[ClusterOverview]) -> str:
     count = sum(status.severity is not Severity.OK for status in statuses)
     verb = singular_or_plural(count, "needs", "need")
     return f"{worst_status(statuses).severity.upper()}: {count} of {len(statuses)} clusters {verb} attention"
 
 
-def _cluster_row(status: ClusterStatus) -> tuple[Cell, ...]:
+def _cluster_row(status: ClusterOverview) -> tuple[Cell, ...]:
     return (
         status.cluster,
         (status.severity.upper(), STATUS_STYLES[status.severity]),
@@ -106,7 +94,7 @@ def _cluster_row(status: ClusterStatus) -> tuple[Cell, ...]:
     )
 
 
-def _cluster_page(invocation: Invocation, status: ClusterStatus, *, verbose: bool) -> Page:
+def _cluster_page(invocation: Invocation, status: ClusterOverview, *, verbose: bool) -> Page:
     health = status.health
     yield f"{status.severity.upper()} {status.cluster}: {', '.join(_answers(status))}", STATUS_STYLES[status.severity]
     rows = list(_backup_rows(status))
@@ -127,7 +115,7 @@ def _cluster_page(invocation: Invocation, status: ClusterStatus, *, verbose: boo
         yield ["", (f"not shown: {_count_hidden(hidden)} (add --verbose)", "weak")]
 
 
-def _answers(status: ClusterStatus) -> Iterator[str]:
+def _answers(status: ClusterOverview) -> Iterator[str]:
     if status.etcd is EtcdState.DEGRADED and status.health.quorum.verdict is QuorumVerdict.HELD_WITHOUT_TOLERANCE:
         yield "etcd has no fault tolerance"
     else:
@@ -165,9 +153,10 @@ def _count_hidden(problems: Sequence[Problem]) -> str:
     return ", ".join(counts)
 
 
-def _urgent_problems(problems: Sequence[Problem], status: ClusterStatus) -> list[Problem]:
+def _urgent_problems(problems: Sequence[Problem], status: ClusterOverview) -> list[Problem]:
     """Return every fault. If nothing is broken, return the first warnings that can wait."""
-    deferred = _PLANNING_CODES | {reason.code for reason in status.readiness.rebuild.reasons}
+    # The first line and the rows already state these problems, and fixing them does not end an outage.
+    deferred = {"schedule.none", *(reason.code for reason in status.readiness.rebuild.reasons)}
     warnings = [problem for problem in problems if problem.severity.rank > Severity.INFO.rank]
     if faults := [problem for problem in warnings if not problem.can_wait and problem.cause.code not in deferred]:
         return faults
@@ -177,7 +166,7 @@ def _urgent_problems(problems: Sequence[Problem], status: ClusterStatus) -> list
     return [problem for problem in problems if problem.cause.code == "objective.rto_unmeasured"]
 
 
-def _backup_rows(status: ClusterStatus) -> Iterator[tuple[Cell, Cell]]:
+def _backup_rows(status: ClusterOverview) -> Iterator[tuple[Cell, Cell]]:
     readiness = status.readiness
     source = readiness.source
     configured = status.configured_objectives
@@ -193,14 +182,14 @@ def _backup_rows(status: ClusterStatus) -> Iterator[tuple[Cell, Cell]]:
         yield "if all nodes are lost", _REBUILD_ANSWERS[readiness.rebuild.answer]
 
 
-def _data_at_risk(status: ClusterStatus) -> str:
+def _data_at_risk(status: ClusterOverview) -> str:
     rpo = status.readiness.rpo
     if rpo is not None and rpo.age is not None:
         return f"up to {format_duration(rpo.age)} of writes"
     return "all data" if status.backups is BackupState.MISSING else _UNKNOWN
 
 
-def _recovery_time(status: ClusterStatus) -> str:
+def _recovery_time(status: ClusterOverview) -> str:
     estimate = status.readiness.estimate
     if estimate is None:
         return _UNKNOWN

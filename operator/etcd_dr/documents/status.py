@@ -9,7 +9,7 @@ from etcd_dr.documents.base import JsonDocument
 from etcd_dr.documents.health import HealthDocument
 from etcd_dr.documents.readiness import DEFAULT_LISTED_DRILLS, ObjectivesDocument, ReadinessDocument
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.status import BackupState, ClusterStatus, EtcdState, worst_status
+from etcd_dr.domain.status import BackupState, ClusterOverview, EtcdState, worst_status
 
 
 class ClusterOverviewDocument(JsonDocument):
@@ -22,7 +22,7 @@ class ClusterOverviewDocument(JsonDocument):
     objectives: ObjectivesDocument | None
 
     @classmethod
-    def of(cls, status: ClusterStatus) -> Self:
+    def of(cls, status: ClusterOverview) -> Self:
         drills = status.snapshots.catalog.drills[:DEFAULT_LISTED_DRILLS]
         return cls(
             cluster=status.cluster,
@@ -42,7 +42,7 @@ class OverviewDocument(JsonDocument):
     clusters: list[ClusterOverviewDocument]
 
     @classmethod
-    def of(cls, statuses: Sequence[ClusterStatus]) -> Self:
+    def of(cls, statuses: Sequence[ClusterOverview]) -> Self:
         severity = worst_status(statuses).severity
         return cls(
             severity=severity,

@@ -56,7 +56,7 @@ class BackupState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ClusterStatus:
+class ClusterOverview:
     """The results of the three checks, which are based on the same `snapshots`."""
 
     health: HealthReport
@@ -146,7 +146,7 @@ class ClusterStatus:
         return self.etcd is EtcdState.UNKNOWN or self.backups is BackupState.UNKNOWN
 
 
-def worst_status(statuses: Iterable[ClusterStatus]) -> ClusterStatus:
+def worst_status(statuses: Iterable[ClusterOverview]) -> ClusterOverview:
     return max(statuses, key=lambda status: status.severity.rank)
 
 
