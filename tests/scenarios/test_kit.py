@@ -50,6 +50,7 @@ class FakeProgram:
     def __init__(self) -> None:
         self.version = "0.1.0"
         self.restorer = FakeRestorer()
+        self.config_error = ""
         self.fault: EtcdDrError | None = None
 
     def pack(self, write: Callable[[bytes], object]) -> None:
@@ -61,7 +62,7 @@ class FakeProgram:
         assert file.read_bytes() == b"half of it, and the rest"
         if self.fault is not None:
             raise self.fault
-        yield StartedProgram(self.version, self.restorer)
+        yield StartedProgram(self.version, self.restorer, lambda _: self.config_error)
 
 
 class KitChecker:
@@ -328,6 +329,16 @@ def test_warns_if_the_archive_has_an_older_version(checker: KitChecker) -> None:
     checker.program.version = "0.0.9"
 
     assert checker.run()["archive"].severity is Severity.WARNING
+
+
+def test_warns_if_the_archive_cannot_read_the_configuration(checker: KitChecker) -> None:
+    """An earlier build can have the same version number, but not know the current names of the settings."""
+    checker.program.config_error = "clusters.prod.change_log: is not a known key"
+
+    check = checker.run()["archive"]
+
+    assert check.severity is Severity.WARNING
+    assert "change_log" in check.summary
 
 
 def test_warns_if_the_archive_has_no_matching_etcdutl(checker: KitChecker) -> None:

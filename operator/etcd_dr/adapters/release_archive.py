@@ -19,6 +19,7 @@ import tarfile
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import IO, cast
 
@@ -127,20 +128,36 @@ def extract_and_start(file: Path, archive: KitArchive, *, scratch: ScratchDirect
                 tar.extractall(directory)  # noqa: S202 - the extraction filter prevents path traversal
         root = directory / archive.directory
         programs = InstalledPrograms([root / "etcd"])
-        yield StartedProgram(_reported_version(root, file, directory), EtcdutlRestorer(programs))
+        yield StartedProgram(
+            _reported_version(root, file, directory),
+            EtcdutlRestorer(programs),
+            partial(_find_config_error, root, directory),
+        )
+
+
+def _run_program(root: Path, home: Path, *args: str | Path) -> bytes:
+    return subprocess.run(
+        [root / _COMMAND, *args],
+        env={"PATH": "/usr/bin:/bin", "HOME": str(home)},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        timeout=_START_TIMEOUT_SECONDS,
+        check=True,
+    ).stdout
+
+
+def _find_config_error(root: Path, home: Path, config_file: Path) -> str:
+    try:
+        _run_program(root, home, "config", "show", "--config", config_file.absolute())
+    except (OSError, subprocess.SubprocessError) as error:
+        stderr = getattr(error, "stderr", None) or b""
+        return stderr.decode(errors="replace").strip().partition("\n")[0].removeprefix("error: ") or str(error)
+    return ""
 
 
 def _reported_version(root: Path, file: Path, directory: Path) -> str:
     try:
-        result = subprocess.run(
-            [root / _COMMAND, "version", "-o", "json"],
-            env={"PATH": "/usr/bin:/bin", "HOME": str(directory)},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=_START_TIMEOUT_SECONDS,
-            check=True,
-        )
-        return str(json.loads(result.stdout)["version"])
+        return str(json.loads(_run_program(root, directory, "version", "-o", "json"))["version"])
     except (OSError, subprocess.SubprocessError, ValueError, KeyError) as error:
         stderr = getattr(error, "stderr", None) or b""
         reason = stderr.decode(errors="replace").strip().rpartition("\n")[2] or str(error)

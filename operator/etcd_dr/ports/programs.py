@@ -149,6 +149,8 @@ class StartedProgram:
 
     version: str
     restorer: Restorer
+    find_config_error: Callable[[Path], str]
+    """Returns the program's error for a configuration file, or an empty string if the program accepts the file."""
 
 
 StartProgram = Callable[[Path, "KitArchive"], AbstractContextManager[StartedProgram]]

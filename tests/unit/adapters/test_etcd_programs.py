@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tarfile
 from dataclasses import replace
 from itertools import product
@@ -190,6 +191,20 @@ def test_packed_release_starts_and_leaves_no_temporary_files(
     assert packed.archive.etcd_minors == ("3.6",)
     assert kit.read_bytes().startswith(b"\x1f\x8b")
     assert list(scratch.iterdir()) == []
+
+
+def test_packed_program_reports_a_configuration_that_it_cannot_read(release_directory: Path, tmp_path: Path) -> None:
+    (release_directory / "bin" / "etcd-dr").write_text(f'#!/bin/sh\nexec {sys.prefix}/bin/etcd-dr "$@"\n')
+    packed = ExtractedRelease(release_directory)
+    kit = tmp_path / packed.archive.name
+    with kit.open("wb") as file:
+        packed.pack(file.write)
+    (tmp_path / "valid.yaml").write_text("encryption: {identity_files: [/not/on/this/machine]}")
+    (tmp_path / "newer.yaml").write_text("newer_key: true")
+
+    with extract_and_start(kit, packed.archive, scratch=LocalScratchDirectories(tmp_path)) as started:
+        assert started.find_config_error(tmp_path / "valid.yaml") == ""
+        assert "newer_key" in started.find_config_error(tmp_path / "newer.yaml")
 
 
 def test_rejects_an_unrelated_or_truncated_archive(release_file: Path, tmp_path: Path) -> None:

@@ -446,6 +446,9 @@ def _check_archive(directory: Path, newest: Snapshot | None, ports: KitPorts) ->
     try:
         _verify_checksum(directory / archive.name)
         with ports.start_program(directory / archive.name, archive) as program:
+            if config_error := program.find_config_error(directory / CONFIG_NAME):
+                detail = f"the etcd-dr in the archive cannot read the kit's configuration: {config_error}"
+                return warning_check("archive", detail[:300], _ADD_ARCHIVE_HINT)
             return _check_compatibility(program, newest)
     except EtcdDrError as error:
         return warning_check("archive", str(error), error.next_step)
