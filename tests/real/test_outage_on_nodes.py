@@ -57,7 +57,7 @@ def look(user: User, directory: Path, *, until: str = "", after: str = "") -> di
         wait_for(f"the operator to report {until or 'no failure'}", is_reported, seconds=400, every=2)
         tab.navigate(f"{PAGE}/clusters/prod")
         (directory / "page.png").write_bytes(tab.screenshot())
-        screens = {"status_page": tab.evaluate("document.body.innerText")}
+        screens = {"page": tab.evaluate("document.body.innerText")}
     for command in ("status", "doctor"):
         script = f"{CREDENTIALS}\netcd-dr {command} {STORE_FLAG} --cluster prod"
         screens[command] = user.run_in_terminal(script).output
@@ -79,14 +79,14 @@ def test_each_screen_says_each_thing_once(make_site, stock_program, tmp_path: Pa
     (tmp_path / "helm.txt").write_text(upgrade.stdout + upgrade.stderr)
     wait_for("the old pods to stop", lambda: len(site.cluster.get_json(*OPERATOR_PODS)["items"]) == 1, seconds=120)
     first.allow_ssh_to(site.machines[1:], site.network)
-    block_store = ("INPUT", "-p", "tcp", "--dport", str(site.store.port), "-j", "REJECT")
+    block_store = f"-p tcp --dport {site.store.port} -j REJECT"
     screens = {}
 
     screens["healthy"] = look(first, tmp_path / "healthy", until='"held"')
 
-    site.network.run("iptables", "-A", *block_store)
+    first.succeed(f"iptables -I OUTPUT {block_store}; iptables -I FORWARD {block_store}")
     screens["store"] = look(first, tmp_path / "store", until="store.unreachable")
-    site.network.run("iptables", "-D", *block_store)
+    first.succeed(f"iptables -D OUTPUT {block_store}; iptables -D FORWARD {block_store}")
 
     site.machines[2].power_off()
     screens["member"] = look(first, tmp_path / "member", until="member.unreachable", after="store.unreachable")
