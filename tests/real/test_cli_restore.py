@@ -127,20 +127,6 @@ def test_method_that_loses_less_is_offered_first(make_nodes: Callable[[int], Loc
     assert has_key(nodes.cluster, b"/late")
 
 
-def test_stopped_member_is_started_without_a_store(make_nodes: Callable[[int], LocalNodes]) -> None:
-    nodes = make_nodes(1)
-    nodes.stop("m1")
-    del nodes.document["stores"], nodes.document["clusters"][0]["store"]
-    nodes.write()
-
-    unattended = nodes.cli("restore", "--yes")
-    result = restore_in_terminal(nodes)
-
-    assert "no store is configured" in unattended.err
-    assert result.status == 0, result.output
-    assert has_key(nodes.cluster, b"/late")
-
-
 def test_restore_does_not_start_while_a_member_runs_on_an_inaccessible_node(
     static_pod_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:
@@ -178,6 +164,16 @@ def test_systemd_unit_and_client_certificate_are_detected_over_ssh(
     assert [member["label"] for member in members.document["members"]] == ["m1"], members.err
     assert members.err.count("detected etcd as systemd unit etcd.service on 1 node: m1; client certificate ") == 1
     assert saved.status == 0, saved.err
+
+    plane.cluster.member("m1").stop()
+    flags = ["--state-dir", str(tmp_path / "state"), *ssh_flags(plane.hosts["m1"])]
+    unattended = cli("restore", "--yes", *flags)
+    started = answer_prompts([*PROGRAM, "restore", *flags])
+
+    assert "no store is configured" in unattended.err
+    assert started.status == 0, started.output
+    assert "start m1 with the existing data" in started.output
+    assert_concise(started.output)
 
 
 def test_static_pod_is_restored_over_ssh_with_only_the_store_and_the_key(

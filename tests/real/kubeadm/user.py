@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 from dataclasses import dataclass
@@ -36,7 +37,9 @@ def answer_prompts(command: list[str], *, method: str = "") -> Transcript:
     answers = {"addresses": "yes", "planned addresses": "yes", "lost": "l", "method": method, "condition": "yes"}
     prompts = []
     output = ""
-    with pexpect.spawn(command[0], command[1:], encoding="utf-8", timeout=600, dimensions=(50, 200)) as child:
+    environment = {**os.environ, "COLUMNS": "200"}
+    terminal = {"encoding": "utf-8", "timeout": 600, "dimensions": (50, 200)}
+    with pexpect.spawn(command[0], command[1:], env=environment, **terminal) as child:
         while (index := child.expect([pexpect.EOF, r"(?:q to quit|\(yes/no)\): ", _PROMPTS["plan"]])) != 0:
             shown = child.before + child.after
             output += shown

@@ -6,17 +6,17 @@ The recovery's report has the complete text.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
-from etcd_dr.cli.output import PageElement
+from etcd_dr.cli.line_continuation import MAX_COMMAND_COLUMNS, wrap_command
+from etcd_dr.cli.output import PageElement, wrap_text
 from etcd_dr.cli.recovery.pages import bullet_list
 from etcd_dr.hints import ShellCommand, hint, hint_parts, problem_summary
 
 MAX_LINES = 10
 """The limit includes the heading."""
-_ASSUMED_COLUMNS = 120
+_COLUMNS = MAX_COMMAND_COLUMNS - 4  # The list is indented.
 
 
 def next_steps_list(tasks: Sequence[str], *, verbose: bool = False) -> list[PageElement]:
@@ -52,4 +52,8 @@ def _first_instruction(task: str) -> str:
 
 
 def _count_lines(tasks: Iterable[str]) -> int:
-    return sum(math.ceil(len(line) / _ASSUMED_COLUMNS) for task in tasks for line in task.splitlines())
+    parts = (part for task in tasks for part in hint_parts(task))
+    return sum(
+        len(wrap_command(part.text, _COLUMNS) if isinstance(part, ShellCommand) else wrap_text(part, _COLUMNS))
+        for part in parts
+    )

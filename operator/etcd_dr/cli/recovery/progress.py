@@ -8,7 +8,7 @@ from threading import Lock
 from etcd_dr.cli.output import Screen, draw, hint_block
 from etcd_dr.cli.recovery.pages import merge_similar, step_label
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
-from etcd_dr.domain.recovery.phases import group_into_phases
+from etcd_dr.domain.recovery.phases import ACTIVITIES, group_into_phases
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import (
     AwaitApiServer,
@@ -17,6 +17,7 @@ from etcd_dr.domain.recovery.steps import (
     AwaitNodes,
     PromoteLearner,
     StartFirstApiServer,
+    Step,
     TalosAwaitReady,
     VerifyKubernetes,
 )
@@ -61,7 +62,7 @@ class RecoveryProgressPrinter:
         }
         self._current_phase = 0
         self._done = set(done)  # A step that is repeated on another machine counts only once.
-        self._skip_reasons: set[str] = set()
+        self._skipped: set[tuple[int, str]] = set()
         self._failures: list[JournalEntry] = []
         self._lock = Lock()
 
@@ -94,9 +95,14 @@ class RecoveryProgressPrinter:
                 phase = self._phases[number - 1]
                 title = phase.title if entry.kind is EntryKind.INTENT else f"undo: {phase.undo_title}"
                 draw(self._screen, hint_block(title, label=self._phase_counter(number)))
-        elif (reason := str(entry.facts.get("skipped") or "")) and reason not in self._skip_reasons:
-            self._skip_reasons.add(reason)
-            text = f"{step_label(self._plan.step(entry.step))}: skipped: {reason}"
+        elif reason := entry.facts.get("skipped"):
+            self._show_skipped(self._plan.step(entry.step), str(reason))
+
+    def _show_skipped(self, step: Step, reason: str) -> None:
+        """Report that a step in the title of the current phase did not run. Each reason appears once in a phase."""
+        if ACTIVITIES[step.kind].label and (self._current_phase, reason) not in self._skipped:
+            self._skipped.add((self._current_phase, reason))
+            text = f"{step_label(step)}: skipped: {reason}"
             draw(self._screen, hint_block(text, label=" " * len(self._phase_counter(0))))
 
     def _phase_counter(self, number: int) -> str:
