@@ -10,6 +10,7 @@ from builders.command_line import CommandLine
 from builders.restore_output import assert_concise
 from real.kubeadm.user import Transcript, answer_prompts
 from real.local_nodes import PROGRAM, LocalNodes
+from real.peers import systemctl
 from real.peers.control_planes import RunningControlPlane, ssh_host
 from real.peers.local_cluster import LocalCluster, to_base64
 from real.peers.sshd import Sshd, SshdProgram
@@ -165,7 +166,7 @@ def test_systemd_unit_and_client_certificate_are_detected_over_ssh(
     assert members.err.count("detected etcd as systemd unit etcd.service on 1 node: m1; client certificate ") == 1
     assert saved.status == 0, saved.err
 
-    plane.cluster.member("m1").stop()
+    systemctl.send_command(str(plane.directory / "m1/manager/systemd.sock"), ["systemctl", "stop", "etcd.service"])
     flags = ["--state-dir", str(tmp_path / "state"), *ssh_flags(plane.hosts["m1"])]
     unattended = cli("restore", "--yes", *flags)
     started = answer_prompts([*PROGRAM, "restore", *flags])

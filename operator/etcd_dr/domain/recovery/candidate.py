@@ -269,7 +269,8 @@ class MissingCompanions:
                         f"These companion files are missing on {node}: {', '.join(remaining)}.",
                         "Download them from the snapshot, then copy them to the node:",
                         ShellCommand(
-                            f"etcd-dr snapshot download {self.snapshot_id or 'latest-verified'} --control-plane-files DIRECTORY"
+                            f"etcd-dr snapshot download {self.snapshot_id or 'latest-verified'} "
+                            "--control-plane-files DIRECTORY"
                         ),
                     )
                 )

@@ -55,7 +55,8 @@ _KUBEADM_TASKS = (
     (hint("Restart the kubelet on each worker node, one node at a time:", _RESTART_KUBELET)),
     (
         "Restart your applications' operators, and every kube-apiserver that this recovery did not stop. This "
-        "includes the API servers on other machines. Until then, they use stale cached data (kubernetes/kubernetes#118501)."
+        "includes the API servers on other machines. Until then, they use stale cached data "
+        "(kubernetes/kubernetes#118501)."
     ),
     hint(
         "Check for problems with service account tokens and webhooks, and for pods that fail to start:",
@@ -78,7 +79,8 @@ _TALOS_TASKS = (
     ),
     (
         hint(
-            "Check for pods that fail to start, because the wiped nodes lost their images, pod state and local volumes:",
+            "Check for pods that fail to start, because the wiped nodes lost their images, pod state and local "
+            "volumes:",
             ShellCommand("kubectl get pods -A"),
             ShellCommand("kubectl get events -A"),
         )

@@ -38,11 +38,11 @@ def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
             "the Secrets of long-lived tokens."
         )
     if dropped := checked.get("dropped_edits"):
-        yield f"Apply the settings of the old manifests that were not carried over, if you need them. They are: {dropped}."
+        yield f"If you need them, apply these settings of the old manifests, which were not carried over: {dropped}."
     if carried := checked.get("carried_edits"):
         yield (
             "Add the manual edits of the old manifests to the kubeadm-config ConfigMap, or the next `kubeadm upgrade` "
             f"removes them. These edits were carried over: {carried}."
         )
     if static_pods := checked.get("static_pods"):
-        yield f"Check any setting that names a machine in these static pods, which were copied unchanged: {static_pods}."
+        yield f"Check these static pods, which were copied unchanged, for machine-specific settings: {static_pods}."

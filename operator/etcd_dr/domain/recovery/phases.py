@@ -109,7 +109,7 @@ ACTIVITIES: Mapping[str, Activity] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Phase:
+class ProgressPhase:
     steps: tuple[Step, ...]
 
     @property
@@ -120,14 +120,14 @@ class Phase:
 
     @property
     def undo_title(self) -> str:
-        return Phase(tuple(step for step in self.steps if step.undo) or self.steps).title
+        return ProgressPhase(tuple(step for step in self.steps if step.undo) or self.steps).title
 
     def _label(self, step: Step) -> str:
         nodes = ", ".join(other.node for other in self.steps if other.kind == step.kind)
         return ACTIVITIES[step.kind].label.format(nodes=nodes, title=step.title)
 
 
-def group_into_phases(steps: Sequence[Step]) -> list[Phase]:
+def group_into_phases(steps: Sequence[Step]) -> list[ProgressPhase]:
     """Return the phases in plan order. Steps that run concurrently are always in the same phase."""
     groups: list[list[Step]] = []
     current_purpose = None
@@ -139,4 +139,4 @@ def group_into_phases(steps: Sequence[Step]) -> list[Phase]:
             groups.append([])
         groups[-1] += concurrent_steps
         current_purpose = purpose
-    return [Phase(tuple(group)) for group in groups]
+    return [ProgressPhase(tuple(group)) for group in groups]

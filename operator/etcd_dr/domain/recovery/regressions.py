@@ -243,7 +243,8 @@ def _regression_from_store(
     )
     if get_platform(assessment.platform).recreates_members:
         advice = (
-            "If a Released volume still has the data, use --method reserve-volumes to reserve that volume for its original "
+            "If a Released volume still has the data, use --method reserve-volumes to reserve that volume for "
+            "its original "
             "PVC. If a member still has the data, use --method rebuild to rebuild the cluster from that member."
         )
     cause = "The cluster was bootstrapped again with empty data, or restored outside etcd-dr."

@@ -219,11 +219,10 @@ def _safety_snapshot_advice(snapshot: StepFacts) -> Iterator[str]:
     snapshot_id = snapshot["snapshot_id"]
     trust = f" --trust-unsigned {snapshot_id}" if snapshot.get("unsigned") else ""
     yield hint(
-        f"If you need the discarded writes, pin or download safety snapshot {snapshot_id}.",
-        f"It contains the discarded writes up to revision {snapshot.get('revision')}. Any later writes exist only in "
-        "the old data directories on the nodes. The retention policy can delete this snapshot unless you pin it.",
-        "To download the discarded data as an unencrypted file, run:",
+        f"If you need the discarded writes, download safety snapshot {snapshot_id} before retention deletes it:",
         ShellCommand(f"etcd-dr snapshot download {snapshot_id}{trust} --to discarded.db"),
+        f"The file is unencrypted, and contains the discarded writes up to revision {snapshot.get('revision')}. Any "
+        "later writes exist only in the old data directories on the nodes. To keep the snapshot in the store, pin it.",
     )
 
 

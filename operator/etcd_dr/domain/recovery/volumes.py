@@ -647,10 +647,10 @@ class VolumeReservation:
         ]:
             yield (
                 hint(
-                    "After the cluster has been stable for a few days, delete only the replaced "
-                    f"{singular_or_plural(len(replaced), 'volume', 'volumes')} ({', '.join(replaced)}), which "
-                    f"{singular_or_plural(len(replaced), 'is', 'are')} kept in the Released state, including the underlying storage:",
+                    "After the cluster has been stable for a few days, delete only the replaced volumes "
+                    f"({', '.join(replaced)}) and their disks:",
                     ShellCommand(f"kubectl delete persistentvolume {' '.join(replaced)}"),
+                    "Until then, the volumes are kept in the Released state.",
                 )
             )
 

@@ -110,7 +110,8 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
         f"some companion files are no longer backed up: {', '.join(names[:_MAX_NAMES])}{more}. The last snapshot "
         f"that contains them is {last.id}",
         hint(
-            "Check that the files still exist on the nodes and are listed under `control_plane_files` in etcd-dr.yaml. In "
+            "Check that the files still exist on the nodes and are listed under `control_plane_files` in "
+            "etcd-dr.yaml. In "
             "the meantime, pin that snapshot:",
             ShellCommand(f"etcd-dr snapshot pin {last.id}"),
         ),

@@ -216,7 +216,8 @@ def install_from_store(
     if size_bytes < node.min_fetch_bytes:
         return {
             "through": "exec",
-            "why_no_job": "a Job is not needed because the database is smaller than control_plane.pods.job_threshold_bytes",
+            "why_no_job": "a Job is not needed because the database is smaller than "
+            "control_plane.pods.job_threshold_bytes",
         }
     built = built_directory(execution, step.member)
     deadline = execution.limits.copy_deadline(size_bytes)
