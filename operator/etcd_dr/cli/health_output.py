@@ -16,7 +16,7 @@ from etcd_dr.domain.health.advice import ShownAdvice, first_step
 from etcd_dr.domain.health.causes import Problem, group_by_cause
 from etcd_dr.domain.health.doctor import DoctorReport
 from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole
-from etcd_dr.domain.text import escape_unprintable, format_age, format_count, format_size
+from etcd_dr.domain.text import escape_unprintable, format_age, format_size
 
 _WARNING_ROLES = (MemberRole.NOT_STARTED, MemberRole.UNLISTED)
 
@@ -48,9 +48,11 @@ def check_page(report: HealthReport | DoctorReport, details: PageElement, *, ver
     shown = ShownAdvice()
     yield report.status_line(causes), STATUS_STYLES[report.severity]
     if causes:
-        yield _problem_lines(problems.pop(0), shown, verbose=verbose)
+        yield _problem_lines(problems[0], shown, verbose=verbose)
     yield details
-    yield problem_blocks(problems, verbose=verbose, shown=shown)
+    yield problem_blocks(problems[1:] if causes else problems, verbose=verbose, shown=shown)
+    if not verbose:
+        yield omission_note(problems)
 
 
 def _is_note(problem: Problem) -> bool:
@@ -67,7 +69,7 @@ def problem_blocks(problems: Iterable[Problem], *, verbose: bool, shown: ShownAd
 def _problem_lines(problem: Problem, shown: ShownAdvice, *, verbose: bool) -> list[PageElement]:
     cause = problem.cause
     lines: list[PageElement] = [_code_line(cause)]
-    if cause.member is None and problem.members:
+    if not set(problem.members) <= set((cause.member or "").split(", ")):
         lines.append(hint_block(escape_unprintable(", ".join(problem.members)), label="  affects: "))
     if verbose:
         lines += [
@@ -77,15 +79,16 @@ def _problem_lines(problem: Problem, shown: ShownAdvice, *, verbose: bool) -> li
     has_all_steps = verbose or problem.is_rescue
     advice = cause.next_step if has_all_steps else first_step(cause.next_step)
     lines.append(hint_block(shown.add(advice), label="  next: "))
-
-    omitted = []
-    if problem.consequences and not verbose:
-        omitted.append(format_count(len(problem.consequences), "consequence"))
-    if problem.has_more_advice and not has_all_steps:
-        omitted.append("further steps")
-    if omitted:
-        lines.append(hint_block(f"{', '.join(omitted)} (add --verbose)", label="  more: ", style="weak"))
     return lines
+
+
+def omission_note(shown: Iterable[Problem], *also_omitted: str) -> Page:
+    """Render the last line of a screen without --verbose, which names what the screen omits."""
+    omitted = list(also_omitted)
+    if any(problem.has_details for problem in shown):
+        omitted.append("consequences and further steps")
+    if omitted:
+        yield ["", (f"not shown: {', '.join(omitted)} (add --verbose)", "weak")]
 
 
 def finding_block(finding: Finding) -> list[PageElement]:

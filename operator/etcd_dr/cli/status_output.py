@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from etcd_dr.cli.health_output import complete_finding_hints, member_table, problem_blocks
+from etcd_dr.cli.health_output import complete_finding_hints, member_table, omission_note, problem_blocks
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, hint_block, key_value_table, table
 from etcd_dr.cli.readiness import OBJECTIVE_LABELS
@@ -111,8 +111,8 @@ def _cluster_page(invocation: Invocation, status: ClusterOverview, *, verbose: b
     problems = _without_restatements(problems)
     shown = _urgent_problems(problems, status)
     yield from problem_blocks(map(_without_evidence, shown), verbose=False)
-    if hidden := [problem for problem in problems if problem not in shown]:
-        yield ["", (f"not shown: {_count_hidden(hidden)} (add --verbose)", "weak")]
+    hidden = [problem for problem in problems if problem not in shown]
+    yield from omission_note(shown, *_count_hidden(hidden))
 
 
 def _answers(status: ClusterOverview) -> Iterator[str]:
@@ -142,7 +142,7 @@ def _without_evidence(problem: Problem) -> Problem:
     return replace(problem, cause=replace(problem.cause, evidence={}))
 
 
-def _count_hidden(problems: Sequence[Problem]) -> str:
+def _count_hidden(problems: Sequence[Problem]) -> list[str]:
     notes = sum(problem.severity.rank <= Severity.INFO.rank for problem in problems)
     warnings = len(problems) - notes
     counts = []
@@ -150,7 +150,7 @@ def _count_hidden(problems: Sequence[Problem]) -> str:
         counts.append(f"{format_count(warnings, 'warning')} that can wait")
     if notes:
         counts.append(format_count(notes, "note"))
-    return ", ".join(counts)
+    return counts
 
 
 def _urgent_problems(problems: Sequence[Problem], status: ClusterOverview) -> list[Problem]:

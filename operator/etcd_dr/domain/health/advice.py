@@ -41,11 +41,11 @@ class ShownAdvice:
         """Record a hint as shown, and return it without the parts that were shown before.
 
         A step that has a new command stays complete, and any other step refers to its commands by name. A procedure
-        therefore never has a gap.
+        therefore never has a gap. If the whole hint was shown before, the result is empty.
         """
         steps = _steps(advice)
         if steps and all(step.text in self._paragraphs and self._commands.issuperset(step.commands) for step in steps):
-            return "See above."
+            return ""
         parts: list[str | ShellCommand] = []
         for step in steps:
             new_text = "" if step.text in self._paragraphs else step.text

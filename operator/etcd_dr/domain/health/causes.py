@@ -12,7 +12,14 @@ from enum import IntEnum
 
 from etcd_dr.domain.findings import Finding, Severity, worst_first
 from etcd_dr.domain.health.advice import ShownAdvice, first_step
-from etcd_dr.domain.health.explanations import ADVICE_CODES, EXPLANATIONS, OUTAGE_CODES, RESCUE_CODES, RESTATED_CODES
+from etcd_dr.domain.health.explanations import (
+    ADVICE_CODES,
+    EXPLANATIONS,
+    LATENCY_CODES,
+    OUTAGE_CODES,
+    RESCUE_CODES,
+    RESTATED_CODES,
+)
 from etcd_dr.domain.health.merging import merge_findings, merge_similar_findings, similarity_key
 from etcd_dr.hints import hint_commands, hint_parts
 
@@ -74,6 +81,11 @@ class Problem:
         return self.cause.code in RESCUE_CODES
 
     @property
+    def has_details(self) -> bool:
+        """Whether the short form of this problem omits consequences or steps."""
+        return bool(self.consequences) or (self.has_more_advice and not self.is_rescue)
+
+    @property
     def can_wait(self) -> bool:
         return self.urgency is Urgency.ADVICE
 
@@ -120,6 +132,10 @@ def _root_cause(finding: Finding, everything: Sequence[Finding]) -> Finding:
         for cause in everything:
             if explanation.has_cause(cause, of=finding) and cause.severity.rank >= finding.severity.rank:
                 return _root_cause(cause, everything)
+    if finding.code in LATENCY_CODES:
+        worst = next(other for other in everything if other.code == finding.code)
+        if similarity_key(worst) != similarity_key(finding):
+            return _root_cause(worst, everything)
     return finding
 
 

@@ -116,6 +116,9 @@ EXPLANATIONS = (
 RESTATED_CODES = frozenset({"quorum.lost", "store.unreachable", "data.mass_deletion", "drill.failed", "drill.stale"})
 """Codes under which a health check and the readiness rules report the same problem in different words."""
 
+LATENCY_CODES = frozenset({"disk.slow_commit", "disk.slow_fsync", "member.slow"})
+"""Codes whose measurements differ for each member, but need the same action. The most severe one stands for all."""
+
 OUTAGE_CODES = frozenset(
     {"quorum.lost", "quorum.unknown", "leader.none", "alarm.nospace", "alarm.corrupt", "statefulset.missing"}
 )

@@ -43,4 +43,4 @@ def test_advice_that_was_shown_is_not_repeated() -> None:
     shown = ShownAdvice()
     advice = hint("Save:", SAVE)
 
-    assert [shown.add(advice), shown.add(advice), shown.add("")] == [advice, "See above.", ""]
+    assert [shown.add(advice), shown.add(advice), shown.add("")] == [advice, "", ""]

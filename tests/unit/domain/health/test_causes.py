@@ -16,6 +16,7 @@ from etcd_dr.domain.health.causes import Problem, Urgency, group_by_cause
 from etcd_dr.domain.health.explanations import (
     ADVICE_CODES,
     EXPLANATIONS,
+    LATENCY_CODES,
     OUTAGE_CODES,
     RESCUE_CODES,
     RESTATED_CODES,
@@ -56,11 +57,24 @@ def any_finding(draw: st.DrawFn) -> Finding:
     return replace(base, next_step=hint(f"Fix {code}:", *map(ShellCommand, commands)))
 
 
+def test_different_latencies_of_the_members_are_one_problem_with_the_worst_severity() -> None:
+    findings = [
+        Finding("disk.slow_fsync", Severity.INFO, "the latency was 128 ms", member="m1"),
+        Finding("disk.slow_fsync", Severity.WARNING, "the latency was 512 ms", member="m2"),
+        Finding("disk.slow_fsync", Severity.INFO, "the latency was 256 ms", member="m3"),
+    ]
+
+    [problem] = group_by_cause(findings)
+
+    assert problem.cause == findings[1]
+    assert problem.members == ("m1", "m2", "m3")
+
+
 class TestTable:
     def test_lists_only_known_codes(self) -> None:
         listed = CAUSE_CODES | CONSEQUENCE_CODES | OUTAGE_CODES | ADVICE_CODES | RESCUE_CODES | RESTATED_CODES
 
-        assert listed - CODES == set()
+        assert (listed | LATENCY_CODES) - CODES == set()
 
     def test_has_no_cycles(self) -> None:
         graph = TopologicalSorter[str]()
