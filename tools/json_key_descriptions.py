@@ -229,7 +229,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "verified.error": "the store error or wrong key that left a part of the snapshot unverified, or null",
         "verified.not_recorded": "why the results could not be saved in the store, or null if they were saved",
         "verified.companions": (
-            "the result of verifying the companion files, or null if the snapshot has no companion files"
+            "the result of verifying the control-plane files, or null if the snapshot has no control-plane files"
         ),
         "verified.key_files": (
             "the number of encrypted values that the API server's key files can decrypt; requires an identity for "
@@ -344,7 +344,8 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "members.verdict": MemberVerdict,
         "candidates": "the recommended method first, then the other methods ordered by the data that they keep",
         "candidates.needs": (
-            "the flags that you must specify to use the method. Each appears under its [former name](reference/renamed.md)"
+            "the flags that you must specify to use the method. Each appears under its [former "
+            "name](reference/renamed.md)"
         ),
         "candidates.because": "why the flags are required",
         "candidates.command": "the command that creates the plan for this method",

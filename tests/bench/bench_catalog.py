@@ -1,6 +1,6 @@
 """Compares `snapshot list` and operator startup with `rclone lsl`, for 10,000 snapshots with and without an index.
 
-The script takes one encrypted and signed snapshot of a real etcd, with 20 companion files and three verification
+The script takes one encrypted and signed snapshot of a real etcd, with 20 control-plane files and three verification
 results. It clones the records at hourly intervals with distinct IDs, digests, revisions and sizes, and writes no index.
 rclone lists the same objects without reading them.
 

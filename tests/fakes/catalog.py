@@ -147,7 +147,7 @@ def with_manifest(original: Snapshot, **fields: object) -> Snapshot:
 
 
 def companions_facts(*names: str, size_bytes: int = 1, stages: tuple[StageFacts, ...] = ()) -> CompanionsFacts:
-    """Build the manifest section that lists these companion files. `size_bytes` is the stored size of the archive."""
+    """Build the manifest section that lists these control-plane files. `size_bytes` is the archive's stored size."""
     digest = Digest.of_sha256(bytes(32))
     return CompanionsFacts(
         plain_digest=digest,

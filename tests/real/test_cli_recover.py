@@ -338,7 +338,7 @@ def test_plan_warns_if_its_snapshots_would_use_a_rotated_key(single_node: LocalN
 
 
 def test_wrong_key_is_reported_before_any_node_is_changed(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
-    """With the correct key, the recovery resumes. It restores a missing companion file and keeps an existing file."""
+    """With the correct key, the recovery resumes. It restores a missing file and keeps an existing file."""
     nodes = LocalNodes(fresh_cluster(size=1), tmp_path)
     correct_key = tmp_path / "right.key"
     wrong_key = tmp_path / "wrong.key"

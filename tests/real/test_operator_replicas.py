@@ -297,7 +297,7 @@ def check_records_are_recreated(replicas: Replicas, operator: OperatorUnderTest)
 
 
 def check_kubectl_plugin(replicas: Replicas) -> None:
-    """Check that `kubectl etcd-dr operator request` uses kubectl's credentials and reports the outcome in its exit status."""
+    """Check that the kubectl plugin uses kubectl's credentials and reports the outcome in its exit status."""
     chart = replicas.chart
     home = str(replicas.directory)
     (replicas.directory / "kubectl-etcd_dr").symlink_to(Path(sys.executable).with_name("etcd-dr"))

@@ -58,7 +58,7 @@ def test_restores_a_single_node_from_a_snapshot(talos_simulator: StartSimulator,
 def test_restores_three_nodes_from_a_snapshot(
     talos_simulator: StartSimulator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A powered-off node blocks the restore. `--assume-lost` is not suggested if a missing etcdutl would block it anyway."""
+    """A powered-off node blocks the restore. `--assume-lost` is not suggested if a missing etcdutl blocks it too."""
     simulator = talos_simulator()
     harness = TalosHarness(simulator, tmp_path)
     harness.save_snapshot()

@@ -307,7 +307,7 @@ def test_lists_deleted_objects_with_the_backup_role(harness: TalosHarness) -> No
 
 
 def test_admin_role_saves_the_machine_configurations(harness: TalosHarness) -> None:
-    """With os:admin and encryption, each node's configuration is stored as a companion file."""
+    """With os:admin and encryption, each node's configuration is stored as a control-plane file."""
     identity = pyrage.x25519.Identity.generate()
     key = harness.directory / "key"
     key.write_text(str(identity))

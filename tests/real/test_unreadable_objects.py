@@ -1,4 +1,4 @@
-"""If `status readiness` or `restore --dry-run` finds no problem, a restore succeeds, whichever stored object is unreadable."""
+"""If a readiness check or a dry run finds no problem, a restore succeeds, whichever stored object is unreadable."""
 
 import re
 import shutil
@@ -36,7 +36,7 @@ def cloud() -> Iterator[SimulatedAzure]:
 
 @pytest.fixture
 def nodes(fresh_cluster: Callable[..., LocalCluster], cloud: SimulatedAzure, tmp_path: Path) -> LocalNodes:
-    """A cluster whose store has signed snapshots, companion files, a pin, and records of a deletion and a recovery."""
+    """A store with signed snapshots, control-plane files, a pin, and records of a deletion and a recovery."""
     nodes = LocalNodes(fresh_cluster(size=1), tmp_path)
 
     def run(*arguments: object) -> str:

@@ -209,7 +209,7 @@ def test_reports_an_rpo_violation(operator: OperatorHarness) -> None:
 def test_only_commands_that_query_the_members_report_stopped_members(
     operator: OperatorHarness, stopped_members: list[str], findings: set[str], readiness: set[str]
 ) -> None:
-    """`status readiness` and `recover kit check` do not evaluate the members' health. `doctor` adds findings from the nodes."""
+    """Readiness and kit checks do not evaluate the members' health. `doctor` adds findings from the nodes."""
     commands = StatusCommands(operator)
     for name in stopped_members:
         operator.cluster[name].stop()

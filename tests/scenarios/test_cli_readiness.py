@@ -1,4 +1,4 @@
-"""Tests for the output and exit status of `status readiness`, `status objectives` and `kit`, with a directory store and no etcd."""
+"""The output and exit status of the readiness, objectives and kit commands, with a directory store and no etcd."""
 
 from __future__ import annotations
 

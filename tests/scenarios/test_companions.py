@@ -1,4 +1,4 @@
-"""Storing and extracting companion files, and testing EncryptionConfiguration files against a snapshot's Secrets."""
+"""Storing and extracting control-plane files, and testing an EncryptionConfiguration against a snapshot's Secrets."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ def put_secrets(env: FakeEnvironment, *values: bytes) -> None:
 def take_with_key_files(
     env: FakeEnvironment, configs: dict[str, bytes] | None = None, *, local_file: Path | None = None
 ) -> SnapshotOutcome:
-    """Take a snapshot. `configs` maps node names to companion files. `local_file` is tested but not stored."""
+    """Take a snapshot. `configs` maps node names to control-plane files. `local_file` is tested but not stored."""
     key_files = KeyFiles(read_keys, LocalCompanionSource([str(local_file)]) if local_file else None)
     companions = CompanionRequest([FakeKeyFileSource(configs)]) if configs else None
     return take(env, companions=companions, key_files=key_files)

@@ -50,7 +50,7 @@ def on_status_page(operator: OperatorHarness) -> dict[str, list[str]]:
 
 
 def with_only_the_store(operator: OperatorHarness) -> dict[str, list[str]]:
-    """Return the warnings of `etcd-dr status readiness --store URL` on a machine without a configuration or node access."""
+    """Return the warnings of `status readiness --store URL` on a machine without a configuration or node access."""
     reading = read_store(replace(operator.target, schedule=None), operator.archive)
     return commands_by_warning(evaluate_store_readiness(reading, is_configured=False))
 

@@ -1,4 +1,4 @@
-"""Verification of a snapshot's companion files against its database, for a rebuild on blank machines."""
+"""Verification of a snapshot's control-plane files against its database, for a rebuild on blank machines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A recovery restores missing control-plane files (companion files) and keeps the current etcd password working."""
+"""A recovery restores missing control-plane files and keeps the current etcd password working."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def test_requested_file_is_replaced_and_abort_reverts_it(recovery: RecoveryHarne
     assert files[SA_KEY] == f"{SA_KEY} of cp3".encode()
     assert files[f"{SA_KEY}.{aside_suffix(plan.recovery_id)}"] == b"key of the rebuilt node"
 
-    assert "Companion files that the recovery restored remain on the nodes." in recovery.abort().warnings
+    assert "Control-plane files that the recovery restored remain on the nodes." in recovery.abort().warnings
     assert files[SA_KEY] == b"key of the rebuilt node"
     assert recovery.control_plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
 

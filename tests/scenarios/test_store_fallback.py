@@ -75,7 +75,7 @@ class ArchiveToolset(FakeToolset):
 
 
 class TwoStores:
-    """Two stores with different prefixes. Both hold one snapshot, companion files and two change log segments."""
+    """Two stores with different prefixes. Both hold one snapshot, control-plane files and two change log segments."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory

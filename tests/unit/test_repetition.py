@@ -1,6 +1,7 @@
 """Tests of the check that screens say each thing once."""
 
 import pytest
+
 from builders.repetition import repeated_statements
 
 

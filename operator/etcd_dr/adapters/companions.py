@@ -1,4 +1,4 @@
-"""Collects companion files (control-plane files saved with a snapshot) from this machine and from nodes.
+"""Collects the control-plane files that are saved with a snapshot from this machine and from nodes.
 
 An unreadable file is reported as missing, along with the reason, and does not stop the collection.
 """
@@ -73,7 +73,7 @@ class LocalCompanionSource:
                 missing[path] = _describe_error(error)
                 continue
             if len(files) == limits.files:
-                missing[path] = f"too many companion files (limit: {limits.files})"
+                missing[path] = f"too many control-plane files (limit: {limits.files})"
                 break
             files[path] = CompanionFile(name, mode, body)
             remaining_bytes -= len(body)

@@ -93,7 +93,8 @@ def keys() -> None:
     Use these commands for the data of any application, such as APISIX, Patroni or CoreDNS. Keys are read from etcd's
     recent history, the change log or a snapshot. They are restored while the cluster keeps running.
 
-    For Kubernetes objects, use `etcd-dr objects`. To generate an encryption or signing key, use `etcd-dr config keygen`.
+    For Kubernetes objects, use `etcd-dr objects`. To generate an encryption or signing key, use
+    `etcd-dr config keygen`.
 
     Examples:
       # List recently deleted keys

@@ -239,7 +239,8 @@ def _with_pods(target: Target, pods: Layer, options: SpecifiedOptions) -> Target
     )
     if options.keys() & _TALOS_OPTIONS.keys():
         raise UsageError(
-            "--talosconfig, --talos-context and --talos-nodes apply only to Talos, but this etcd cluster runs in a StatefulSet",
+            "--talosconfig, --talos-context and --talos-nodes apply only to Talos, but this etcd cluster runs in a "
+            "StatefulSet",
             next_step="To specify a kubeconfig and its context, use --pods-kubeconfig FILE and --pods-context NAME.",
         )
     if target.talos is not None or (

@@ -277,8 +277,8 @@ class TrustSection(Section):
     signers_files: tuple[FilePath, ...] = ()
     """Files with one public key per line."""
     signing_key: FilePath | None = None
-    """Key that this machine signs with. Specify a private key from `etcd-dr config keygen --signing` or ssh-keygen, or the
-    public key of a key in an ssh agent or a hardware token. A passphrase is requested interactively, so the operator
+    """Key that this machine signs with. Specify a private key from `etcd-dr config keygen --signing` or ssh-keygen,
+    or the public key of a key in an ssh agent or a hardware token. A passphrase is requested interactively, so the operator
     needs a key without one."""
 
     @property

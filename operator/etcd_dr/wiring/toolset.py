@@ -246,7 +246,7 @@ def _companion_request(target: Target, context: Context) -> CompanionRequest | N
     if section.node_files or from_nodes:
         if target.control_plane is None:
             raise ConfigError(
-                "cannot collect companion files from the nodes because no nodes are configured",
+                "cannot collect control-plane files from the nodes because no nodes are configured",
                 subject="control_plane_files",
                 next_step="Describe the nodes in the control_plane section, or remove control_plane_files.node_files.",
             )

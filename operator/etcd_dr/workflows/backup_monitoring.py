@@ -1,4 +1,4 @@
-"""Checks another tool's backups for `snapshot verify-external`: scans the files, runs a drill and evaluates the result."""
+"""Checks another tool's backups: scans the files, runs a drill and evaluates the result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Collects, stores and extracts companion files, the control-plane files that are saved with a snapshot.
+"""Collects, stores and extracts the control-plane files that are saved with a snapshot.
 
 - The files are collected before the snapshot starts, so that a missing required file causes an early failure.
 - They are stored before the manifest that lists them. If the manifest is never written, they are cleaned up together
@@ -66,7 +66,7 @@ def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: C
     settings = request.settings
     if not settings.allow_unencrypted and not any(stage.name == "age" for stage in encoder.stages):
         raise ConfigError(
-            "companion files contain private keys and would be stored unencrypted",
+            "control-plane files contain private keys and would be stored unencrypted",
             subject="control_plane_files",
             next_step="Set encryption.recipients, or specify --recipient PUBLIC-KEY. To store the keys unencrypted "
             "instead, set `control_plane_files.allow_unencrypted: true`. Anyone with read access to the store can "
@@ -85,7 +85,7 @@ def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: C
     if missing and settings.required:
         first = missing[0]
         raise FileUnreadable(
-            f"cannot read a required companion file: {first.reason}"
+            f"cannot read a required control-plane file: {first.reason}"
             + (f" ({len(missing)} files are missing)" if missing[1:] else ""),
             subject=first.name,
             next_step="No snapshot was taken. Fix the `control_plane_files` section of the configuration, or set "
@@ -107,7 +107,7 @@ def store_companions(
     check = read_back(archive, key, digest=digest, size_bytes=len(stored))
     if check.result is not VerificationResult.PASSED:
         raise StoreError(
-            f"failed to verify the uploaded companion files: {check.detail}", subject=archive.store.url(key)
+            f"failed to verify the uploaded control-plane files: {check.detail}", subject=archive.store.url(key)
         )
     return CompanionsFacts(
         plain_digest=_digest(plain),
@@ -128,11 +128,11 @@ def check_companions(archive: Archive, snapshot_id: SnapshotId, facts: Companion
 def read_companions(
     archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts, *, decoder: Decoder
 ) -> tuple[CompanionFile, ...]:
-    """Return the companion files sorted by name. Raises SnapshotDamaged if the archive is damaged."""
+    """Return the control-plane files sorted by name. Raises SnapshotDamaged if the archive is damaged."""
     return try_each_store(
         archive,
         lambda store: _read_from_store(store, snapshot_id, facts, decoder),
-        description=f"the companion files of snapshot {snapshot_id}",
+        description=f"the control-plane files of snapshot {snapshot_id}",
         item=str(snapshot_id),
     )
 
@@ -143,16 +143,20 @@ def _read_from_store(
     key = archive.layout.companions(snapshot_id)
     subject = archive.store.url(key)
     if max(facts.plain_size_bytes, facts.stored_size_bytes) > _MAX_ARCHIVE_BYTES:
-        raise SnapshotDamaged("the size of the companion files in the manifest exceeds the limit", subject=subject)
+        raise SnapshotDamaged("the size of the control-plane files in the manifest exceeds the limit", subject=subject)
     stored = archive.store.get(key, limit_bytes=max(1, facts.stored_size_bytes))
     if _digest(stored) != facts.stored_digest:
-        raise SnapshotDamaged("the stored companion files do not match the checksum in the manifest", subject=subject)
+        raise SnapshotDamaged(
+            "the stored control-plane files do not match the checksum in the manifest", subject=subject
+        )
     plain = bytearray()
     decoder.decode(
         iter([stored]), plain.extend, stages=facts.stages, subject=subject, limit_bytes=facts.plain_size_bytes
     )
     if _digest(bytes(plain)) != facts.plain_digest:
-        raise SnapshotDamaged("the decoded companion files do not match the checksum in the manifest", subject=subject)
+        raise SnapshotDamaged(
+            "the decoded control-plane files do not match the checksum in the manifest", subject=subject
+        )
     return unpack(bytes(plain), subject=subject, limits=CompanionLimits(files=len(facts.files)))
 
 
@@ -179,7 +183,7 @@ def extract_companions(files: Sequence[CompanionFile], directory: Path, *, sink:
 def find_missing_companions(
     plane: ControlPlane, facts: CompanionsFacts | None, *, deadline: float
 ) -> Mapping[str, tuple[str, ...]]:
-    """Return the absolute paths of the companion files that are missing from each node.
+    """Return the absolute paths of the control-plane files that are missing from each node.
 
     Nodes that are unreachable or have no missing files are omitted from the result. `deadline` is the timeout for
     checking each file, in seconds.
@@ -214,18 +218,18 @@ def choose_replacement_files(
     `requested` contains absolute file or directory paths, or `all`. A file is selected only if it exists and differs
     from the backup. Static pod manifests are never selected, because the kubelet would start the pods immediately.
 
-    Returns `{node: {path: companion file name}}`, omitting unreachable nodes. `deadline` is the timeout for reading
-    each file, in seconds. Raises UsageError if a requested path matches no companion file.
+    Returns `{node: {path: control-plane file name}}`, omitting unreachable nodes. `deadline` is the timeout for reading
+    each file, in seconds. Raises UsageError if a requested path matches no control-plane file.
     """
     paths = sorted({path for file in files if _MANIFESTS not in (path := parse_name(file.name)[1])})
     for root in requested:
         if root != ALL and not any(_is_below(path, root) for path in paths):
             raise UsageError(
-                "no restorable companion file was found at this path in the snapshot",
+                "no restorable control-plane file was found at this path in the snapshot",
                 subject=f"--restore-file {root}",
                 next_step=hint(
                     "Static pod manifests must be restored manually, because the kubelet would start the pods "
-                    "immediately. List the companion files:",
+                    "immediately. List the control-plane files:",
                     ShellCommand("etcd-dr snapshot show latest-verified"),
                 ),
             )
@@ -288,7 +292,7 @@ def _raise_if_only_identity_is_stored(node: Node, files: Sequence[CompanionFile]
 
 
 def _select_companion(files: Sequence[CompanionFile], *, node: str, path: str) -> CompanionFile | None:
-    """Return the saved companion file to restore at `path` on a node, if any.
+    """Return the saved control-plane file to restore at `path` on a node, if any.
 
     All nodes must use the same service account key pair, so the most common saved version is returned for those files.
     Versions can differ if a node was reinstalled with new keys before the snapshot was taken.

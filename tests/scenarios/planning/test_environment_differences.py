@@ -85,7 +85,7 @@ class KubernetesNodes:
         self.write_file(ENCRYPTION_CONFIG, encryption_config(*keys), on=on)
 
     def save_snapshot(self, *, paths: Sequence[str] = ALL_FILES) -> Snapshot:
-        """Take a snapshot with these companion files from each node."""
+        """Take a snapshot with these control-plane files from each node."""
         companions = CompanionRequest([NodeCompanionSource(lambda: self.plane, paths=tuple(paths))])
         ports = replace(self._env.ports, companions=companions, key_files=KeyFiles(read_keys))
         return take_snapshot(TakeSnapshotRequest(reason="on-demand", taken_by="test"), dependencies=ports).snapshot
@@ -106,7 +106,7 @@ class KubernetesNodes:
         return compare_environment(snapshot, environment)
 
     def choose_replacements(self, snapshot: Snapshot, *, put_back: Sequence[str]) -> Mapping[str, Mapping[str, str]]:
-        """Return the companion files that `--restore-file` selects, by node and path."""
+        """Return the control-plane files that `--restore-file` selects, by node and path."""
         facts = snapshot.manifest.companions
         assert facts is not None
         files = read_companions(self._env.archive, snapshot.id, facts, decoder=self._env.decoder)

@@ -1,4 +1,4 @@
-"""Collecting companion files from the local machine and from nodes, and reporting the files that cannot be read."""
+"""Collecting control-plane files from the local machine and from nodes, and reporting the files that cannot be read."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ NOT_FOUND = "No such file or directory"
             ["."],
             {"files": 2},
             ["ca.crt", "ca.key"],
-            {"etcd/ca.key": "too many companion files (limit: 2)"},
+            {"etcd/ca.key": "too many control-plane files (limit: 2)"},
             id="file count limit",
         ),
     ],

@@ -134,7 +134,7 @@ def assert_rejected(text: str, message: str) -> None:
                 "recipients: [age1abc]", "enabled: false"
             ),
             "private keys",
-            id="unencrypted companion files",
+            id="unencrypted control-plane files",
         ),
         pytest.param(with_cluster_setting("drill: {cron: 61 * * * *}"), "drill.cron", id="invalid drill schedule"),
         pytest.param(

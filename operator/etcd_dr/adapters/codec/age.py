@@ -59,13 +59,13 @@ _RUN_MANUALLY_HINT = hint(
 )
 _MAX_KEY_FILE_BYTES = 1 << 20
 _CONFIG_NEXT_STEP = (
-    "Specify an age public key (age1…) as printed by `etcd-dr config keygen` or `age-keygen`, or an ssh-ed25519 or ssh-rsa "
-    "public key."
+    "Specify an age public key (age1…) as printed by `etcd-dr config keygen` or `age-keygen`, or an ssh-ed25519 or "
+    "ssh-rsa public key."
 )
 _IDENTITY_NEXT_STEP = hint(
     "Do not modify or overwrite this file. It may contain the only key to your snapshots.",
-    "An identity file must contain an SSH private key or an age key (AGE-SECRET-KEY-1…) from `etcd-dr config keygen` or "
-    "`age-keygen`.",
+    "An identity file must contain an SSH private key or an age key (AGE-SECRET-KEY-1…) from `etcd-dr config keygen` "
+    "or `age-keygen`.",
     "A new key cannot decrypt existing snapshots. Restore the original key from a backup.",
 )
 _POST_QUANTUM = re.compile(r"AGE-SECRET-KEY-PQ-1[AC-HJ-NP-Z02-9]{58}", re.IGNORECASE)

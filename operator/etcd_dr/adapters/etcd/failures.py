@@ -190,7 +190,8 @@ def broken_stream_error(error: grpc.RpcError, *, endpoint: str, received_bytes: 
     context = {"grpc_status": error.code().name, "detail": error_detail(error), "received_bytes": received_bytes}
     if is_deadline_exceeded(error):
         return MemberTimeout(
-            f"the snapshot transfer timed out after {format_timeout(seconds)} ({format_count(received_bytes, 'byte')} received)",
+            f"the snapshot transfer timed out after {format_timeout(seconds)} ({format_count(received_bytes, 'byte')} "
+            "received)",
             subject=endpoint,
             next_step="Increase the timeout, or take the snapshot from a member with a faster connection.",
             context={**context, "reason": "deadline"},

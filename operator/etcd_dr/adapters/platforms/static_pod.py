@@ -298,8 +298,9 @@ class StaticPodService(FencingService):
                 f"the pod manifest {self._file} was not found in {self._manifests_dir} or in the recovery "
                 f"directories {self._parent_dir}/etcd-dr-*",
                 next_step=hint(
-                    "Restore the pod manifest from a node backup or from a snapshot's companion files (manifests, "
-                    "certificates and keys). Then run the same command again. To download the companion files, run:",
+                    "Restore the pod manifest from a node backup or from a snapshot's control-plane files (manifests, "
+                    "certificates and keys). Then run the same command again. To download the control-plane files, "
+                    "run:",
                     ShellCommand("etcd-dr snapshot download --control-plane-files NEW-DIRECTORY"),
                 ),
             )

@@ -47,7 +47,7 @@ class MachineConfigs:
                 reason = error.message
             if body and (len(body) > remaining_bytes or len(files) >= limits.files):
                 body = b""
-                reason = "the size or count limit for companion files was exceeded"
+                reason = "the size or count limit for control-plane files was exceeded"
             host = companion_host(address)
             if body:
                 files.append(CompanionFile(companion_name(host, CONFIG_PATH), 0o600, body))

@@ -1,6 +1,6 @@
 """The `etcd-dr snapshot download` command, which downloads a restore point as a plain database file.
 
-The command can also extract the companion files (control-plane files) that are stored with a snapshot.
+The command can also extract the control-plane files that are stored with a snapshot.
 
 With `--to -`, the database is written to standard output and all messages are written to standard error. Because a
 write to a pipe cannot be undone, the last bytes are written only after the digest of the data has been checked against
@@ -77,7 +77,7 @@ class SnapshotFetchOptions:
     "companions",
     type=PATH,
     metavar="DIRECTORY",
-    help="Extract the companion files (control-plane files stored with the snapshot) to this new directory.",
+    help="Extract the control-plane files that are stored with the snapshot to this new directory.",
 )
 @restore_point_options
 @click.option(
@@ -101,10 +101,10 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
     The output shows how to restore the file manually, with the options that the snapshot's etcd version supports. These
     options include --bump-revision, because Kubernetes watchers and caches miss changes without a revision bump.
 
-    The restore commands of k3s, RKE2, k0s and Talos cannot bump the revision. For these platforms, use --with-revision-bump to
-    write a file with the bump already applied. This option requires etcdutl 3.5.10 or later, with the same minor
-    version as the cluster. It also requires free disk space in `scratch_dir` equal to twice the database size. Create
-    the file just before you restore it, because the bump does not account for later writes.
+    The restore commands of k3s, RKE2, k0s and Talos cannot bump the revision. For these platforms, use
+    --with-revision-bump to write a file with the bump already applied. This option requires etcdutl 3.5.10 or later,
+    with the same minor version as the cluster. It also requires free disk space in `scratch_dir` equal to twice the
+    database size. Create the file just before you restore it, because the bump does not account for later writes.
 
     With `--to -`, the snapshot goes to standard output and all other output goes to standard error. If the snapshot is
     damaged, the output is truncated, so scripts must check the exit status (`set -o pipefail`).
@@ -118,13 +118,14 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
       # Build the database as it was 10 minutes ago
       etcd-dr snapshot download --at 10m --to snapshot.db
 
-      # Download only the companion files
+      # Download only the control-plane files
       etcd-dr snapshot download latest --control-plane-files ./companions
     """
     if options.to is None and (options.companions is None or options.raised):
         raise UsageError(
             "no destination was specified",
-            next_step="Specify --to FILE, --control-plane-files DIRECTORY, or both. See `etcd-dr snapshot download --help`.",
+            next_step="Specify --to FILE, --control-plane-files DIRECTORY, or both. See "
+            "`etcd-dr snapshot download --help`.",
         )
     selector = parse_choice(
         options.selection, default=default_selector(options.trust_unsigned, fallback="latest-verified")
@@ -213,7 +214,7 @@ def _fetch_rows(
     built = fetched.built if fetched is not None else None
     if built is not None and outgrows_default_quota(built.size_bytes, snapshot_bytes=snapshot.database_bytes):
         yield "quota", _QUOTA_WARNING
-    yield from (("companion file", path) for path in result.companions)
+    yield from (("control-plane file", path) for path in result.companions)
 
 
 def _fetch_database(
@@ -324,9 +325,9 @@ def _fetch_companions(access: ClusterAccess, snapshot: Snapshot, directory: Path
     stored = snapshot.manifest.companions
     if stored is None:
         raise SnapshotNotFound(
-            "the snapshot has no companion files, because none were configured when it was taken",
+            "the snapshot has no control-plane files, because none were configured when it was taken",
             subject=str(snapshot.id),
-            next_step="To store companion files with future snapshots, see `etcd-dr docs back-up-companion-files`.",
+            next_step="To store control-plane files with future snapshots, see `etcd-dr docs back-up-companion-files`.",
         )
     check_new_directory(directory.absolute())
     decoder = make_decoder(access.target.encryption, tools=access.target.tools)

@@ -390,7 +390,7 @@ def _open_destination(
             store=section,
             encryption=EncryptionSection(enabled=False),
             compression=CompressionSection(algorithm="none"),
-            control_plane_files=ControlPlaneFilesSection(kubeadm=False),  # A plain file cannot contain companion files.
+            control_plane_files=ControlPlaneFilesSection(kubeadm=False),  # A plain file cannot contain them.
         )
         cluster = target.effective_name
         with closing(open_store(section, context, None)) as store:

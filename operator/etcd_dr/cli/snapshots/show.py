@@ -1,6 +1,6 @@
 """The `etcd-dr snapshot show` command, which prints a snapshot's manifest and verification results.
 
-The output includes the metadata of companion files, but never their content.
+The output includes the metadata of control-plane files, but never their content.
 """
 
 from __future__ import annotations
@@ -126,7 +126,9 @@ def show(invocation: Invocation, *, selection: RestorePointOptions) -> None:
             yield hint_block(invocation.hints.complete(usage_hint), label="")
         yield ""
         if manifest.companions is not None:
-            yield table(("COMPANION FILE", "SIZE", "MODE", ""), _companion_rows(manifest.companions), right=("SIZE",))
+            yield table(
+                ("CONTROL-PLANE FILE", "SIZE", "MODE", ""), _companion_rows(manifest.companions), right=("SIZE",)
+            )
             yield ""
         yield from key_file_warning_page(invocation, manifest.key_files)
         yield from _database_warnings_page(invocation, manifest)
@@ -202,7 +204,7 @@ def _snapshot_rows(snapshot: Snapshot, now: datetime) -> Iterator[tuple[str, Cel
     yield "stored checksum", str(manifest.stored_digest)
     yield "encoding", _describe_encoding(manifest)
     if manifest.companions is not None:
-        yield "companion files", _describe_companions(manifest.companions)
+        yield "control-plane files", _describe_companions(manifest.companions)
     if database.alarms:
         yield "alarms", ", ".join(database.alarms)
     if manifest.labels:

@@ -32,7 +32,7 @@ def undelete_snapshots(invocation: Invocation, *, dry_run: bool) -> None:
     """Restore deleted snapshots that the store has kept.
 
     In a bucket with versioning or soft delete, deleting an object only hides it. This command restores hidden
-    snapshots, snapshot records, companion files and change log segments. It does not restore snapshots that etcd-dr
+    snapshots, snapshot records, control-plane files and change log segments. It does not restore snapshots that etcd-dr
     deleted. For the required permissions, see `etcd-dr docs undelete-snapshots`.
 
     Examples:

@@ -31,7 +31,7 @@ from etcd_dr.workflows.snapshots.verify import VerifyOutcome
 
 
 def verification_status(outcomes: Sequence[VerifyOutcome], *, must_reach: bool) -> int:
-    """Return the exit status, which is 1 if a snapshot, its companion files or the change log is damaged.
+    """Return the exit status, which is 1 if a snapshot, its control-plane files or the change log is damaged.
 
     Otherwise, it is the status of the first error that prevented a check. A missing identity and an incomplete
     comparison with the members count as errors only if `must_reach` is set.
@@ -133,7 +133,7 @@ def verification_rows(outcome: VerifyOutcome) -> Iterator[tuple[Cell, ...]]:
     for verification in outcome.verifications:
         yield verification.level.value, result_cell(verification.result), verification.detail
     if outcome.companions is not None:
-        yield "companion files", result_cell(outcome.companions.result), outcome.companions.detail
+        yield "control-plane files", result_cell(outcome.companions.result), outcome.companions.detail
     if outcome.changes is not None:
         yield "change log", result_cell(outcome.changes.result), outcome.changes.detail
     for skipped in outcome.skipped:
@@ -148,7 +148,7 @@ def _summary_row(outcome: VerifyOutcome) -> tuple[Cell, ...]:
     if failed is not None:
         return str(outcome.snapshot.id), ("DAMAGED", "bad"), f"{failed.level.value}: {failed.detail}"
     if outcome.has_damaged_companions and outcome.companions is not None:
-        return str(outcome.snapshot.id), ("COMPANION FILES DAMAGED", "bad"), outcome.companions.detail
+        return str(outcome.snapshot.id), ("CONTROL-PLANE FILES DAMAGED", "bad"), outcome.companions.detail
     if outcome.has_wrong_changes and outcome.changes is not None:
         return str(outcome.snapshot.id), ("CHANGE LOG INVALID", "bad"), outcome.changes.detail
     if outcome.obstacle is not None:

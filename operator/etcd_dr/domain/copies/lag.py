@@ -36,7 +36,7 @@ class StoreCondition:
     expired_ids: frozenset[str] = frozenset()
     """The snapshots that will not be copied to this store, because it has deleted them or would not keep them."""
     unrepaired: frozenset[str] = frozenset()
-    """Items that failed verification and repair. The catalog does not show damaged segments or companion files."""
+    """Items that failed verification and repair. The catalog does not show damaged segments or control-plane files."""
 
     @classmethod
     def of(cls, store: StoreCatalog) -> StoreCondition:

@@ -1,7 +1,7 @@
 """Findings about problems that would affect a restore from external backups.
 
-`snapshot verify-external`, health checks and readiness checks all use `evaluate_external_files`, so they report the same
-problems.
+`snapshot verify-external`, health checks and readiness checks all use `evaluate_external_files`, so they report the
+same problems.
 """
 
 from __future__ import annotations

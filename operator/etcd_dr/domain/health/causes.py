@@ -49,7 +49,7 @@ class Problem:
     advice: str
     """The start of the cause's advice, as a hint with at most one command. No earlier problem has that command."""
     has_more_advice: bool
-    """Whether `cause.next_step` continues with further steps or alternatives. If so, tell the user where to find them."""
+    """Whether `cause.next_step` continues with further steps or alternatives."""
     findings: tuple[Finding, ...]
     """The unchanged findings that make up this problem."""
 
@@ -77,7 +77,7 @@ class Problem:
 
     @property
     def is_rescue(self) -> bool:
-        """Whether data can be lost unless the user follows all of `cause.next_step`, which must then be shown in full."""
+        """Whether `cause.next_step` must be shown in full, because skipping a step can lose data."""
         return self.cause.code in RESCUE_CODES
 
     @property

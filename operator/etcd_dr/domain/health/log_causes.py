@@ -513,15 +513,15 @@ CAUSES: tuple[LogCause, ...] = (
         "log.file_missing",
         "critical",
         "etcd logs `open /etc/kubernetes/pki/…: no such file or directory`.",
-        "If your snapshots include companion files, restore the missing file from a snapshot.",
+        "If your snapshots include control-plane files, restore the missing file from a snapshot.",
         pattern=r"(open|stat) \S+\.(crt|pem|key|ya?ml|json|conf): no such file"
         r"|tls: (private key (type )?does not match|failed to (find|parse) )",
         summary="a file that is required at startup is missing or damaged",
         next_step=hint(
             "Check the certificate files:",
             ShellCommand("{certs}"),
-            "Restore the affected file from another node or from a snapshot's companion files. To download the "
-            "companion files, run:",
+            "Restore the affected file from another node or from a snapshot's control-plane files. To download the "
+            "control-plane files, run:",
             ShellCommand("etcd-dr snapshot download --control-plane-files NEW-DIRECTORY"),
         ),
         recovery_impact=_MISCONFIGURED,

@@ -1,6 +1,7 @@
 """The data and summary text of a cluster's monthly backup report.
 
-`domain/monthly_report/rules.py` computes the report. For the JSON format, see docs/reference/json-output.md#report-file.
+`domain/monthly_report/rules.py` computes the report. For the JSON format, see
+docs/reference/json-output.md#report-file.
 
 If a snapshot has no trusted signature, has vanished or was deleted without a record, backup coverage cannot be
 confirmed. The affected period is reported as unknown, not as an RPO breach.

@@ -1,7 +1,8 @@
 """Computes a monthly report from the snapshots, deletion records and verification results in a store.
 
-If no RPO is configured, coverage gaps are measured against the snapshot age at which `etcd-dr status health` warns. Untrusted
-deletion records do not prove that a snapshot existed, because anyone with write access to the store could forge them.
+If no RPO is configured, coverage gaps are measured against the snapshot age at which `etcd-dr status health` warns.
+Untrusted deletion records do not prove that a snapshot existed, because anyone with write access to the store could
+forge them.
 """
 
 from __future__ import annotations

@@ -94,7 +94,7 @@ def manual_comparison_hints(
     return (
         hint(
             summary,
-            "If the keys differ, pods may get 401 errors. Download the snapshot's companion files and compare the "
+            "If the keys differ, pods may get 401 errors. Download the snapshot's control-plane files and compare the "
             "keys:",
             ShellCommand(fetch),
         ),
@@ -122,7 +122,7 @@ def _compare_token_keys(
                 + (f" (the key on {_format_node_names(unchanged)} is unchanged)" if unchanged else "")
             ),
             before=hint(
-                "If the node was reinstalled, restore the old key from the snapshot's companion files as part of "
+                "If the node was reinstalled, restore the old key from the snapshot's control-plane files as part of "
                 "the recovery:",
                 ShellCommand(f"etcd-dr recover plan {' '.join(f'--restore-file {path}' for path in paths)}"),
                 "If the key was rotated on purpose, keep the new key. The old key may have been compromised.",

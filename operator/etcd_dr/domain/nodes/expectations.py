@@ -15,7 +15,7 @@ from etcd_dr.domain.stale_state import StaleKubernetesState
 
 
 class RebuildProblem(StoredRecord):
-    """A reason why a snapshot and its companion files may not bring the same cluster back on blank machines."""
+    """A reason why a snapshot and its control-plane files may not bring the same cluster back on blank machines."""
 
     code: str
     """A stable identifier, such as `rebuild.ca_mismatch`."""
@@ -27,7 +27,7 @@ class RebuildProblem(StoredRecord):
 
 
 class Expectations(StoredRecord):
-    """The environment required by the database and its companion files. Unchecked fields are None."""
+    """The environment required by the database and its control-plane files. Unchecked fields are None."""
 
     nodes: tuple[NodeFingerprints, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
     """For each node, the public parts of its keys and CA certificates, and its API server's flags."""
@@ -44,7 +44,7 @@ class Expectations(StoredRecord):
     """Fingerprints that identify the cluster regardless of its etcd cluster ID. Each digest is the SHA-256 of
     `etcd-dr:<cluster>`, a zero byte and the value, so it does not disclose the value."""
     rebuild: tuple[RebuildProblem, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
-    """The result of verifying the companion files against a Kubernetes database. Empty if every check passed."""
+    """The result of verifying the control-plane files against a Kubernetes database. Empty if every check passed."""
 
     @property
     def is_kubernetes(self) -> bool | None:

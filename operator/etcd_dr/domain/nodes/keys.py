@@ -59,7 +59,7 @@ class KeyFile(StoredRecord):
 class NodeFingerprints(StoredRecord):
     """The key fingerprints and API server flags of one node.
 
-    `node` is the node name used as the prefix of its companion files.
+    `node` is the node name used as the prefix of its control-plane files.
     """
 
     node: str

@@ -90,7 +90,7 @@ class Platform:
     start_and_log: ClassVar[str] = "systemctl cat etcd\njournalctl -u etcd -n 50"
     """The commands that show etcd's startup configuration and log. Templates in `FAULTS` use this name."""
     process_and_log: ClassVar[str] = "etcd-dr doctor"
-    """The commands that show etcd's log and process status, most useful first. They can contain the placeholder NODE."""
+    """The commands that show etcd's log and process status, most useful first. NODE is a placeholder."""
     renew_all: ClassVar[str] = hint(
         "Use the same CA, the same names (CN and SANs) and the same file paths. To check a certificate, run:",
         ShellCommand("openssl x509 -noout -subject -enddate -in CERT_FILE"),

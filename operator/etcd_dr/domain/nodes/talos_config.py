@@ -25,7 +25,7 @@ from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.domain.yaml_loader import exceeded_limit, load_documents
 
 CONFIG_PATH = "/system/state/config.yaml"
-"""The path of the configuration on the STATE partition, and in the companion files."""
+"""The path of the configuration on the STATE partition, and in the control-plane files."""
 
 _VIRTUAL_LINK_KINDS = ("BondConfig", "BridgeConfig", "DummyLinkConfig", "VLANConfig", "WireguardConfig", "VRFConfig")
 _VIRTUAL_LINK_KEYS = ("bond", "bridge", "dummy", "wireguard")
@@ -70,7 +70,7 @@ class MachineConfig:
 
 @dataclass(frozen=True, slots=True)
 class StoredConfig:
-    """A machine configuration in the companion files of a snapshot. `host` is the node that it was read from."""
+    """A machine configuration in the control-plane files of a snapshot. `host` is the node that it was read from."""
 
     snapshot_id: str
     host: str

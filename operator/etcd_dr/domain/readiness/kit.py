@@ -2,8 +2,8 @@
 
 A kit contains no secrets. It lists the required files by path and identifies private keys by their public keys.
 
-`recover kit check` and `restore --dry-run` report one finding for each check, including the checks that passed. The finding's
-code is the name of the check.
+`recover kit check` and `restore --dry-run` report one finding for each check, including the checks that passed. The
+finding's code is the name of the check.
 """
 
 from __future__ import annotations

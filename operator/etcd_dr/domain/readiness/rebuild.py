@@ -110,7 +110,7 @@ def _check_files(snapshot: Snapshot) -> Iterator[Finding]:
     if expects is not None and expects.is_kubernetes is False:
         return  # etcd's data does not depend on any file. New members can use new certificates.
     if snapshot.companions_failure is not None:
-        summary = f"cannot read the snapshot's companion files: {snapshot.companions_failure.message}"
+        summary = f"cannot read the snapshot's control-plane files: {snapshot.companions_failure.message}"
         yield _unknown(RebuildCode.FILES_UNREADABLE, summary, _NEXT_STEPS[RebuildCode.FILES_UNREADABLE])
     if manifest.source.kind == "import":
         yield _unknown(

@@ -182,8 +182,8 @@ def _members_section(facts: KitFacts) -> Iterator[str]:
         yield f"| {' | '.join(map(_escape_table_cell, cells))} |"
     if facts.companions:
         yield (
-            f"\nThe snapshot includes {format_count(len(facts.companions), 'companion file')} (PKI and manifests, as "
-            "configured). To download the companion files, run:"
+            f"\nThe snapshot includes {format_count(len(facts.companions), 'control-plane file')} (PKI and manifests, "
+            "as configured). To download the control-plane files, run:"
         )
         yield f"`etcd-dr --config {CONFIG_NAME} snapshot download latest-verified --control-plane-files ./files --identity KEY`"
 

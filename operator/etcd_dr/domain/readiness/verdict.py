@@ -1,8 +1,8 @@
 """Derives the answer to "can the cluster be recovered now?" from findings.
 
 The findings come from the rules that domain/health/findings/readiness.py selects. Some of those rules also serve
-`status health`, in which a severity states how urgent a problem is. `select_reasons` replaces that severity with the problem's
-effect on a restore, and the most severe reason determines the verdict.
+`status health`, in which a severity states how urgent a problem is. `select_reasons` replaces that severity with the
+problem's effect on a restore, and the most severe reason determines the verdict.
 """
 
 from __future__ import annotations

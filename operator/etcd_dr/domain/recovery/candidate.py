@@ -211,7 +211,7 @@ class PlanOptions:
     - `method` and `member` select a recovery candidate. They cannot force the use of a blocked candidate.
     - `roll_back` allows a restore even if the cluster has quorum or could regain it with data loss. All writes after
       the restore point are discarded.
-    - `put_back` lists the companion files to restore on the nodes. The value `all` selects every changed file.
+    - `put_back` lists the control-plane files to restore on the nodes. The value `all` selects every changed file.
     """
 
     method: RecoveryMethod | None = None
@@ -236,7 +236,7 @@ DEFAULT_OPTIONS = PlanOptions()
 
 @dataclass(frozen=True, slots=True)
 class MissingCompanions:
-    """The companion files, such as certificates and keys, that are missing from the nodes.
+    """The control-plane files, such as certificates and keys, that are missing from the nodes.
 
     `by_node` maps each node to the absolute paths of its missing files. A plan restores them before it starts etcd,
     except in two cases that the user must handle:
@@ -266,7 +266,7 @@ class MissingCompanions:
             if remaining:
                 instructions.append(
                     hint(
-                        f"These companion files are missing on {node}: {', '.join(remaining)}.",
+                        f"These control-plane files are missing on {node}: {', '.join(remaining)}.",
                         "Download them from the snapshot, then copy them to the node:",
                         ShellCommand(
                             f"etcd-dr snapshot download {self.snapshot_id or 'latest-verified'} "

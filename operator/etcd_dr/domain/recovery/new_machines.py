@@ -90,7 +90,7 @@ def _obstacle(assessment: Assessment, machine: MemberAssessment) -> str:
 
 
 def find_files_snapshot(restored: Snapshot, snapshots: Sequence[Snapshot]) -> Snapshot:
-    """Return the snapshot whose companion files are used to restore `restored` on blank machines.
+    """Return the snapshot whose control-plane files are used to restore `restored` on blank machines.
 
     Snapshots that include the cluster's keys and the API server's manifest are preferred. The manifest is missing if it
     was moved away during an outage. The files are verified against the restored data before they are used.

@@ -198,11 +198,11 @@ class PlaceData(NodeStep):
 
 
 class RestoreCompanions(NodeStep):
-    """Restore the companion files that are missing on a node. Existing files are never overwritten."""
+    """Restore the control-plane files that are missing on a node. Existing files are never overwritten."""
 
     kind: Literal["put-companions"] = "put-companions"
     title: str = "restore {files} on {node}"
-    why: str = "these companion files are in the snapshot but missing on the node"
+    why: str = "these control-plane files are in the snapshot but missing on the node"
     check: str = "all files exist. Existing files are not overwritten"
     paths: tuple[str, ...]
 
@@ -213,9 +213,9 @@ class RestoreCompanions(NodeStep):
 
 
 class ReplaceFiles(NodeStep):
-    """Replace files on a node with the snapshot's companion files, as requested with `--restore-file`.
+    """Replace files on a node with the snapshot's control-plane files, as requested with `--restore-file`.
 
-    `files` maps each path on the node to the companion file that replaces it.
+    `files` maps each path on the node to the control-plane file that replaces it.
     """
 
     kind: Literal["replace-files"] = "replace-files"
@@ -668,7 +668,7 @@ class TalosConfigStep(NodeStep):
 
     fingerprint: str = Field(min_length=1, description="the certificate that the machine must present")
     snapshot_id: str
-    file: str = Field(description="the name of the configuration in the snapshot's companion files")
+    file: str = Field(description="the name of the configuration in the snapshot's control-plane files")
     digest: str = Field(description="the digest of that file")
 
 

@@ -403,7 +403,8 @@ def _require_configured_members(assessment: Assessment, members: Sequence[Member
     raise NothingPossible(
         "no available etcd member runs on any of the configured nodes",
         subject=assessment.cluster,
-        next_step="Specify all control-plane nodes with --talos-nodes IP,IP,IP, or in talos.nodes in the configuration.",
+        next_step="Specify all control-plane nodes with --talos-nodes IP,IP,IP, or in talos.nodes in the "
+        "configuration.",
     )
 
 

@@ -94,7 +94,7 @@ def _setup(new: MemberAssessment, replaced: MemberAssessment | None) -> MachineS
 
 
 def _is_lost(member: MemberAssessment) -> bool:
-    """Return whether the member's machine is gone. Every method requires --assume-lost for a member in an unknown state."""
+    """Return whether the member's machine is gone. A member in an unknown state requires --assume-lost."""
     is_unreachable = member.verdict in (MemberVerdict.SAID_LOST, MemberVerdict.UNKNOWN) and member.talos is None
     return member.id is not None and (is_unreachable or member.maintenance is not None)
 

@@ -44,8 +44,8 @@ def check_version_compatibility(
 
     The restore tool, the server and the snapshot should have the same minor version (etcd-io/etcd#13070). A snapshot
     from the previous minor version is accepted, because that is equivalent to an upgrade. A newer snapshot requires
-    `--allow-version-mismatch`. etcd 3.6 and later reject newer data with "invalid downgrade" (server/etcdserver/version), and
-    older versions may not understand its records.
+    `--allow-version-mismatch`. etcd 3.6 and later reject newer data with "invalid downgrade"
+    (server/etcdserver/version), and older versions may not understand its records.
     """
     server, note = _lowest_node_version(assessment, planned)
     if server is None or snapshot is None:

@@ -1,4 +1,4 @@
-"""Companion files are the control-plane files that a recovery needs in addition to the database.
+"""Control-plane files, or companions, are the files that a recovery needs in addition to the database.
 
 They are stored in one tar archive, with names of the form `<origin>/<path>`. The origin is a node name, or `local` for
 the machine that ran the command. Only regular files and their permission bits are preserved. The manifest lists the
@@ -55,7 +55,7 @@ KUBEADM_FILES = (
 
 @dataclass(frozen=True, slots=True)
 class CompanionFile:
-    """A companion file and its content. `body` can contain secrets and must not be logged."""
+    """A control-plane file and its content. `body` can contain secrets and must not be logged."""
 
     name: str
     mode: int
@@ -71,7 +71,7 @@ class CompanionFile:
 
 @dataclass(frozen=True, slots=True)
 class CompanionLimits:
-    """Limits on companion files, which prevent an entire disk from being uploaded if a path is misconfigured."""
+    """Limits on control-plane files, which prevent an entire disk from being uploaded if a path is misconfigured."""
 
     total_bytes: int = 16 << 20
     files: int = 1000
@@ -84,16 +84,16 @@ def companion_name(origin: str, path: str) -> str:
 
 
 def parse_name(name: str) -> tuple[str, str]:
-    """Split a companion file name into its origin and its absolute path.
+    """Split a control-plane file name into its origin and its absolute path.
 
     Raises ValueError if the name is malformed or would allow path traversal.
     """
     origin, slash, rest = name.partition("/")
     parts = rest.split("/")
     if not slash or not _ORIGIN.fullmatch(origin) or len(name) > _MAX_NAME_LENGTH:
-        raise ValueError(f"invalid companion file name: {name[:80]!r}")
+        raise ValueError(f"invalid control-plane file name: {name[:80]!r}")
     if any(part in ("", ".", "..") for part in parts) or not name.isprintable() or "\\" in name:
-        raise ValueError(f"invalid companion file name: {name[:80]!r}")
+        raise ValueError(f"invalid control-plane file name: {name[:80]!r}")
     return origin, f"/{rest}"
 
 
@@ -141,10 +141,11 @@ def unpack(body: bytes, *, subject: str, limits: CompanionLimits) -> tuple[Compa
             _check_end(body, archive.offset)
     except (tarfile.TarError, ValueError, EOFError, OverflowError, RecursionError, MemoryError, OSError) as error:
         raise SnapshotDamaged(
-            f"the archive of companion files is invalid: {str(error)[:200]}",
+            f"the archive of control-plane files is invalid: {str(error)[:200]}",
             subject=subject,
             next_step=hint(
-                "The database is not affected. Fetch the companion files from an older snapshot. List the snapshots:",
+                "The database is not affected. Fetch the control-plane files from an older snapshot. List the "
+                "snapshots:",
                 ShellCommand("etcd-dr snapshot list"),
             ),
         ) from error

@@ -29,7 +29,7 @@ class HiddenObject:
 
 @dataclass(frozen=True, slots=True)
 class HiddenSnapshot:
-    """A snapshot whose manifest, data or companion files are hidden.
+    """A snapshot whose manifest, data or control-plane files are hidden.
 
     Snapshots that etcd-dr removed on purpose are not considered hidden.
     """

@@ -84,7 +84,7 @@ def find_key_file_problem(trials: Sequence[KeyFileTrial], *, others: Iterable[Ma
 
 
 def _display_name(name: str) -> str:
-    """Format a companion file name for display. The name comes from the store and may be malformed."""
+    """Format a control-plane file name for display. The name comes from the store and may be malformed."""
     origin, _, path = name.partition("/")
     return f"/{path}" if origin == LOCAL else f"/{path} on {origin}"
 

@@ -1,4 +1,4 @@
-"""Determines which age keys are still needed to decrypt the stored snapshots and their companion files.
+"""Determines which age keys are still needed to decrypt the stored snapshots and their control-plane files.
 
 Available identities (private keys) are matched to snapshots by public key. An identity that uses a passphrase or plugin
 may not expose its public key. In that case, unmatched keys are reported as unknown instead of missing.

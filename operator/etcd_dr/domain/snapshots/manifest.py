@@ -125,7 +125,7 @@ def plugin_of(recipient: str) -> str:
 
 
 class CompanionEntry(StoredRecord):
-    """The metadata of one companion file. `mode` contains its permission bits as an integer."""
+    """The metadata of one control-plane file. `mode` contains its permission bits as an integer."""
 
     name: str
     """The name in the form `<origin>/<path>`, where the origin is a node or `local`."""
@@ -134,14 +134,14 @@ class CompanionEntry(StoredRecord):
 
 
 class MissingCompanion(StoredRecord):
-    """A configured companion file that could not be read."""
+    """A configured control-plane file that could not be read."""
 
     name: str
     reason: str
 
 
 class CompanionsFacts(StoredRecord):
-    """The metadata of the `companions` object, which contains a tar archive of the companion files."""
+    """The metadata of the `companions` object, which contains a tar archive of the control-plane files."""
 
     plain_digest: Digest
     plain_size_bytes: NonNegativeInt
@@ -160,7 +160,7 @@ class KeyFileTrial(StoredRecord):
     """The result of testing an API server key file against a sample of the snapshot's encrypted values."""
 
     name: str
-    """The file's name in the form `<origin>/<path>`, even if the file is not stored as a companion file."""
+    """The file's name in the form `<origin>/<path>`, even if the file is not stored as a control-plane file."""
     tried: NonNegativeInt
     opened: NonNegativeInt
     problem: str = ""
@@ -344,7 +344,7 @@ class Manifest(StoredRecord):
     labels: Mapping[str, str] = Field(default_factory=dict)
     """Labels that the user or an import added."""
     companions: CompanionsFacts | None = None
-    """The companion files, or None if the snapshot has no companion files."""
+    """The control-plane files, or None if the snapshot has no control-plane files."""
     key_files: tuple[KeyFileTrial, ...] = ()
     """The results of testing the API server's encryption key files against the encrypted objects. Empty if there was no
     such file or no encrypted object."""

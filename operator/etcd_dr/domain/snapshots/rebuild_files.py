@@ -1,4 +1,4 @@
-"""Selects the companion files that are needed to rebuild a kubeadm control plane on blank machines.
+"""Selects the control-plane files that are needed to rebuild a kubeadm control plane on blank machines.
 
 The cluster's identity is its CAs and its service account key pair. kubeadm issues all other certificates and
 kubeconfigs for each node. Those contain the old node's name and address, so they are never selected.
@@ -193,7 +193,7 @@ def _find_encryption_config(pods: Mapping[str, StaticPod]) -> str | None:
 
 
 def select_rebuild_files(files: Iterable[CompanionFile]) -> RebuildFiles:
-    """Select the files for a rebuild from a snapshot's companion files.
+    """Select the files for a rebuild from a snapshot's control-plane files.
 
     If the files come from several nodes, the node that agrees most with the others is chosen. Missing files are
     taken from other nodes, but never from a node with a different identity.

@@ -1,4 +1,4 @@
-"""Detects regressions between recent snapshots, such as missing companion files or disabled encryption."""
+"""Detects regressions between recent snapshots, such as missing control-plane files or disabled encryption."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
     yield Finding(
         "companions.fewer",
         Severity.WARNING if has_lost_keys and not last.is_pinned else Severity.INFO,
-        f"some companion files are no longer backed up: {', '.join(names[:_MAX_NAMES])}{more}. The last snapshot "
+        f"some control-plane files are no longer backed up: {', '.join(names[:_MAX_NAMES])}{more}. The last snapshot "
         f"that contains them is {last.id}",
         hint(
             "Check that the files still exist on the nodes and are listed under `control_plane_files` in "

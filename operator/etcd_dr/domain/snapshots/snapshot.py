@@ -92,7 +92,7 @@ class Snapshot:
     Unlike damage, it is not recorded, and does not affect retention or the choice of a snapshot.
     """
     companions_failure: Failure | None = None
-    """The same for the companion files."""
+    """The same for the control-plane files."""
 
     @classmethod
     def of(
@@ -209,7 +209,7 @@ class Snapshot:
 
     @cached_property
     def recipient_sets(self) -> tuple[frozenset[str], ...]:
-        """The distinct sets of age recipients that the snapshot's data and companion files are encrypted to.
+        """The distinct sets of age recipients that the snapshot's data and control-plane files are encrypted to.
 
         Decrypting the entire snapshot requires the private key of one recipient from each set.
         """

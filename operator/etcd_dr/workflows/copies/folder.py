@@ -83,7 +83,7 @@ class FolderCopier:
         except SourceFailed as failure:
             if not (failed_check(failure.error) or isinstance(failure.error, ObjectMissing)):
                 raise
-            # The database is worth copying even if no store has intact companion files.
+            # The database is worth copying even if no store has intact control-plane files.
             self._outcome.problems.append(CopyProblem(self._folder + COMPANIONS_NAME, failure.error))
         names = {name for source in self._sources for name in source.names}
         self._copy_results(names | _commit_results(self._manifest))
@@ -167,7 +167,7 @@ class FolderCopier:
         if facts is None:
             return False
         expected = ExpectedObject(
-            self._folder + COMPANIONS_NAME, facts.stored_digest, facts.stored_size_bytes, "the companion files"
+            self._folder + COMPANIONS_NAME, facts.stored_digest, facts.stored_size_bytes, "the control-plane files"
         )
         sources = [source.archive for source in self._sources]
         return self._ensure(expected, sources, lambda source: copy_object(source, self._archive, expected))

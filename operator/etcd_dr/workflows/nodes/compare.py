@@ -5,8 +5,8 @@
 - Nodes are read concurrently. Unreachable nodes and unreadable files are skipped. A missing file is treated as matching
   the snapshot, because a recovery restores it.
 - The expected values come from the snapshot's manifest. Older manifests lack these values, and no manifest contains the
-  EncryptionConfiguration keys. In these cases, the values are read from the snapshot's companion files if a decryption
-  key is available.
+  EncryptionConfiguration keys. In these cases, the values are read from the snapshot's control-plane files if a
+  decryption key is available.
 - Private keys are read from the nodes only if those keys are already being backed up with snapshots.
 """
 
@@ -85,7 +85,7 @@ def _identify_machine(node: InspectableNode) -> MachineIdentity:
 
 
 def describe_companions(files: Iterable[CompanionFile], context: Context) -> tuple[NodeFingerprints, ...]:
-    """Return the non-secret metadata of the companion files, grouped by node.
+    """Return the non-secret metadata of the control-plane files, grouped by node.
 
     If an error occurs, it is logged and an empty tuple is returned.
     """
@@ -263,7 +263,7 @@ class RestoreEnvironment:
     """The environment that a snapshot would be restored into.
 
     `control_plane` is None if node access is not configured. Calling `decoder` may raise an error if no decryption key
-    is available. If `restores_database` is False, only the companion files are compared. `replaced_files` maps each
+    is available. If `restores_database` is False, only the control-plane files are compared. `replaced_files` maps each
     node to the paths that will be overwritten with the snapshot's files.
     """
 

@@ -58,7 +58,7 @@ def read_live_settings(execution: RecoveryExecution) -> KubeadmSettings:
 
 
 def read_stored_files(execution: RecoveryExecution) -> Files:
-    """Return the companion files of the planned snapshot. If several nodes have a path, one version is chosen."""
+    """Return the control-plane files of the planned snapshot. If several nodes have a path, one version is chosen."""
     snapshot_id = planned_setup(execution).files_snapshot_id
     snapshot = next((stored for stored in trusted_snapshots(execution) if str(stored.id) == snapshot_id), None)
     if snapshot is None:

@@ -3,7 +3,7 @@
 - Each node records its original state under the recovery ID (see `ports/control_plane.py`). A step can therefore be
   retried or undone, even if the node's response was lost.
 - etcd is always stopped before its data directory is moved, in case it has restarted and is writing to the directory.
-- Existing companion files (control-plane files) are overwritten only at the user's request.
+- Existing control-plane files are overwritten only at the user's request.
 """
 
 from __future__ import annotations
@@ -239,7 +239,7 @@ def etcd_exited_error(message: str, node_state: NodeReport, *, next_step: str) -
 
 
 def restore_companions(step: steps.RestoreCompanions, execution: RecoveryExecution) -> StepFacts:
-    """Restore each missing companion file from the newest eligible snapshot that contains it.
+    """Restore each missing control-plane file from the newest eligible snapshot that contains it.
 
     Several snapshots may need to be searched, because the latest may have been taken after the node lost the file.
     """
@@ -250,7 +250,7 @@ def restore_companions(step: steps.RestoreCompanions, execution: RecoveryExecuti
     for snapshot in _companion_sources(execution)[:_MAX_COMPANION_SNAPSHOTS]:
         companions = snapshot.manifest.companions
         if companions is None:
-            raise SnapshotNotFound("the snapshot has no companion files", subject=str(snapshot.id))
+            raise SnapshotNotFound("the snapshot has no control-plane files", subject=str(snapshot.id))
         files = read_companions(execution.archive(), snapshot.id, companions, decoder=execution.ports.tools.decoder)
         for path in tuple(remaining):
             file = find_companion(files, node=step.node, path=path)
@@ -279,7 +279,7 @@ def replace_files(step: steps.ReplaceFiles, execution: RecoveryExecution) -> Ste
         None,
     )
     if companions is None:
-        raise SnapshotNotFound("the snapshot no longer exists or has no companion files", subject=step.snapshot_id)
+        raise SnapshotNotFound("the snapshot no longer exists or has no control-plane files", subject=step.snapshot_id)
     snapshot_id = SnapshotId.parse(step.snapshot_id)
     files = read_companions(execution.archive(), snapshot_id, companions, decoder=execution.ports.tools.decoder)
     by_name = {file.name: file for file in files}
@@ -316,7 +316,7 @@ def _companion_sources(execution: RecoveryExecution) -> list[Snapshot]:
     ]
     if not snapshots:
         raise SnapshotNotFound(
-            "no snapshot has companion files",
+            "no snapshot has control-plane files",
             subject=execution.plan.cluster,
             next_step="Restore the missing files manually, then resume the recovery.",
         )

@@ -376,7 +376,7 @@ def plan_recovery(
     """Create a recovery plan.
 
     The recovery method is `chosen`, falling back to the method in `options` and then to the recommended method.
-    `find_lost` reports which of a snapshot's companion files are missing from the nodes.
+    `find_lost` reports which of a snapshot's control-plane files are missing from the nodes.
 
     Raises NothingPossible if no method can be used, and UsageError if there is nothing to recover.
     """

@@ -112,7 +112,7 @@ def check_snapshot_data(
 ) -> tuple[Finding, Snapshot | None]:
     """Download and verify the snapshot, and record the result together with `dry_run` for `etcd-dr status readiness`.
 
-    The returned snapshot includes the new results, such as the check of its companion files against its data. It is
+    The returned snapshot includes the new results, such as the check of its control-plane files against its data. It is
     None if the snapshot could not be verified.
 
     Like a restore, this check continues with the next store if the data in one store is unusable.
@@ -149,7 +149,7 @@ def _check_from_verification(outcome: VerifyOutcome) -> Finding:
     if (failure := outcome.read_failure) is not None:
         return failed_check("snapshot", failure.message, failure.next_step)
     if outcome.companions is not None and (outcome.has_damaged_companions or outcome.companions.failure):
-        return warning_check("snapshot", f"the companion files are unusable: {outcome.companions.detail}", details)
+        return warning_check("snapshot", f"the control-plane files are unusable: {outcome.companions.detail}", details)
     if (error := outcome.store_error) is not None:
         return warning_check(
             "snapshot", f"the snapshot is intact, but the result was not recorded: {error}", error.next_step

@@ -66,7 +66,7 @@ _NEW_PLAN_HINT = hint("Nothing was changed. To create a new plan, run:", ShellCo
 _IRREVERSIBLE_STEP_WARNINGS: Mapping[type[steps.PlanStep] | UnionType, str] = {
     steps.AcceptClusterId: "The old and new cluster IDs both remain registered in the store. No action is needed.",
     steps.TakeSnapshot: "If a snapshot of the new cluster was saved, it remains in the store.",
-    steps.RestoreCompanions: "Companion files that the recovery restored remain on the nodes.",
+    steps.RestoreCompanions: "Control-plane files that the recovery restored remain on the nodes.",
     steps.DeleteNodes: "The Nodes of the lost machines may remain deleted. The journal lists their labels and taints.",
     steps.ReserveVolume: "The reattached PersistentVolumes remain reserved for their original PVCs.",
     steps.BindVolume: "Volumes whose reclaim policy was set to Retain keep that policy.",

@@ -372,7 +372,7 @@ class RecoverySession:
         )
         if options.put_back and not any(step.kind == "replace-files" for step in plan.steps):
             raise UsageError(
-                "--restore-file has no effect because the plan does not overwrite any companion files",
+                "--restore-file has no effect because the plan does not overwrite any control-plane files",
                 subject=f"--restore-file {' --restore-file '.join(options.put_back)}",
                 next_step="Remove --restore-file. It is only needed to overwrite files that differ from the snapshot. "
                 "Missing files are restored automatically.",
@@ -506,10 +506,10 @@ class RecoverySession:
     def _find_lost_files(
         self, nodes: ControlPlane | None, snapshot: Snapshot, *, put_back: Sequence[str] = ()
     ) -> MissingCompanions:
-        """Find the companion files that are missing from the nodes, and check whether the snapshot contains them.
+        """Find the control-plane files that are missing from the nodes, and check whether the snapshot contains them.
 
         `put_back` lists existing files that the user wants to overwrite. If `put_back` is not empty and the snapshot's
-        companion files cannot be read, an error is raised.
+        control-plane files cannot be read, an error is raised.
         """
         if nodes is None or self.stores is None:
             return NO_MISSING_COMPANIONS

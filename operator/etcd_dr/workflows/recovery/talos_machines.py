@@ -46,7 +46,7 @@ from etcd_dr.workflows.recovery.talos_steps import describe_etcd_service, inspec
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _MAX_SNAPSHOTS = 200
-"""The number of snapshots with companion files whose manifests are searched for a node's configuration."""
+"""The number of snapshots with control-plane files whose manifests are searched for a node's configuration."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,7 +207,7 @@ def _read_config(step: steps.TalosConfigStep, execution: RecoveryExecution) -> b
     snapshot = next((s for s in read_catalog(archive).all_snapshots if str(s.id) == step.snapshot_id), None)
     facts = snapshot.manifest.companions if snapshot is not None else None
     if snapshot is None or facts is None:
-        raise SnapshotNotFound("the snapshot no longer exists or has no companion files", subject=step.snapshot_id)
+        raise SnapshotNotFound("the snapshot no longer exists or has no control-plane files", subject=step.snapshot_id)
     files = read_companions(archive, snapshot.id, facts, decoder=execution.ports.tools.decoder)
     body = next((file.body for file in files if file.name == step.file), b"")
     if _digest(body) != step.digest:

@@ -1,7 +1,7 @@
 """Runs a restore drill, which restores a snapshot, starts etcd and checks the data that etcd serves.
 
 1. Fetch the snapshot.
-2. Verify the file, and verify the companion files against it.
+2. Verify the file, and verify the control-plane files against it.
 3. Restore the snapshot as a single member with a unique cluster token.
 4. Start etcd on the loopback interface.
 5. Compare the member's data with the snapshot (`MemberComparison`).

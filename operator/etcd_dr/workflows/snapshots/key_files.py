@@ -76,8 +76,8 @@ def try_key_files(
     The sample includes every resource kind and encryption key, because older objects may still need a key that has been
     removed from the configuration. The result is empty if there are no configuration files or no encrypted values.
 
-    `files` contains the snapshot's companion files. If `is_quick` is set, only the newest etcd keys are scanned, which
-    takes less than 0.1 seconds. Errors other than Cancelled are only logged.
+    `files` contains the snapshot's control-plane files. If `is_quick` is set, only the newest etcd keys are scanned,
+    which takes less than 0.1 seconds. Errors other than Cancelled are only logged.
     """
     try:
         configured = GatheredFiles()
@@ -128,7 +128,7 @@ def try_stored_key_files(
             )
         except Cancelled:
             raise
-        except EtcdDrError:  # `verify_snapshot` reports problems with the companion files
+        except EtcdDrError:  # `verify_snapshot` reports problems with the control-plane files
             return manifest.key_files
     return (
         try_key_files(plain, files, key_files=dependencies.key_files, context=dependencies.context)

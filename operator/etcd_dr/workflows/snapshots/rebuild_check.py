@@ -1,4 +1,4 @@
-"""Verifies a snapshot's companion files against its database, for a rebuild on blank machines.
+"""Verifies a snapshot's control-plane files against its database, for a rebuild on blank machines.
 
 The check runs when a snapshot is taken, because the operator has no key to decrypt the files later. Verifications and
 drills repeat it with the stored files. The rules are in `domain/snapshots/rebuild_check.py`.
@@ -60,8 +60,9 @@ def check_rebuild_files(
 ) -> tuple[RebuildProblem, ...]:
     """Return the problems that would keep a rebuilt kubeadm control plane from being the same cluster.
 
-    `database` is the snapshot's intact, unencrypted file, and `files` are all of its companion files. An empty result
-    means that every check ran and passed. A check that cannot be completed yields a problem with `is_unknown` set.
+    `database` is the snapshot's intact, unencrypted file, and `files` are all of its control-plane files. An empty
+    result means that every check ran and passed. A check that cannot be completed yields a problem with `is_unknown`
+    set.
     """
     return tuple(_check(_read_cluster_data(database, context, with_secrets=True), files, read_keys, trials=()))
 
@@ -104,7 +105,7 @@ def with_stored_rebuild_check(
     trials: Sequence[KeyFileTrial],
     dependencies: KeyFileDependencies,
 ) -> Expectations:
-    """Like `with_rebuild_check`, but read the companion files from the store."""
+    """Like `with_rebuild_check`, but read the control-plane files from the store."""
     files: Sequence[CompanionFile] = ()
     if manifest.companions is not None and expects.is_kubernetes:
         try:
@@ -116,7 +117,7 @@ def with_stored_rebuild_check(
         except EtcdDrError as error:
             problem = RebuildProblem(
                 code=RebuildCode.FILES_UNREADABLE,
-                summary=f"cannot read the snapshot's companion files: {error.message}",
+                summary=f"cannot read the snapshot's control-plane files: {error.message}",
                 is_unknown=not isinstance(error, SnapshotDamaged | ObjectMissing),
             )
             earlier = [other for other in expects.rebuild or () if other.code != problem.code]

@@ -144,7 +144,7 @@ def _problem(outcome: VerifyOutcome) -> str:
     if failures:
         return "; ".join(f"{verification.level}: {verification.detail}" for verification in failures)
     if outcome.has_damaged_companions and outcome.companions is not None:
-        return f"companion files: {outcome.companions.detail}"
+        return f"control-plane files: {outcome.companions.detail}"
     return ""
 
 

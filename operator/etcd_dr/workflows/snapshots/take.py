@@ -1,13 +1,13 @@
 """Takes a snapshot, from choosing a member to committing the manifest.
 
 1. Remove scratch files left by killed processes.
-2. Collect the companion files, if any are configured (companions.py).
+2. Collect the control-plane files, if any are configured (companions.py).
 3. Query the members and choose the source member (domain/snapshots/member_choice.py).
 4. Use the cluster ID to check that the store prefix belongs to this cluster (claim.py). Before step 6, ownership is
    also checked against the content of the database.
-5. Request a snapshot from each member in turn until one succeeds (attempt.py). Verify the companion files against
+5. Request a snapshot from each member in turn until one succeeds (attempt.py). Verify the control-plane files against
    the received database, and compare the database with the change log and the live member list.
-6. Write the companion files, the verification results and finally the manifest (commit.py).
+6. Write the control-plane files, the verification results and finally the manifest (commit.py).
 
 If the store or the local disk fails, the run stops, because trying another member would not help. The run also stops if
 it receives a second damaged database, because that indicates a wider problem. If only one member is available and the
@@ -252,7 +252,7 @@ class _SnapshotRun:
             self.dependencies.companions, encoder=self.dependencies.encoder, context=self.dependencies.context
         )
         for missing in gathered.missing:
-            self.warnings.append(f"companion file {missing.name} is missing: {missing.reason}")
+            self.warnings.append(f"control-plane file {missing.name} is missing: {missing.reason}")
             self.dependencies.archive.emit(
                 "companions.missing", level="warning", file=missing.name, reason=missing.reason
             )
@@ -465,7 +465,7 @@ class _SnapshotRun:
         return snapshot
 
     def _warn_of_rebuild_problems(self, snapshot: Snapshot) -> None:
-        """Warn if the companion files are insufficient. Without any such files, `etcd-dr status readiness` reports it."""
+        """Warn if the control-plane files are insufficient. If there are none, the readiness check reports it."""
         if self.companion_files is None or self.expects is None:
             return
         for problem in self.expects.rebuild or ():
@@ -540,7 +540,7 @@ class _SnapshotRun:
     def _expectations(self) -> Expectations | None:
         if self.companion_files is None:
             return self.expects
-        # Imported here so that a snapshot without companion files does not load the node models.
+        # Imported here so that a snapshot without control-plane files does not load the node models.
         from etcd_dr.workflows.nodes.compare import describe_companions  # noqa: PLC0415
 
         nodes = describe_companions(self.companion_files.files, self.dependencies.context)

@@ -76,7 +76,7 @@ class SkippedVerification:
 class VerifyOutcome:
     """The result of verifying a snapshot. `snapshot` is updated with the results.
 
-    `companions` is None if the snapshot has no companion files. `key_files` comes from the manifest if the snapshot
+    `companions` is None if the snapshot has no control-plane files. `key_files` comes from the manifest if the snapshot
     could not be opened.
     """
 
@@ -105,7 +105,7 @@ class VerifyOutcome:
 
     @property
     def has_damaged_companions(self) -> bool:
-        """Whether the companion files are damaged. The database itself may still be intact."""
+        """Whether the control-plane files are damaged. The database itself may still be intact."""
         return self.companions is not None and self.companions.result is VerificationResult.FAILED
 
     @property
@@ -158,7 +158,7 @@ class _VerificationRun:
         facts = self.manifest.companions
         companions = None
         store_error = None
-        if facts is not None:  # companion files are checked, but do not affect the database's verification
+        if facts is not None:  # control-plane files are checked, but do not affect the database's verification
             companions = check_companions(self.dependencies.archive, self.snapshot.id, facts)
         if record:
             store_error = record_verifications(self.dependencies.archive, self.snapshot.id, self.verifications)

@@ -82,7 +82,7 @@ def drilled(
 def basic_snapshot(
     at: str = "03:00", *, recipients: frozenset[str] = frozenset(), state: str = "verified", **manifest_fields: object
 ) -> Snapshot:
-    """Return a snapshot with companion files that was never compared with the cluster, decrypted or drilled."""
+    """Return a snapshot with control-plane files that was never compared with the cluster, decrypted or drilled."""
     stages = (StageFacts(name="zstd"), StageFacts(name="age", parameters={"recipients": tuple(sorted(recipients))}))
     base = snapshot(f"2026-08-20 {at}", stages=stages if recipients else (), state=state)
     return base.with_records(manifest=base.manifest.replace(**{"companions": companion_files()} | manifest_fields))
@@ -202,12 +202,12 @@ def test_most_severe_reason_comes_first() -> None:
         pytest.param(
             make_facts(good_snapshot(companions=companion_files(missing=SA_KEY))),
             "companions.missing",
-            id="one companion file missing",
+            id="one control-plane file missing",
         ),
         pytest.param(
             make_facts(good_snapshot(companions=None), settings=ReadinessSettings(keeps_companions=True)),
             "companions.missing",
-            id="companion files configured but not stored",
+            id="control-plane files configured but not stored",
         ),
         pytest.param(
             make_facts(good_snapshot(companions=None), settings=K3S_SETTINGS),
@@ -235,11 +235,11 @@ def test_cluster_is_recoverable_with_a_warning(facts: ReadinessFacts, reason: st
         pytest.param(make_facts(quorum=Quorum(QuorumVerdict.HELD, "3 of 3")), id="cluster has quorum"),
         pytest.param(make_facts(drilled(basic_snapshot(), days_ago=10)), id="drill is ten days old"),
         pytest.param(
-            make_facts(good_snapshot("02:00"), good_snapshot(companions=None)), id="companion files not configured"
+            make_facts(good_snapshot("02:00"), good_snapshot(companions=None)), id="control-plane files not configured"
         ),
         pytest.param(
             make_facts(good_snapshot(companions=companion_files(stored=f"local{K3S_TOKEN}")), settings=K3S_SETTINGS),
-            id="k3s server token stored as a companion file",
+            id="k3s server token stored as a control-plane file",
         ),
     ],
 )

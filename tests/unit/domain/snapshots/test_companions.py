@@ -1,4 +1,4 @@
-"""Companion file names, untrusted companion archives, and key files that cannot decrypt the snapshot's Secrets."""
+"""Control-plane file names, untrusted companion archives, and key files that cannot decrypt the snapshot's Secrets."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_name_is_origin_and_path() -> None:
 )
 def test_rejects_an_unsafe_name(name: str) -> None:
     """Names come from the store, and are printed and used as paths."""
-    with pytest.raises(ValueError, match="invalid companion file name"):
+    with pytest.raises(ValueError, match="invalid control-plane file name"):
         parse_name(name)
 
 

@@ -1,4 +1,4 @@
-"""Selection of the companion files that rebuild a kubeadm control plane."""
+"""Selection of the control-plane files that rebuild a kubeadm control plane."""
 
 from __future__ import annotations
 

@@ -11,8 +11,8 @@ code that it can report:
 
 The decorator replaces the function with a `Rule`. It determines the function's arguments and the rule's subject, which
 is the type of input that the rule applies to. evaluation.py finds rules by scanning the modules in `_RULE_MODULES` for
-`Rule` objects at import time. Rules run in module order, and then in definition order. `status readiness` and `upgrade check`
-select their rules explicitly instead, in `readiness.ORDERED_RULES` and `upgrades.ORDERED_RULES`.
+`Rule` objects at import time. Rules run in module order, and then in definition order. `status readiness` and
+`upgrade check` select their rules explicitly instead, in `readiness.ORDERED_RULES` and `upgrades.ORDERED_RULES`.
 
 To add a rule:
 

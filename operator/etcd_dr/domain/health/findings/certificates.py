@@ -263,7 +263,7 @@ def _renewal_hint(observation: HostsObservation, node: NodeReport, certificate: 
         "cert.missing",
         "critical",
         "etcd exits at startup with an error about a missing file.",
-        "Restore the file from a snapshot's companion files, or reissue it from the same CA.",
+        "Restore the file from a snapshot's control-plane files, or reissue it from the same CA.",
         "The files that etcd's flags refer to.",
     ),
     FindingCode(
@@ -280,7 +280,7 @@ def missing_or_exposed_files(_: HostsObservation, node: NodeReport) -> Iterator[
             yield RuleMatch(
                 f"{file.path} does not exist, but etcd or kube-apiserver is configured to use it",
                 hint(
-                    "Reissue the file, or restore it from a snapshot's companion files:",
+                    "Reissue the file, or restore it from a snapshot's control-plane files:",
                     ShellCommand("etcd-dr snapshot download --control-plane-files NEW-DIRECTORY"),
                     "To list the existing files, run:",
                     ShellCommand(node.command("ls -la " + file.path.rpartition("/")[0])),

@@ -107,7 +107,8 @@ _STORE_RULES = _find_rules(ClusterCheck, (store, copies))
 def finding_codes(*subjects: type) -> dict[str, FindingCode]:
     """Return the possible finding codes for the given rule input types.
 
-    If no types are given, the codes of `status health`, `doctor` and `upgrade check` are returned, including legacy codes.
+    If no types are given, the codes of `status health`, `doctor` and `upgrade check` are returned, including legacy
+    codes.
     """
     codes: dict[str, FindingCode] = {}
     for subject in subjects or (*_RULE_MODULES, UpgradeFacts):

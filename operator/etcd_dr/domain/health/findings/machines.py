@@ -240,8 +240,8 @@ def machine_type(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     elif node.is_worker:
         yield RuleMatch(
             "this node is a worker and does not run etcd",
-            "Remove the node from --talos-nodes or talos.nodes. If the node should be a control plane node, its machine "
-            "configuration is wrong.",
+            "Remove the node from --talos-nodes or talos.nodes. If the node should be a control plane node, its "
+            "machine configuration is wrong.",
             code="node.worker",
         )
 

@@ -111,7 +111,8 @@ def talos_force_new_cluster(_: TalosObservation, node: TalosReport) -> Iterator[
         "warning, critical",
         "etcd is missing on one node after maintenance.",
         "If the member's data still exists, restore the manifest. Move the original file back, extract it from a "
-        "snapshot's companion files, or copy another node's manifest and change the name and addresses. If the data "
+        "snapshot's control-plane files, or copy another node's manifest and change the name and addresses. If the "
+        "data "
         "is gone, remove the member and rejoin the node. Do not create a manifest on a node without data, because "
         "etcd would bootstrap a second cluster.",
         "All files in the manifests directory, and etcd manifests in nearby directories.",
@@ -158,7 +159,7 @@ def _restore_manifest_hint(observation: HostsObservation, node: NodeReport, move
             ShellCommand(node.command(f"mv {moved_manifest} {path}")),
         )
     advice = hint(
-        f"If the data exists, restore {path} from a snapshot's companion files. This command saves the manifest as "
+        f"If the data exists, restore {path} from a snapshot's control-plane files. This command saves the manifest as "
         f"./companions/{node.name}{path}:",
         ShellCommand("etcd-dr snapshot download latest-verified --control-plane-files ./companions"),
     )
@@ -170,8 +171,8 @@ def _restore_manifest_hint(observation: HostsObservation, node: NodeReport, move
     show_command = other.command(f"cat {other.manifests_dir}/{other.etcd_manifests[0].file}")
     return hint(
         advice,
-        f"If there are no companion files, copy the manifest from {other.name} and change the name and addresses to "
-        "match this node:",
+        f"If there are no control-plane files, copy the manifest from {other.name} and change the name and addresses "
+        "to match this node:",
         ShellCommand(show_command),
     )
 

@@ -116,8 +116,8 @@ def unreadable_or_missing(report: StatefulSetReport | None, failure: str) -> Ite
         "warning, info",
         "All pods are Ready, but the data is gone.",
         "The StatefulSet replaces lost PVCs with new ones, and etcd bootstraps an empty cluster with the same IDs. "
-        "Run `etcd-dr recover block-pods`, and check the old volumes before you restore from the store. This finding is "
-        "reported for one day. The severity is `info` if the cluster's revision is at least as high as in the last "
+        "Run `etcd-dr recover block-pods`, and check the old volumes before you restore from the store. This finding "
+        "is reported for one day. The severity is `info` if the cluster's revision is at least as high as in the last "
         "snapshot of the old data.",
         "PVCs that were created more than ten minutes after the StatefulSet, or whose previous volume is Released.",
     )
@@ -249,8 +249,8 @@ def claim_not_inspected(_: HostsObservation, node: NodeReport) -> Iterator[RuleM
         "statefulset.held",
         "warning",
         "A new pod stays SchedulingGated.",
-        "A recovery or `etcd-dr recover block-pods` added a scheduling gate to the pod template. Finish the recovery, or "
-        "run `etcd-dr recover unblock-pods`.",
+        "A recovery or `etcd-dr recover block-pods` added a scheduling gate to the pod template. Finish the recovery, "
+        "or run `etcd-dr recover unblock-pods`.",
         _API_CHECK,
     )
 )

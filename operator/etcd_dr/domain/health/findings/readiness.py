@@ -538,8 +538,8 @@ def server_token(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]
     else:
         yield RuleMatch(
             f"{summary}, but the token is not stored with the snapshots",
-            f"Add {file} to control_plane_files.files in etcd-dr.yaml, take a new snapshot, and keep a copy of the token "
-            f"outside the cluster. {steps}",
+            f"Add {file} to control_plane_files.files in etcd-dr.yaml, take a new snapshot, and keep a copy of the "
+            f"token outside the cluster. {steps}",
         )
 
 
@@ -547,7 +547,7 @@ def server_token(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]
     FindingCode(
         "companions.missing",
         "warning",
-        "The snapshot is missing required companion files, such as certificates, or they cannot be read.",
+        "The snapshot is missing required control-plane files, such as certificates, or they cannot be read.",
         "See `etcd-dr docs back-up-companion-files`.",
     ),
     FindingCode(
@@ -562,7 +562,7 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
     server = facts.settings.server
     if source.companions_failure is not None and source.read_failure is None:
         yield RuleMatch(
-            f"cannot read the companion files of the snapshot: {source.companions_failure.message}",
+            f"cannot read the control-plane files of the snapshot: {source.companions_failure.message}",
             hint(
                 source.companions_failure.next_step,
                 "To store the files again, take a new snapshot:",
@@ -573,7 +573,7 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
     elif companions is not None and companions.missing:
         names = ", ".join(entry.name for entry in companions.missing[:3])
         more = f" and {len(companions.missing) - 3} more" if len(companions.missing) > 3 else ""
-        summary = f"companion files that a recovery requires are missing from the snapshot: {names}{more}"
+        summary = f"control-plane files that a recovery requires are missing from the snapshot: {names}{more}"
         yield RuleMatch(
             summary,
             hint(
@@ -585,7 +585,7 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
             code="companions.missing",
         )
     elif companions is None and facts.settings.keeps_companions:
-        summary = "the snapshot includes none of the configured companion files"
+        summary = "the snapshot includes none of the configured control-plane files"
         yield RuleMatch(
             summary,
             hint("Take a new snapshot that includes them:", ShellCommand("etcd-dr snapshot save")),
@@ -597,8 +597,8 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
             "needs another copy of them",
             ""
             if facts.settings.is_external
-            else "To store them with each snapshot, configure `control_plane_files` in etcd-dr.yaml. On kubeadm with Helm, set "
-            "`kubeadm: true`.",
+            else "To store them with each snapshot, configure `control_plane_files` in etcd-dr.yaml. "
+            "On kubeadm with Helm, set `kubeadm: true`.",
             code="companions.not_kept",
         )
 
@@ -619,7 +619,7 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
     FindingCode(
         "companions.fewer",
         "warning, info",
-        "Some companion files that were in earlier snapshots are missing from the newest snapshot. The severity is "
+        "Some control-plane files that were in earlier snapshots are missing from the newest snapshot. The severity is "
         "`info` if no required key is affected, or after you pin the last snapshot that has the files.",
         "Check that the files exist and are listed under `control_plane_files`.",
     ),

@@ -175,7 +175,7 @@ cluster = rule_decorator(ClusterCheck)
 member = rule_decorator(ClusterCheck, _member_calls)
 """Calls the rule with `(check, endpoint, status)` for each responding member."""
 store = rule_decorator((ClusterCheck, ControlPlaneObservation, ReadinessFacts), _store_calls)
-"""Calls the rule with `(facts, now)` in both `status health` and `doctor`. `status readiness` can select the rule as well."""
+"""Calls the rule with `(facts, now)` in health checks and in `doctor`. Readiness checks can also select the rule."""
 health_store = rule_decorator((ClusterCheck, ReadinessFacts), _store_calls)
 """Like `store`, but for problems that `doctor` reports under its own codes if it runs no health check."""
 readiness = rule_decorator(ReadinessFacts)

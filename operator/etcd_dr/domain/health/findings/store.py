@@ -824,9 +824,10 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
     FindingCode(
         "watch.server_token",
         "warning, info",
-        "Restoring a k3s or RKE2 backup requires the server token, and the token in `external_backups.token_file` does not "
-        "match the backup. The severity is `info` if no token was checked.",
-        "Keep a copy of the token outside the cluster, and check it with `etcd-dr snapshot verify-external --token-file FILE`.",
+        "Restoring a k3s or RKE2 backup requires the server token, and the token in `external_backups.token_file` does "
+        "not match the backup. The severity is `info` if no token was checked.",
+        "Keep a copy of the token outside the cluster, and check it with "
+        "`etcd-dr snapshot verify-external --token-file FILE`.",
     ),
 )
 def external_backups(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:

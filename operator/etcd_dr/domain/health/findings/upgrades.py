@@ -294,7 +294,8 @@ def _replacement_advice(setting: RemovedSetting, *, running: EtcdVersion) -> str
         "upgrade.no_way_back",
         "warning",
         "No verified snapshot of the current release is pinned for a rollback.",
-        "After you fix all other findings, take and pin a snapshot with `etcd-dr upgrade check --to VERSION --pin-snapshot`.",
+        "After you fix all other findings, take and pin a snapshot with "
+        "`etcd-dr upgrade check --to VERSION --pin-snapshot`.",
         "The verified, pinned snapshots in the store that match the current minor version and members.",
     )
 )

@@ -367,7 +367,7 @@ def test_systemd_unit_is_restarted_after_mounting_the_disk() -> None:
 
 @pytest.mark.parametrize("verdict", [None, *QuorumVerdict])
 def test_missing_manifest_hint_recovers_the_original_manifest(verdict: QuorumVerdict | None) -> None:
-    """The manifest comes from the companion files or another node.
+    """The manifest comes from the control-plane files or another node.
 
     A new one from kubeadm would start a second cluster.
     """
