@@ -95,7 +95,7 @@ def test_each_screen_says_each_thing_once(make_site, stock_program, tmp_path: Pa
     screens["quorum"] = look(first, tmp_path / "quorum", until="quorum.lost")
 
     site.cluster.boot()
-    site.cluster.wait_for_api("cp1")
+    site.cluster.wait_until_pods_run()
     site.destroy_etcd_data()
     restore = first.run_in_terminal(f"{CREDENTIALS}\netcd-dr restore {STORE_FLAG} --identity etcd-dr.key")
     (tmp_path / "restore.txt").write_text(restore.output)

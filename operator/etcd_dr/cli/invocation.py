@@ -386,7 +386,7 @@ class Invocation:
         if suppressed_events and not has_log_level:
             events = FilteredEventSink(events, suppressed_events=frozenset(suppressed_events))
         if self.stderr.isatty() and not (has_log_level or self.options.quiet):
-            events = StoreRetryPrinter(events, Screen(self.stderr))
+            events = StoreRetryPrinter(events, Screen(self.stderr), shows_reason=with_events)
         if log_format == "text" or not with_events:
             events = StoreFallbackPrinter(events, lambda text: self.warn(self.hints.complete(text)))
         return Context(

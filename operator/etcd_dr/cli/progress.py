@@ -31,14 +31,16 @@ The phases themselves cannot be renamed, because their names appear in metrics a
 class StoreRetryPrinter:
     """An `EventSink` that prints a message when a store request is retried, and forwards all other events."""
 
-    def __init__(self, events: EventSink, screen: Screen) -> None:
+    def __init__(self, events: EventSink, screen: Screen, *, shows_reason: bool) -> None:
         self._events = events
         self._screen = screen
+        self._shows_reason = shows_reason
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | float | bool | None) -> None:
         if event == "store.waits":
+            reason = f"{fields['reason']}; " if self._shows_reason else ""
             retry_text = f"retrying in {fields['again_in_seconds']} s"
-            self._screen.line(escape_unprintable(f"waiting for {fields['store']}: {fields['reason']}; {retry_text}"))
+            self._screen.line(escape_unprintable(f"waiting for {fields['store']}: {reason}{retry_text}"))
         else:
             self._events.emit(event, level=level, **fields)
 

@@ -17,6 +17,7 @@ from etcd_dr.domain.health.explanations import (
     EXPLANATIONS,
     LATENCY_CODES,
     OUTAGE_CODES,
+    PERFORMANCE_CODES,
     RESCUE_CODES,
     RESTATED_CODES,
 )
@@ -101,7 +102,9 @@ def group_by_cause(findings: Iterable[Finding], readiness: Iterable[Finding] = (
     for finding in everything:
         groups.setdefault(similarity_key(_root_cause(finding, everything)), []).append(finding)
     problems = [_build_problem(group, everything) for group in groups.values()]
-    problems.sort(key=lambda problem: (problem.urgency, -problem.severity.rank))
+    problems.sort(
+        key=lambda problem: (problem.urgency, -problem.severity.rank, problem.cause.code in PERFORMANCE_CODES)
+    )
     shown = ShownAdvice()
     return tuple(replace(problem, advice=shown.add(problem.advice)) for problem in problems)
 

@@ -12,7 +12,7 @@ from enum import Enum, auto
 
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.log_causes import CAUSES
-from etcd_dr.errors import Failure
+from etcd_dr.errors import Failure, NodeUnreachable
 
 
 class Scope(Enum):
@@ -36,7 +36,7 @@ class Explanation:
         return consequence.code in self.consequences and (self.only_if is None or self.only_if(consequence))
 
     def has_cause(self, cause: Finding, *, of: Finding) -> bool:
-        is_same_member = cause.member is not None and cause.member == of.member
+        is_same_member = cause.member is not None and cause.member == (of.member or of.evidence.get("nodes"))
         return cause.code in self.causes and (self.scope is Scope.CLUSTER or is_same_member)
 
 
@@ -47,6 +47,10 @@ def _rejects_connection(finding: Finding) -> bool:
 
 def _has_no_diagnosis(finding: Finding) -> bool:
     return not _rejects_connection(finding) and finding.evidence.keys().isdisjoint({"cause", "peer_certificate"})
+
+
+def _is_node_down(finding: Finding) -> bool:
+    return finding.evidence.get("error_code") == NodeUnreachable.code
 
 
 def _has_inactive_voter(finding: Finding) -> bool:
@@ -74,6 +78,7 @@ EXPLANATIONS = (
     Explanation(_CANNOT_START, Scope.MEMBER, _NOT_RUNNING),
     Explanation(_MEMBER_DOWN, Scope.MEMBER, _UNREACHABLE, only_if=_has_no_diagnosis),
     Explanation(_NOT_RUNNING, Scope.MEMBER, ("apiserver.down",)),
+    Explanation(("member.unreachable",), Scope.MEMBER, ("nodes.no_access",), only_if=_is_node_down),
     Explanation(("peer.disconnected",), Scope.MEMBER, ("member.isolated",)),
     Explanation(("member.isolated",), Scope.MEMBER, ("member.not_ready", "member.revision_lag")),
     # Certificates and clocks
@@ -118,6 +123,9 @@ RESTATED_CODES = frozenset({"quorum.lost", "store.unreachable", "data.mass_delet
 
 LATENCY_CODES = frozenset({"disk.slow_commit", "disk.slow_fsync", "member.slow"})
 """Codes whose measurements differ for each member, but need the same action. The most severe one stands for all."""
+
+PERFORMANCE_CODES = LATENCY_CODES | {"log.slow_disk"}
+"""Codes that mean slow rather than broken. They follow the other problems of the same severity."""
 
 OUTAGE_CODES = frozenset(
     {"quorum.lost", "quorum.unknown", "leader.none", "alarm.nospace", "alarm.corrupt", "statefulset.missing"}

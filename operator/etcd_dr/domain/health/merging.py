@@ -34,12 +34,17 @@ def merge_findings(similar: Sequence[Finding]) -> Finding:
     if any(finding.summary != summary for finding in similar):
         summary = mask_host(summary, _host_of(first), placeholder=_join_distinct(map(_host_of, similar)))
     keys = dict.fromkeys(key for finding in similar for key in finding.evidence)
+    evidence: dict[str, EvidenceValue] = {
+        key: _join_distinct(finding.evidence.get(key) for finding in similar) for key in keys
+    }
+    if "line" in first.evidence:  # One log line is enough as an example.
+        evidence["line"] = first.evidence["line"]
     return replace(
         first,
         member=_join_distinct(finding.member for finding in similar) or None,
         summary=summary,
         next_step=_merge_hints(similar),
-        evidence={key: _join_distinct(finding.evidence.get(key) for finding in similar) for key in keys},
+        evidence=evidence,
     )
 
 

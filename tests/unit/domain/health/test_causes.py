@@ -16,8 +16,8 @@ from etcd_dr.domain.health.causes import Problem, Urgency, group_by_cause
 from etcd_dr.domain.health.explanations import (
     ADVICE_CODES,
     EXPLANATIONS,
-    LATENCY_CODES,
     OUTAGE_CODES,
+    PERFORMANCE_CODES,
     RESCUE_CODES,
     RESTATED_CODES,
     Explanation,
@@ -70,11 +70,27 @@ def test_different_latencies_of_the_members_are_one_problem_with_the_worst_sever
     assert problem.members == ("m1", "m2", "m3")
 
 
+@pytest.mark.parametrize(
+    ("node", "error_code", "problem_count"),
+    [("m1", "node.unreachable", 1), ("m1", "node.denied", 2), ("m2", "node.unreachable", 2)],
+)
+def test_a_member_that_is_down_explains_only_that_its_own_node_is_unreachable(node, error_code, problem_count) -> None:
+    no_access = replace(finding("nodes.no_access"), evidence={"nodes": node, "error_code": error_code})
+
+    assert len(group_by_cause([finding("member.unreachable", "m1")], [no_access])) == problem_count
+
+
+def test_a_slow_disk_follows_a_node_that_is_down() -> None:
+    problems = group_by_cause([finding("log.slow_disk", "m1"), finding("host.unreachable", "m2")])
+
+    assert outline(problems) == [("host.unreachable", []), ("log.slow_disk", [])]
+
+
 class TestTable:
     def test_lists_only_known_codes(self) -> None:
         listed = CAUSE_CODES | CONSEQUENCE_CODES | OUTAGE_CODES | ADVICE_CODES | RESCUE_CODES | RESTATED_CODES
 
-        assert (listed | LATENCY_CODES) - CODES == set()
+        assert (listed | PERFORMANCE_CODES) - CODES == set()
 
     def test_has_no_cycles(self) -> None:
         graph = TopologicalSorter[str]()

@@ -34,6 +34,7 @@ from etcd_dr.domain.snapshots.regressions import find_regressions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import PassedDryRun, VerificationLevel
 from etcd_dr.domain.text import format_count, format_duration
+from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
 
 _LIST_SNAPSHOTS_HINT = hint("List the snapshots and their verification results:", ShellCommand("etcd-dr snapshot list"))
@@ -344,16 +345,19 @@ def node_access(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
         )
         return
     nodes_by_cause: dict[str, list[str]] = {}
-    hints: dict[str, str] = {}
+    failures: dict[str, Failure] = {}
     for node in facts.node_access:
         if node.failure is not None:
             nodes_by_cause.setdefault(node.failure.message, []).append(node.name)
-            hints.setdefault(node.failure.message, node.failure.next_step)
+            failures.setdefault(node.failure.message, node.failure)
     has_no_access = all(node.failure is not None for node in facts.node_access)
     severity = Severity.CRITICAL if has_no_access else Severity.WARNING
     for cause, names in nodes_by_cause.items():
         summary = f"cannot access {', '.join(names) or 'the nodes'} from this machine for a restore: {cause}"
-        yield RuleMatch(summary, hints[cause], code="nodes.no_access", severity=severity)
+        evidence = {"nodes": ", ".join(names), "error_code": failures[cause].code}
+        yield RuleMatch(
+            summary, failures[cause].next_step, evidence=evidence, code="nodes.no_access", severity=severity
+        )
 
 
 def _current_dry_run(facts: ReadinessFacts, source: Snapshot) -> PassedDryRun | None:
