@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from builders.repetition import repeated_statements
+from builders.restore_output import assert_concise
 from real.kubeadm.machines import Machine, wait_for
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG, KubeadmSite
 from real.kubeadm.user import User
@@ -78,6 +79,8 @@ def test_each_screen_says_each_thing_once(make_site, stock_program, tmp_path: Pa
     )
     (tmp_path / "helm.txt").write_text(upgrade.stdout + upgrade.stderr)
     wait_for("the old pods to stop", lambda: len(site.cluster.get_json(*OPERATOR_PODS)["items"]) == 1, seconds=120)
+    # The restore must not undo the upgrade.
+    site.cluster.kubectl("-n", "kube-system", "exec", "deployment/etcd-dr", "--", "etcd-dr", "snapshot", "save")
     first.allow_ssh_to(site.machines[1:], site.network)
     block_store = f"-p tcp --dport {site.store.port} -j REJECT"
     screens = {}
@@ -100,8 +103,10 @@ def test_each_screen_says_each_thing_once(make_site, stock_program, tmp_path: Pa
     restore = first.run_in_terminal(f"{CREDENTIALS}\netcd-dr restore {STORE_FLAG} --identity etcd-dr.key")
     (tmp_path / "restore.txt").write_text(restore.output)
     assert restore.status == 0, restore.output
+    assert_concise(restore.output, max_lines=65)
     site.cluster.wait_until_pods_run()
-    screens["restored"] = look(first, tmp_path / "restored", until='"held"') | {"restore": restore.output}
+    site.cluster.kubectl("-n", "kube-system", "rollout", "status", "deployment/etcd-dr", seconds=300)
+    screens["restored"] = look(first, tmp_path / "restored", until='"held"')
 
     repeated = {
         (situation, name): repeated_statements(text)

@@ -18,7 +18,8 @@ from etcd_dr.hints import (
     truncate_hint,
 )
 
-COMMAND = "etcd-dr config check --store s3://backups/a/prefix/that/is/wider/than/the/terminal"
+STORE = "s3://backups/a/prefix/that/is/wider/than/the/terminal"
+COMMAND = f"etcd-dr config check --store {STORE}"
 HINT = hint("Grant the permission on this prefix, then check the store:", ShellCommand(COMMAND), "Then retry.")
 
 
@@ -57,11 +58,12 @@ def test_hint_from_an_earlier_release_is_shown_as_a_sentence():
     assert render(hint_block(stored), columns=80) == [f"next: {stored}"]
 
 
-def test_sentences_are_wrapped_and_commands_are_not():
+def test_sentences_are_wrapped_and_commands_continue_after_a_backslash():
     assert render(hint_block(HINT)) == [
         "next: Grant the permission on this",
         "      prefix, then check the store:",
-        f"        {COMMAND}",
+        "        etcd-dr config check \\",
+        f"          --store {STORE}",
         "      Then retry.",
     ]
 
@@ -70,7 +72,8 @@ def test_hint_in_a_table_keeps_each_command_on_its_own_line():
     assert render(key_value_table([("fix", hint_cell(HINT))])) == [
         "fix  Grant the permission on this",
         "     prefix, then check the store:",
-        f"       {COMMAND}",
+        "       etcd-dr config check \\",
+        f"         --store {STORE}",
         "     Then retry.",
     ]
 

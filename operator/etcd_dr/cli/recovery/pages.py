@@ -218,7 +218,8 @@ def members_page(assessment: Assessment, *, verbose: bool = True) -> Page:
     )
     source, *notes = assessment.notes or ("",)
     if not verbose:
-        yield _notes(notes)
+        in_table = {member.unlisted_note for member in assessment.members}
+        yield _notes(note for note in notes if note not in in_table)
         return
     details = []
     if assessment.cluster_id is not None:

@@ -31,7 +31,7 @@ from etcd_dr.cli.recovery.talos_nodes import show_fingerprints
 from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus, UserDeclaration
-from etcd_dr.domain.recovery.candidate import SWITCH_FIELDS, Candidate, PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, SWITCH_FIELDS, Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import build_no_method_error
 from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector
@@ -60,7 +60,7 @@ class RecoveryDialog:
         self.session = session
         self._prompter = prompter
         self._verbose = verbose
-        self._shown: set[str] = set()
+        self._shown = set(() if verbose else ROUTINE_REASONS)
         self._shown_methods: list[Candidate] = []
         self._shown_assessment: Assessment | None = None
 

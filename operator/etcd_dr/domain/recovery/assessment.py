@@ -181,6 +181,11 @@ class MemberAssessment:
     failed_endpoints: tuple[EndpointObservation, ...] = ()
 
     @property
+    def unlisted_note(self) -> str:
+        """The assessment's note if this node is configured but is not a member."""
+        return f"node {self.node} is not in the member list"
+
+    @property
     def launch(self) -> LaunchConfig | None:
         return self.node_state.value.etcd if self.node_state.value else None
 

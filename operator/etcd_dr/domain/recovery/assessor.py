@@ -522,4 +522,4 @@ def _notes(
         if member.contradiction:
             yield f"ignoring --assume-{member.declaration} for {member.name}: {member.contradiction}"
         if member.id is None and not member.is_voter and not member.is_new_machine:
-            yield f"node {member.node} is not in the member list"
+            yield member.unlisted_note

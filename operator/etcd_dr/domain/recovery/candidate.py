@@ -41,6 +41,12 @@ class LogRestorePoint(BaseModel):
     digest: Digest = Field(description="the SHA-256 digest of the changes that are replayed on top of the snapshot")
 
 
+REQUESTED_RESTORE_POINT = "this is the requested restore point"
+DECRYPTABLE_SNAPSHOT = "the snapshot can be decrypted on this machine"
+ROUTINE_REASONS = frozenset({REQUESTED_RESTORE_POINT, DECRYPTABLE_SNAPSHOT})
+"""Reasons that only confirm what the user expects. The dialog omits them unless --verbose is set."""
+
+
 class RecoveryMethod(StrEnum):
     """The recovery methods, ordered from least to most destructive."""
 

@@ -35,7 +35,13 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
 from etcd_dr.domain.health.faults import has_only_wal
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, LogRestorePoint, PlanOptions, Preconditions
+from etcd_dr.domain.recovery.candidate import (
+    NO_PRECONDITIONS,
+    REQUESTED_RESTORE_POINT,
+    LogRestorePoint,
+    PlanOptions,
+    Preconditions,
+)
 from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.plan import SourceChoice
 from etcd_dr.domain.signatures import SignatureStatus
@@ -281,7 +287,7 @@ def _choose_snapshot(
         is_final = not rejection or selected.is_damaged
         return SnapshotChoice(
             selected,
-            notes if selection.is_warning else ("this is the requested restore point", *notes),
+            notes if selection.is_warning else (REQUESTED_RESTORE_POINT, *notes),
             Preconditions(rejection)
             if is_final
             else Preconditions.require_flags("--allow-cluster-mismatch", rejection),

@@ -18,6 +18,7 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import GONE_NODES, EnvironmentDifference, manual_comparison_hints
 from etcd_dr.domain.recovery.assessment import Assessment, CurrentClusterState, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import (
+    DECRYPTABLE_SNAPSHOT,
     DEFAULT_OPTIONS,
     NO_MISSING_COMPANIONS,
     Candidate,
@@ -357,7 +358,7 @@ class RecoverySession:
             return None, ""
         problem = try_key(snapshot, self.archive, decoder=lambda: self.dependencies.decoder(self.target))
         if problem is None:
-            return None, "the snapshot can be decrypted on this machine"
+            return None, DECRYPTABLE_SNAPSHOT
         lacks_key = isinstance(problem, DecryptionFailed | IdentityMissing | RecipientInvalid | FileUnreadable)
         return problem if lacks_key else None, f"the snapshot cannot be read on this machine: {problem}"
 

@@ -112,11 +112,12 @@ class TestTable:
 
     @pytest.mark.parametrize("row", EXPLANATIONS, ids=lambda row: f"{row.causes[0]}-{row.consequences[0]}")
     def test_each_cause_explains_each_consequence_within_its_scope(self, row: Explanation) -> None:
-        rejected = {"error_code": "etcd.tls"} if row.causes == ("certificate.expired",) else {}
+        error_codes = {("certificate.expired",): "etcd.tls", ("member.unreachable",): "node.unreachable"}
+        condition = {"error_code": error_codes[row.causes]} if row.causes in error_codes else {}
         for cause in row.causes:
             for code in row.consequences:
                 effect = finding(code, "m1")
-                effect = replace(effect, evidence={**effect.evidence, **rejected})
+                effect = replace(effect, evidence={**effect.evidence, **condition})
 
                 assert outline(group_by_cause([effect, finding(cause, "m1")])) == [(cause, [code])]
                 assert len(group_by_cause([effect, finding(cause, "m2")])) == (2 if row.scope is Scope.MEMBER else 1)

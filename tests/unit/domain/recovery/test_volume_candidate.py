@@ -148,7 +148,7 @@ def test_explains_that_the_old_volume_is_inspected_and_the_current_volume_is_kep
     assert "each volume is inspected" in reason
     assert effect.effect.startswith("reattach pv-1")
     assert effect.effect.endswith("new-1 is kept")
-    assert task.endswith("kubectl delete persistentvolume new-1")
+    assert hint_commands(task) == ["kubectl delete persistentvolume new-1"]
 
 
 def test_without_a_statefulset_only_prepares_the_remaining_volumes(cluster: PodCluster) -> None:

@@ -173,6 +173,6 @@ def test_finding_leads_with_the_data_loss() -> None:
 
     assert finding.summary.startswith("the cluster has lost its data and ")
     assert hint_commands(finding.next_step) == [
-        f"etcd-dr recover plan --snapshot {LAST_GOOD.id} --allow-data-loss",
+        f"etcd-dr restore {LAST_GOOD.id} --allow-data-loss",
         f"etcd-dr snapshot pin {first.id}",
     ]
