@@ -173,7 +173,7 @@ def stop_storing_a_key_file(site: Site) -> None:
     shutil.rmtree(site.directory / "store/v1")
     site.add_companion()
     site.save()
-    del site.cluster["companions"]
+    del site.cluster["control_plane_files"]
     site.save()
 
 
