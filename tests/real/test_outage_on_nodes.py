@@ -58,7 +58,9 @@ def look(user: User, directory: Path, *, until: str = "", after: str = "") -> di
         wait_for(f"the operator to report {until or 'no failure'}", is_reported, seconds=400, every=2)
         tab.navigate(f"{PAGE}/clusters/prod")
         (directory / "page.png").write_bytes(tab.screenshot())
-        screens = {"page": tab.evaluate("document.body.innerText")}
+        # Table rows, whose cells are separated by tabs, can have equal values, such as the time of two snapshots.
+        lines = tab.evaluate("document.body.innerText").splitlines()
+        screens = {"page": "\n".join(line for line in lines if "\t" not in line)}
     for command in ("status", "doctor"):
         script = f"{CREDENTIALS}\netcd-dr {command} {STORE_FLAG} --cluster prod"
         screens[command] = user.run_in_terminal(script).output

@@ -15,11 +15,11 @@ from etcd_dr.domain.health.advice import ShownAdvice, first_step
 from etcd_dr.domain.health.explanations import (
     ADVICE_CODES,
     EXPLANATIONS,
-    LATENCY_CODES,
     OUTAGE_CODES,
     PERFORMANCE_CODES,
     RESCUE_CODES,
     RESTATED_CODES,
+    SHARED_CODES,
 )
 from etcd_dr.domain.health.merging import merge_findings, merge_similar_findings, similarity_key
 from etcd_dr.hints import hint_commands, hint_parts
@@ -135,7 +135,7 @@ def _root_cause(finding: Finding, everything: Sequence[Finding]) -> Finding:
         for cause in everything:
             if explanation.has_cause(cause, of=finding) and cause.severity.rank >= finding.severity.rank:
                 return _root_cause(cause, everything)
-    if finding.code in LATENCY_CODES:
+    if finding.code in SHARED_CODES:
         worst = next(other for other in everything if other.code == finding.code)
         if similarity_key(worst) != similarity_key(finding):
             return _root_cause(worst, everything)

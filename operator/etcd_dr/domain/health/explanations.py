@@ -121,10 +121,12 @@ EXPLANATIONS = (
 RESTATED_CODES = frozenset({"quorum.lost", "store.unreachable", "data.mass_deletion", "drill.failed", "drill.stale"})
 """Codes under which a health check and the readiness rules report the same problem in different words."""
 
-LATENCY_CODES = frozenset({"disk.slow_commit", "disk.slow_fsync", "member.slow"})
-"""Codes whose measurements differ for each member, but need the same action. The most severe one stands for all."""
+_LATENCY_CODES = ("disk.slow_commit", "disk.slow_fsync", "member.slow")
 
-PERFORMANCE_CODES = LATENCY_CODES | {"log.slow_disk"}
+SHARED_CODES = frozenset({*_LATENCY_CODES, "host.unreachable"})
+"""Codes whose details differ for each member, but need the same action. The most severe finding stands for all."""
+
+PERFORMANCE_CODES = frozenset({*_LATENCY_CODES, "log.slow_disk"})
 """Codes that mean slow rather than broken. They follow the other problems of the same severity."""
 
 OUTAGE_CODES = frozenset(

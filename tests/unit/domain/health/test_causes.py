@@ -20,6 +20,7 @@ from etcd_dr.domain.health.explanations import (
     PERFORMANCE_CODES,
     RESCUE_CODES,
     RESTATED_CODES,
+    SHARED_CODES,
     Explanation,
     Scope,
 )
@@ -80,6 +81,16 @@ def test_a_member_that_is_down_explains_only_that_its_own_node_is_unreachable(no
     assert len(group_by_cause([finding("member.unreachable", "m1")], [no_access])) == problem_count
 
 
+def test_nodes_that_fail_with_different_errors_are_one_problem() -> None:
+    timeout = Finding("host.unreachable", Severity.WARNING, "no response within 5 s", member="m1")
+    no_route = Finding("host.unreachable", Severity.WARNING, "no route to host", member="m2")
+
+    [problem] = group_by_cause([timeout, no_route])
+
+    assert problem.members == ("m1", "m2")
+    assert problem.consequences == (no_route,)
+
+
 def test_a_slow_disk_follows_a_node_that_is_down() -> None:
     problems = group_by_cause([finding("log.slow_disk", "m1"), finding("host.unreachable", "m2")])
 
@@ -90,7 +101,7 @@ class TestTable:
     def test_lists_only_known_codes(self) -> None:
         listed = CAUSE_CODES | CONSEQUENCE_CODES | OUTAGE_CODES | ADVICE_CODES | RESCUE_CODES | RESTATED_CODES
 
-        assert (listed | PERFORMANCE_CODES) - CODES == set()
+        assert (listed | PERFORMANCE_CODES | SHARED_CODES) - CODES == set()
 
     def test_has_no_cycles(self) -> None:
         graph = TopologicalSorter[str]()
