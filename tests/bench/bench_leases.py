@@ -4,7 +4,7 @@
 - Failover: one replica stops without releasing its leases, and a second replica acquires them. Both run in this process
   with the default timings, or with short timings for `--smallest`.
 
-    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_leases.py [--leases 50] [--force-unlock] [--smallest]
+    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_leases.py [--leases 50] [--take-over] [--smallest]
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SHORT_TIMINGS = LeaseTimings(lease_seconds=3.0, renew_deadline_seconds=1.5, retr
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--leases", type=int, default=50)
-    parser.add_argument("--force-unlock", action="store_true", help="also measure failover, which takes a minute")
+    parser.add_argument("--take-over", action="store_true", help="also measure failover, which takes a minute")
     parser.add_argument("--smallest", action="store_true", help="run with two leases and a failover as a smoke test")
     options = parser.parse_args()
     leases = 2 if options.smallest else options.leases
