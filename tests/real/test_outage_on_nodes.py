@@ -1,6 +1,6 @@
 """The terminal and the status page during an outage on three kubeadm nodes, from the first failure to the restore.
 
-The test saves each screen in its temporary directory, so that you can look at it.
+The test saves each screen in its temporary directory. To look at them, add `-o tmp_path_retention_policy=all`.
 """
 
 from __future__ import annotations
