@@ -64,7 +64,7 @@ COMMANDS = {
     "drill": Entry("groups:drill", "Test that snapshots can be restored."),
     "drill run": Entry("snapshots.drill:run_drill", "Restore a snapshot to a temporary etcd instance."),
     "drill list": Entry("snapshots.drill:list_drills", "List the drill results in the store, newest first."),
-    "upgrade": Entry("groups:upgrade", "Check, rehearse and monitor an etcd upgrade."),
+    "upgrade": Entry("groups:upgrade", "Check, test and monitor an etcd upgrade."),
     "upgrade check": Entry("upgrades.check:check", "Check for problems that would break an etcd upgrade."),
     "upgrade test": Entry(
         "upgrades.rehearsal:rehearse", "Test the target etcd version on an isolated copy of a member."

@@ -119,7 +119,7 @@ def drill() -> None:
 
 @click.group("upgrade", cls=Group)
 def upgrade() -> None:
-    """Check, rehearse and monitor an etcd upgrade.
+    """Check, test and monitor an etcd upgrade.
 
     These commands find problems that would break an upgrade, and show the rollback paths. They do not upgrade etcd.
 

@@ -99,10 +99,10 @@ class ClusterOverview:
 
     @property
     def reasons(self) -> tuple[Finding, ...]:
-        """The reasons for the readiness verdict, and those for the answer about the loss of all machines.
+        """The reasons for the readiness verdict, followed by the reasons why a rebuild on blank machines may fail.
 
-        The latter answer is often unknown for a reason that the user cannot remove, such as keys that are kept
-        elsewhere. Those reasons are notes, and only a definite `no` is a warning.
+        A rebuild often cannot be verified for a reason that the user cannot remove, such as keys that are kept
+        elsewhere. Such a reason is a note. It is a warning only if the rebuild is known to fail.
         """
         rebuild = (
             replace(reason, severity=Severity.WARNING if reason.severity is Severity.CRITICAL else Severity.INFO)

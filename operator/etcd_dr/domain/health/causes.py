@@ -73,10 +73,6 @@ class Problem:
         return Urgency.FAULT
 
     @property
-    def is_outage(self) -> bool:
-        return self.urgency is Urgency.OUTAGE
-
-    @property
     def is_rescue(self) -> bool:
         """Whether `cause.next_step` must be shown in full, because skipping a step can lose data."""
         return self.cause.code in RESCUE_CODES

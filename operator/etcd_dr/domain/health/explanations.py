@@ -16,7 +16,7 @@ from etcd_dr.errors import Failure, NodeUnreachable
 
 
 class Scope(Enum):
-    """The findings that a cause can explain: those of the same member, or those of the entire cluster."""
+    """Whether a cause can explain only the findings of its own member, or any finding in the cluster."""
 
     MEMBER = auto()
     CLUSTER = auto()

@@ -144,8 +144,8 @@ def unpack(body: bytes, *, subject: str, limits: CompanionLimits) -> tuple[Compa
             f"the archive of control-plane files is invalid: {str(error)[:200]}",
             subject=subject,
             next_step=hint(
-                "The database is not affected. Fetch the control-plane files from an older snapshot. List the "
-                "snapshots:",
+                "The database is not affected. Download the control-plane files from an older snapshot. "
+                "List the snapshots:",
                 ShellCommand("etcd-dr snapshot list"),
             ),
         ) from error

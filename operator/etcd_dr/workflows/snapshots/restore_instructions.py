@@ -59,9 +59,9 @@ def restore_instructions(
         note = "The command bumps the revision to prevent Kubernetes watchers and caches from missing changes."
     else:
         note = (
-            f"etcd {version} cannot bump the revision, so Kubernetes watchers and caches will miss changes. Fetch the "
-            "file with --with-revision-bump. Alternatively, restore it with etcd 3.4.27, 3.5.10 or later, and add "
-            f"--bump-revision {bump} --mark-compacted."
+            f"etcd {version} cannot bump the revision, so Kubernetes watchers and caches will miss changes. "
+            "Download the file with --with-revision-bump. Alternatively, restore it with etcd 3.4.27, 3.5.10 or later, "
+            f"and add --bump-revision {bump} --mark-compacted."
         )
     topology = snapshot.manifest.topology
     token = f"restored-{now:%Y%m%dT%H%M%SZ}"

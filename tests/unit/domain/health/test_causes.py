@@ -159,7 +159,7 @@ def test_lost_quorum_explains_the_missing_leader_and_the_unreachable_members() -
 
     assert outline((problem,)) == [("quorum.lost", ["leader.none", "member.unreachable"])]
     assert problem.members == ("m2", "m3")
-    assert problem.is_outage
+    assert problem.urgency is Urgency.OUTAGE
     assert problem.command == "etcd-dr restore"
     assert "loses nothing" in problem.advice
 
@@ -241,7 +241,7 @@ def test_nospace_alarms_of_several_members_are_one_outage() -> None:
 
     [problem] = group_by_cause(health.report().findings)
 
-    assert (problem.cause.code, problem.cause.member, problem.is_outage) == ("alarm.nospace", "m1, m2", True)
+    assert (problem.cause.code, problem.cause.member, problem.urgency) == ("alarm.nospace", "m1, m2", Urgency.OUTAGE)
 
 
 def test_problem_that_health_and_readiness_both_report_has_the_higher_severity() -> None:
