@@ -14,7 +14,8 @@ from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.errors import ApiSlow, ApiUnreachable
 from etcd_dr.workflows.objects.find import MatchedObjects
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, plan_restore
-from etcd_dr.workflows.objects.restore import ObjectRestorePorts, recheck_created, restore_objects
+from etcd_dr.workflows.objects.recheck import recheck_created
+from etcd_dr.workflows.objects.restore import ObjectRestorePorts, restore_objects
 from fakes.object_server import VERBS, FakeObjectServer, api_error
 from fakes.objects import document, stored_object
 from fakes.stored_objects import Document

@@ -33,7 +33,6 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome
 from etcd_dr.domain.objects.resources import ApiResource
 from etcd_dr.errors import ApiUnreachable, Cancelled, KubernetesError
-from etcd_dr.workflows.objects.restore import recheck_created
 from etcd_dr.workflows.objects.write import find_deletion_blocker
 from fakes.object_server import FakeObjectServer, fields_v1
 from fakes.objects import owned_object, owner_reference, stored_object
@@ -267,17 +266,6 @@ def test_reports_the_custom_resource_that_blocks_the_deletion_of_a_crd(object_re
 
     assert "example.com/hold" in blocker.cause
     assert "kubectl patch widgets.example.com a --type=json" in blocker.next_step
-
-
-def test_reports_an_object_that_is_deleted_again_after_the_restore(object_restore: ObjectRestoreHarness) -> None:
-    results = object_restore.execute(object_restore.plan(*CONFIG_MAPS))
-    object_restore.delete("ConfigMap/b")
-
-    rechecked = recheck_created(results.values(), server=object_restore.server)
-
-    assert [str(result.planned.identity) for result in rechecked if result.outcome is ObjectOutcome.DELETED_AGAIN] == [
-        "configmap/b"
-    ]
 
 
 def test_returns_the_results_if_the_recheck_fails(object_restore: ObjectRestoreHarness) -> None:

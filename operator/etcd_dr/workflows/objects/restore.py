@@ -9,7 +9,7 @@
    times. The object is read before each retry, because the earlier request may have succeeded.
 4. If an object was edited after the plan was made, it is not overwritten. Instead, the user is asked to confirm a new
    plan for that object. This is repeated at most a few times.
-5. After `RECHECK_DELAY_SECONDS`, each created object is checked to confirm that it still exists.
+5. Each created object is checked to confirm that it still exists (recheck.py).
 6. Each restored PVC is checked to confirm that it is bound to a volume.
 
 Only changes that were shown to the user are written, and an object is never written twice. It is therefore safe for a
@@ -18,7 +18,7 @@ GitOps tool to restore objects at the same time, and an interrupted restore can 
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -42,19 +42,18 @@ from etcd_dr.domain.text import escape_unprintable, format_count, format_duratio
 from etcd_dr.errors import ApiUnreachable, Cancelled, KubernetesError
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context, Pause
-from etcd_dr.ports.kubernetes import KubernetesObject, ObjectServer
+from etcd_dr.ports.kubernetes import ObjectServer
 from etcd_dr.workflows.objects.call_limiter import CallLimiter, CompletedCall
 from etcd_dr.workflows.objects.claims import verify_claims
 from etcd_dr.workflows.objects.draft import RestoreDraft
 from etcd_dr.workflows.objects.find import MatchedObjects
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, plan_restore
+from etcd_dr.workflows.objects.recheck import watch_for_deletions
 from etcd_dr.workflows.objects.write import NamespaceTracker, ObjectRestorer, ObjectWriter, RestoreBlocked
 
-RECHECK_DELAY_SECONDS = 20.0
 _ROUND_SECONDS = 2.0
 _NO_PROGRESS_TIMEOUT_SECONDS = 90.0
 _MAX_TIMEOUTS = 3
-_LIST_THRESHOLD = 10
 _MAX_REPLANS = 3
 
 
@@ -267,49 +266,6 @@ class _ObjectRestoreRun:
         )
 
 
-def recheck_created(results: Iterable[ObjectRestoreResult], *, server: ObjectServer) -> tuple[ObjectRestoreResult, ...]:
-    """Check that the created objects still exist, and return the updated results.
-
-    A result is flagged if its object has since been deleted or replaced.
-    """
-    results = tuple(results)
-    resources = server.resources()
-    by_collection: defaultdict[tuple[ApiResource, str], list[ObjectRestoreResult]] = defaultdict(list)
-    for result in results:
-        resource = resources.for_object(result.planned.stored)
-        if result.outcome is ObjectOutcome.CREATED and resource is not None:
-            by_collection[resource, result.planned.stored.namespace].append(result)
-    rechecked: dict[ObjectIdentity, ObjectRestoreResult] = {}
-    for (resource, namespace), created in by_collection.items():
-        find = _make_lookup(server, resource, namespace, use_list=len(created) >= _LIST_THRESHOLD)
-        rechecked |= {result.planned.identity: _recheck(result, find) for result in created}
-    return tuple(rechecked.get(result.planned.identity, result) for result in results)
-
-
-def _make_lookup(
-    server: ObjectServer, resource: ApiResource, namespace: str, *, use_list: bool
-) -> Callable[[str], KubernetesObject | None]:
-    if use_list:
-        with suppress(KubernetesError):  # A user without `list` permission may still have `get` permission.
-            listed = {live["metadata"]["name"]: live for live in server.list(resource, namespace, only_metadata=True)}
-            return listed.get
-    return lambda name: server.get(resource, namespace, name)
-
-
-def _recheck(result: ObjectRestoreResult, find: Callable[[str], KubernetesObject | None]) -> ObjectRestoreResult:
-    try:
-        live = find(result.planned.stored.name)
-    except KubernetesError as error:
-        return replace(result, detail=f"cannot verify that the object still exists: {error.message}")
-    if live is None:
-        return result.as_deleted_again(
-            "the object was deleted again after the restore; check the namespace's events for the cause"
-        )
-    if live["metadata"].get("uid") != result.uid:
-        return result.as_deleted_again("the object was replaced by another object with the same name")
-    return result
-
-
 @dataclass(frozen=True, slots=True)
 class ExecutedRestore:
     plan: tuple[PlannedObject, ...]
@@ -366,15 +322,11 @@ def restore_and_verify(
     created_count = sum(result.outcome is ObjectOutcome.CREATED for result in done.results)
     if created_count:
         elapsed = format_duration(clock.monotonic() - started)
-        ports.report_progress(
-            f"{format_count(created_count, 'object')} created in {elapsed}; waiting {RECHECK_DELAY_SECONDS:g} s to "
-            "check "
-            "for unexpected deletions"
-        )
+        ports.report_progress(f"{format_count(created_count, 'object')} created in {elapsed}")
     try:
-        if created_count:
-            ports.pause(RECHECK_DELAY_SECONDS)
-        results = recheck_created(done.results, server=ports.server)
+        results = watch_for_deletions(
+            done.results, server=ports.server, clock=clock, pause=ports.pause, report_progress=ports.report_progress
+        )
         results = verify_claims(results, server=ports.server, pause=ports.pause, report_progress=ports.report_progress)
     except Cancelled as error:
         error.next_step = (
