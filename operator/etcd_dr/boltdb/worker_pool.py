@@ -4,8 +4,6 @@
 - If a worker dies, the parent runs that worker's tasks itself. However, if the worker was killed by SIGBUS, the
   database file is reported as unreadable.
 - Forking is the fastest way to start a worker, because the child inherits the loaded modules and the traversed tree.
-  However, locks held by other threads stay locked in the child, notably in gRPC (grpc/doc/fork_support.md). Workers are
-  therefore forked only if gRPC is not loaded and the process has no other Python or native threads.
 - If forking is not possible, a new interpreter is spawned immediately, so that both processes load numpy concurrently.
   The new interpreter imports this package from the same location as the parent. The `-P` option prevents imports from
   the current directory, which another user may control.
@@ -33,6 +31,7 @@ from typing import Any, BinaryIO, NamedTuple, cast
 
 import etcd_dr
 from etcd_dr.boltdb.source import OpenedSource, short_read_error
+from etcd_dr.forking import may_fork
 from etcd_dr.linux import memfd_create
 
 LARGE_FILE_BYTES = 48 << 20
@@ -49,14 +48,6 @@ MAX_MEMORY_SPILL_BYTES = 48 << 20
 _NUMBER = struct.Struct("<I")
 # numpy's linear algebra threads are not needed here. They slow down startup and prevent forking.
 _ONE_THREAD = {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
-
-
-def may_fork() -> bool:
-    if "grpc" in sys.modules:
-        return False
-    with suppress(OSError):
-        return len(list(Path("/proc/self/task").iterdir())) == 1
-    return False
 
 
 def worker_environment() -> dict[str, str]:
@@ -135,7 +126,7 @@ class WorkerProcess:
         pid = os.fork()
         if pid == 0:
             try:
-                for number in (signal.SIGTERM, signal.SIGHUP):
+                for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
                     signal.signal(number, signal.SIG_DFL)  # Do not run the parent's signal handlers.
                 os.close(request_write_fd)
                 os.close(response_read_fd)

@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
 from etcd_dr.errors import Cancelled, ConfigError
+from etcd_dr.forking import ForkSafeThread
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.context import CancellationSwitch
@@ -258,7 +259,7 @@ class _MainThreadWaker:
         signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)  # A full pipe already guarantees a wake-up.
 
     def start(self) -> None:
-        threading.Thread(target=self._run, name="signals", daemon=True).start()
+        ForkSafeThread(target=self._run, name="signals", daemon=True).start()
 
     def _mark_awake(self, _number: int, _frame: object) -> None:
         self._is_awake = True

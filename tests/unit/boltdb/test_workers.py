@@ -27,9 +27,10 @@ from etcd_dr.boltdb.examination import WantedResults, examination
 from etcd_dr.boltdb.findings import Findings
 from etcd_dr.boltdb.queries import iter_record_hashes
 from etcd_dr.boltdb.source import open_source
-from etcd_dr.boltdb.worker_pool import TaskQueue, WorkerPool, WorkerProcess, may_fork, worker_environment, worker_pool
+from etcd_dr.boltdb.worker_pool import TaskQueue, WorkerPool, WorkerProcess, worker_environment, worker_pool
 from etcd_dr.domain.database import DatabaseStatus, Examination
 from etcd_dr.errors import FileUnreadable
+from etcd_dr.forking import may_fork
 from fakes.bolt_file import BoltFile, Shape
 from fakes.sample_databases import long_history
 
@@ -171,6 +172,12 @@ assert "numpy" not in sys.modules  # Importing numpy this early would start thre
 path = Path(sys.argv[1])
 if "--with-grpc" in sys.argv:
     sys.modules["grpc"] = None
+if "--as-cli" in sys.argv:
+    from etcd_dr.cli.process import wake_main_thread_on_signals
+    wake_main_thread_on_signals()
+if "--other-thread" in sys.argv:
+    import signal, threading
+    threading.Thread(target=signal.pause, daemon=True).start()
 with worker_pool() as pool:
     with open_source(path) as source:
         pool.prepare(source, processes=3, has_threads="--with-threads" in sys.argv)
@@ -191,6 +198,8 @@ print(json.dumps({
     ("flags", "kind"),
     [
         pytest.param([], "forked", id="single thread"),
+        pytest.param(["--as-cli"], "forked", id="the CLI's signal thread"),
+        pytest.param(["--as-cli", "--other-thread"], "spawned", marks=pytest.mark.slow, id="another running thread"),
         pytest.param(["--with-threads"], "spawned", marks=pytest.mark.slow, id="multiple threads"),
         pytest.param(["--with-grpc"], "spawned", id="grpc is imported"),
     ],
