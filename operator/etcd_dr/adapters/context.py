@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import gc
 import os
 import sys
 import threading
@@ -25,6 +26,7 @@ _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 _M_ARENA_MAX = -8
 _MIB = 1 << 20
+_DEFAULT_GC_THRESHOLD = 700
 LogFormat = Literal["json", "text"]
 _LEVEL_RANKS: dict[Level, int] = {"debug": 10, "info": 20, "warning": 30, "error": 40}
 
@@ -166,6 +168,17 @@ def configure_allocator() -> None:
     mallopt(_M_ARENA_MAX, 2)
     mallopt(_M_MMAP_THRESHOLD, 2 * _MIB)
     mallopt(_M_TRIM_THRESHOLD, 4 * _MIB)
+
+
+def collect_garbage_regularly() -> None:
+    """Restore the frequent garbage collections that the CLI turns off. A command that runs indefinitely must call this.
+
+    Objects that exist now, such as modules and schemas, are excluded from collections. Otherwise, their number would
+    postpone each full collection until a quarter as many objects had accumulated.
+    """
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(_DEFAULT_GC_THRESHOLD)
 
 
 class EventLog:

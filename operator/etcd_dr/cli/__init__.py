@@ -19,6 +19,7 @@ import sys
 
 def main() -> None:
     # Imports create no garbage, but at the default threshold, collection takes 10% of a short command's time.
+    # Long-running commands undo this with `collect_garbage_regularly`.
     gc.set_threshold(100_000)
 
     # The imports in this module are deferred so that shell completion loads as little as possible.
@@ -28,6 +29,7 @@ def main() -> None:
         sys.exit(complete(instruction))
 
     os.environ["PYDANTIC_DISABLE_PLUGINS"] = "1"  # Plugin discovery would scan every installed package.
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # numpy's unused threads would each spin for 0.1 s.
     from etcd_dr.cli.program import run_and_exit
 
     run_and_exit(program_name())

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from threading import Event
 
+from etcd_dr.adapters.context import collect_garbage_regularly
 from etcd_dr.cli.health_output import format_status_line, report_page
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import OutputFormat, Screen, render_to_string, stream_text
@@ -30,6 +31,7 @@ def watch_health(
     verbose: bool = False,
 ) -> int:
     display = _HealthWatchDisplay(invocation, verbose=verbose)
+    collect_garbage_regularly()
     while True:
         report = check_health()
         display.show(report)

@@ -24,7 +24,7 @@ from apscheduler.executors.pool import ThreadPoolExecutor
 from apscheduler.triggers.date import DateTrigger
 
 from etcd_dr import __version__
-from etcd_dr.adapters.context import SystemClock, configure_allocator
+from etcd_dr.adapters.context import SystemClock, collect_garbage_regularly, configure_allocator
 from etcd_dr.concurrency import DaemonThreadPool, start_task
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.layers import resolve_all
@@ -85,6 +85,7 @@ def run_operator(
         OperatorProcess(config, context, open_page=open_page) as process,
     ):
         on_listening(process)
+        collect_garbage_regularly()
         process.start()
         stopped.wait()
         return process.stop()

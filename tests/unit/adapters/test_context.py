@@ -191,6 +191,29 @@ def test_freed_buffers_are_returned_to_the_operating_system() -> None:
     assert int(result.stdout) < 5_000_000
 
 
+_CREATE_CYCLES = """
+import gc, weakref
+from etcd_dr.adapters.context import collect_garbage_regularly
+
+class Job:
+    def __init__(self):
+        self.cycle = self
+
+gc.set_threshold(100_000)  # as the CLI does
+collect_garbage_regularly()
+alive = weakref.WeakSet()
+for _ in range(10_000):
+    alive.add(Job())
+print(len(alive))
+"""
+
+
+def test_garbage_of_finished_jobs_does_not_accumulate() -> None:
+    result = subprocess.run([sys.executable, "-c", _CREATE_CYCLES], capture_output=True, text=True, check=True)
+
+    assert int(result.stdout) < 1000
+
+
 def test_ports_are_reused_only_after_the_range_is_exhausted() -> None:
     """A stopped server must be able to restart on its port."""
     environment = {"ETCD_DR_TEST_PORTS": "20000-20399"}  # large enough even if other programs use some ports
