@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
-from typing import TypeVar
 
-from etcd_dr.boltdb import open_versions
+from etcd_dr.boltdb import living_records, open_versions
+from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.objects.inventory import (
     ObjectCounts,
     SnapshotObjects,
@@ -25,14 +25,12 @@ from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.ports.context import Context
 
 _MAX_CHANGES = 50_000  # about 2 s of work; a rarely compacted database has more changes
-_RECORDS_PER_BATCH = 5000
-_RecordT = TypeVar("_RecordT")
 
 
 class SnapshotObjectCounter:
     """Counts the Kubernetes objects in the unencrypted snapshot file during upload.
 
-    Counting takes about 1 s of CPU time per 300 MB. Errors are logged and do not affect the snapshot.
+    Counting takes about 1 s of CPU time per 400 MB. Errors are logged and do not affect the snapshot.
 
     The counts are kept only in memory, because storing them would leak namespace names from an encrypted snapshot. The
     first snapshot after a restart therefore has no baseline, so its revision history is used to find the namespaces
@@ -56,10 +54,12 @@ class SnapshotObjectCounter:
         self._keys = KeyLossFinder(self._scope, self._context)
         earlier = self._scope.state.objects
         try:
+            live = self._keys.count_keys(
+                living_records(path, scratch=path.parent, stop=self._context.raise_if_cancelled)
+            )
+            counts = count_objects(live)
+            deque(live, maxlen=0)  # count_objects stops early if there is no Kubernetes data
             with open_versions(path) as versions:
-                live = self._keys.count_keys(self._until_cancelled(versions.live()))
-                counts = count_objects(live)
-                deque(live, maxlen=0)  # count_objects stops early if there is no Kubernetes data
                 if earlier is None or earlier.counts is None:
                     changes = islice(self._until_cancelled(versions.changes()), _MAX_CHANGES)
                     self._most_affected = rank_affected_namespaces(
@@ -80,7 +80,7 @@ class SnapshotObjectCounter:
             objects=counted.compared_with(self._scope.state.objects), key_evidence=self._keys.evidence(str(snapshot.id))
         )
 
-    def _until_cancelled(self, records: Iterator[_RecordT]) -> Iterator[_RecordT]:
-        while batch := list(islice(records, _RECORDS_PER_BATCH)):
+    def _until_cancelled(self, changes: Iterator[KeyVersion]) -> Iterator[KeyVersion]:
+        for change in changes:
             self._context.raise_if_cancelled()
-            yield from batch
+            yield change
