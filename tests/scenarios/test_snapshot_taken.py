@@ -45,6 +45,14 @@ def consistency_check(outcome: SnapshotOutcome) -> Verification:
     return outcome.snapshot.newest_verifications[VerificationLevel.CONSISTENT]
 
 
+def test_probes_the_store_before_the_upload_is_committed(env: FakeEnvironment) -> None:
+    """The probe's round trips overlap with the stream, and the store caches the result for the commit."""
+    env.take_snapshot()
+
+    operations = [operation for operation, _ in env.store.calls]
+    assert operations.index("guarantees") < operations.index("commit")
+
+
 def test_commits_three_verifications_and_writes_the_manifest_last(env: FakeEnvironment) -> None:
     """The run also logs one event and releases all connections, streams, uploads and scratch files."""
     outcome = env.take_snapshot()

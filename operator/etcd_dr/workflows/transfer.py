@@ -15,6 +15,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import islice
 from pathlib import Path
 
 from etcd_dr import __version__
@@ -268,7 +269,7 @@ class SnapshotUploader:
     def _upload_all(self, blocks: Iterable[bytes]) -> None:
         is_committed = False
         try:
-            self._encoder.encode(iter(blocks), self._write)
+            self._encoder.encode(self._probe_store_early(blocks), self._write)
             self._context.raise_if_cancelled()
             self.may_be_visible = True
             self._upload.commit()
@@ -279,6 +280,16 @@ class SnapshotUploader:
         finally:
             if not is_committed:
                 self._upload.abort()
+
+    def _probe_store_early(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the blocks, and probe the store after the first one, while the rest is still being received.
+
+        The store caches the result. The probe's round trips would otherwise delay the commit.
+        """
+        remaining = iter(blocks)
+        yield from islice(remaining, 1)
+        self._archive.store.guarantees()
+        yield from remaining
 
     def _write(self, piece: bytes) -> None:
         self._context.raise_if_cancelled()
