@@ -1,28 +1,19 @@
-"""Compares `etcd-dr snapshot status` with `etcdutl snapshot status`, for 1.3 GB of values and for 3 million small keys.
+"""Compares `etcd-dr snapshot status` with `etcdutl snapshot status`, for several kinds of database.
 
 Each round runs both commands with table output and with JSON output, and times the entire process. The file is in the
-page cache, and the bytecode is precompiled. The table shows medians. If other processes use more than 10% of a CPU
-during a run, the run is repeated, up to a limit. The number of runs that remained noisy is printed to stderr.
+page cache, and the bytecode is precompiled. If other processes use more than 10% of a CPU during a run, the run is
+repeated, up to a limit. The number of runs that remained noisy is printed to stderr.
 
 The "library" rows call the database reader without the CLI. HashKV and the SHA-256 checksum are also measured, but have
 no baseline, because no other tool computes them without modifying the file.
 
-Targets: at most 0.85 times the time of the etcdutl that matches the file's version, and 200 MB of private memory.
-
-Measured against etcdutl 3.5.30:
-
-- etcdutl 3.6.16 and 3.7.3 also count live keys. They take 2.3 times as long for the large values, and 5 to 7 times as
-  long for the small keys, with 200 to 500 MB of memory.
-- `--full` takes 1.6 times as long for the large values, and 1.5 times as long for the small keys.
-- At a load average of 3 to 5 on two CPUs, etcd-dr takes 1.1 to 1.25 times as long for the small keys.
-
-    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_boltdb.py [--rounds 5] [--only NAME] [--commands] [--smallest]
+    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_boltdb.py [--rounds 15] [--only NAME] [--commands]
+        [--compare FILE] [--smallest]
 """
 
 from __future__ import annotations
 
 import argparse
-import compileall
 import json
 import os
 import statistics
@@ -30,23 +21,24 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from bench.etcd_files import CHURNED, LARGE_VALUES, SMALL_KEYS, SMALLEST, Dataset, snapshot_file
 from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds, cpu_ratio
+from bench.programs import PROGRAM, add_compare_option, precompile
+from bench.rounds import alternate, format_ratio, format_spread
 from real.peers.local_cluster import EtcdBinaries, find_etcd_binaries, preferred_etcd_binaries
 
-RATIO_TARGET = 0.85
 MAX_BACKGROUND_CPUS = 0.1
 MAX_ATTEMPTS = 8
-MEMORY_TARGET_MB = 200
-DATASETS = (LARGE_VALUES, SMALL_KEYS, CHURNED)
-PACKAGE = Path(__file__).resolve().parents[2] / "operator" / "etcd_dr"
+DATASETS = (Dataset("72k-1KB", 72_000, 1024), LARGE_VALUES, SMALL_KEYS, CHURNED)
 
 _EXAMINE_SCRIPT = """
 import json, sys
+from functools import partial
 from pathlib import Path
 from etcd_dr.boltdb import examine
 examination = examine(Path(sys.argv[1]), **json.loads(sys.argv[2]))
@@ -55,6 +47,7 @@ print(examination.status.status_hash)
 """
 _HASH_KV_SCRIPT = """
 import sys
+from functools import partial
 from pathlib import Path
 from etcd_dr.boltdb import hash_kv
 print(hash_kv(Path(sys.argv[1])).hash)
@@ -72,7 +65,7 @@ class Contender:
 
 def build_contenders(file: Path, binaries: EtcdBinaries, newer: Sequence[EtcdBinaries]) -> list[Contender]:
     """Return the commands to measure. The first is etcd-dr, and the second is the baseline."""
-    status = (str(Path(sys.executable).with_name("etcd-dr")), "snapshot", "status", str(file))
+    status = (str(PROGRAM), "snapshot", "status", str(file))
 
     def etcdutl(tool: EtcdBinaries) -> Contender:
         command = (str(tool.etcdutl), "snapshot", "status", str(file), "--write-out=json")
@@ -160,10 +153,10 @@ def bench(
     """Return the table rows for one dataset."""
     for contender in contenders[:2]:
         measure(contender)  # Warm the page cache.
-    runs: dict[str, list[Run]] = {contender.name: [] for contender in contenders}
-    for _ in range(rounds):
-        for contender in contenders:
-            runs[contender.name].append(measure_when_idle(contender, attempts=attempts))
+    runs = alternate(
+        {contender.name: partial(measure_when_idle, contender, attempts=attempts) for contender in contenders},
+        rounds=rounds,
+    )
     hashes = {run.status_hash for command_runs in runs.values() for run in command_runs} - {None}
     if len(hashes) != 1:
         raise SystemExit(f"the hashes differ: {runs}")
@@ -184,33 +177,22 @@ def _row(
     seconds = [run.seconds for run in runs]
     median = statistics.median(seconds)
     cpu = [run.cpu_seconds for run in runs]
-    ratio = median / statistics.median(run.seconds for run in reference)
+    ratio = format_ratio(seconds, (run.seconds for run in reference))
     relative_cpu = cpu_ratio(cpu, (run.cpu_seconds for run in reference))
     return (
-        f"| {dataset.name}, {size_mb:.0f} MB | {contender.name} | {median:.2f} | {min(seconds):.2f} "
-        f"| {ratio:.2f} | {statistics.median(cpu):.2f} | {relative_cpu:.2f} | {size_mb / median:.0f} | {memory / 1e6:.0f} |"
+        f"| {dataset.name}, {size_mb:.0f} MB | {contender.name} | {format_spread(seconds)} "
+        f"| {ratio} | {statistics.median(cpu):.2f} | {relative_cpu:.2f} | {size_mb / median:.0f} | {memory / 1e6:.0f} |"
     )
-
-
-def check_targets(rows: Sequence[str], is_target: Callable[[str], bool]) -> list[str]:
-    """Return one line for each selected row that states whether it meets the targets."""
-    lines = []
-    for row in filter(is_target, rows):
-        cells = [cell.strip() for cell in row.strip("|").split("|")]
-        ratio = float(cells[4])
-        memory = float(cells[8])
-        is_met = ratio <= RATIO_TARGET and memory <= MEMORY_TARGET_MB
-        lines.append(f"{cells[0]}: ratio {ratio:.2f}, {memory:.0f} MB private: {'met' if is_met else 'MISSED'}")
-    return lines
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, default=15)
     parser.add_argument("--only", help="measure only the dataset with this name")
     parser.add_argument(
         "--commands", action="store_true", help="measure only the two commands, with JSON and table output"
     )
+    add_compare_option(parser)
     parser.add_argument("--smallest", action="store_true", help="run one round with a tiny database as a smoke test")
     options = parser.parse_args()
     datasets = [dataset for dataset in DATASETS if options.only in (None, dataset.name)]
@@ -220,23 +202,22 @@ def main() -> None:
         datasets = [SMALLEST]
         rounds = 1
         attempts = 1
-    compileall.compile_dir(PACKAGE, quiet=2)  # Installed packages are precompiled.
+    precompile()
     binaries = preferred_etcd_binaries(os.environ)
     newer = [tool for tool in find_etcd_binaries(os.environ) if tool.release >= (3, 6) and tool.etcdutl]
     print(f"load average: {os.getloadavg()[0]:.1f} on {len(os.sched_getaffinity(0))} CPUs; rounds: {rounds}\n")
-    rows: list[str] = []
     print(
-        "| file | command | seconds | best | ratio | CPU s | CPU ratio | MB/s | private MB |\n|---|---|---|---|---|---|---|---|---|"
+        "| file | command | seconds | ratio | CPU s | CPU ratio | MB/s | private MB |\n|---|---|---|---|---|---|---|---|"
     )
     for dataset in datasets:
         file = snapshot_file(dataset, etcd=binaries.etcd.parent)
         available = build_contenders(file, binaries, newer)
         chosen = available[:4] if options.commands else available
+        if options.compare:
+            ours = available[0]
+            chosen.append(replace(ours, name="--compare", command=(str(options.compare), *ours.command[1:])))
         dataset_rows = bench(dataset, chosen, size_mb=file.stat().st_size / 1e6, rounds=rounds, attempts=attempts)
         print("\n".join(dataset_rows))
-        rows += dataset_rows
-    print()
-    print("\n".join(check_targets(rows, lambda row: "| etcd-dr snapshot status" in row and "--full" not in row)))
 
 
 if __name__ == "__main__":

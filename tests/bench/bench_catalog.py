@@ -7,8 +7,6 @@ rclone lists the same objects without reading them.
 The table shows the median time and peak resident memory of entire processes. The operator is timed until `/readyz`
 succeeds. Its memory is measured until it has stored the index or a snapshot, and has served a scrape.
 
-Targets: at most 1.5 times rclone's CPU time for the listing, and less than 300 MB of memory for the operator.
-
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_catalog.py [--snapshots 10000] [--bucket] [--smallest]
 """
 

@@ -20,15 +20,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from bench.bench_save import BUCKET, MEMORY_TARGET_MB, recipient
+from bench.bench_save import recipient
 from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds
+from bench.s3_store import BUCKET
 from real.peers.local_cluster import preferred_etcd_binaries
 from real.peers.s3_server import ADMIN, venv_program
 from real.peers.weed import WeedS3
 
-RATIO_TARGET = 1.5
 DATASET = Dataset("950k-1KB", 950_000, 1024)
 KINDS = ("directory", "S3")
 ENVIRONMENT = {
@@ -68,7 +68,6 @@ def main() -> int:
     print("| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: |")
     for kind in options.only:
         print(compare(kind, file, rounds=1 if options.smallest else options.rounds), flush=True)
-    print(f"\nTargets: ratio at most {RATIO_TARGET}; private memory at most {MEMORY_TARGET_MB} MB.")
     return 0
 
 

@@ -33,8 +33,6 @@ from real.etcd_command_line import etcdctl_environment
 from real.peers.local_cluster import ClusterSettings, LocalCluster, preferred_etcd_binaries, revision_of, to_base64
 from real.peers.s3_server import venv_program
 
-SPEEDUP_TARGET = 10
-MEMORY_TARGET_MB = 200
 PREFIX = b"/app/"
 PREFIX_END = b"/app0"
 SOURCES = {
@@ -86,7 +84,6 @@ def main() -> int:
             f"| {source} | {options.keys} | {options.members} | {seconds:.1f} | {cpu_seconds:.1f} | {peak_mb:.0f} "
             f"| {put_seconds:.1f} | {put_seconds / seconds:.1f} |"
         )
-    print(f"\nTargets: speedup at least {SPEEDUP_TARGET}; private memory at most {MEMORY_TARGET_MB} MB.")
     return 0
 
 

@@ -4,8 +4,6 @@ A real etcd serves each database. The snapshot is compressed, encrypted and stor
 and peak resident memory are summed over all processes of the command, whereas `time -v` shows only the largest process.
 The databases are generated page by page, which takes seconds.
 
-Target: at most 200 MB of private memory.
-
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_memory.py [--large | --file FILE | --smallest] [--scattered]
 """
 
@@ -23,10 +21,11 @@ from pathlib import Path
 import pyrage
 import yaml
 
-from bench.bench_save import BUCKET, MEMORY_TARGET_MB, configuration
+from bench.bench_save import configuration
 from bench.etcd_files import BENCH_DIRECTORY, Dataset, synthetic_database
 from bench.live_etcd import serve_snapshot
 from bench.private_memory import PrivateMemory
+from bench.programs import PROGRAM
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 from real.peers.weed import WeedS3
 
@@ -40,21 +39,19 @@ class ResidentMemory(PrivateMemory):
 
 def measure(file: Path, *arguments: str | Path) -> None:
     started = time.perf_counter()
-    process = subprocess.Popen([Path(sys.executable).with_name("etcd-dr"), "snapshot", *arguments], stdout=sys.stderr)
+    process = subprocess.Popen([PROGRAM, "snapshot", *arguments], stdout=sys.stderr)
     with PrivateMemory(process.pid) as private, ResidentMemory(process.pid) as resident:
         if process.wait():
             raise SystemExit(f"snapshot {arguments[0]} failed with status {process.returncode}")
     seconds = time.perf_counter() - started
-    verdict = "met" if private.peak_bytes <= MEMORY_TARGET_MB * 1e6 else "MISSED"
     figures = f"{seconds:.1f} | {private.peak_bytes / 1e6:.0f} | {resident.peak_bytes / 1e6:.0f}"
-    print(f"| {file.stem}, {file.stat().st_size / 1e6:.0f} MB | {arguments[0]} | {figures} | {verdict} |", flush=True)
+    print(f"| {file.stem}, {file.stat().st_size / 1e6:.0f} MB | {arguments[0]} | {figures} |", flush=True)
 
 
 def bench(file: Path, binaries: EtcdBinaries) -> None:
     BENCH_DIRECTORY.mkdir(exist_ok=True)
     measure(file, "status", file)
     with tempfile.TemporaryDirectory(dir=BENCH_DIRECTORY) as directory, WeedS3(Path(directory) / "weed") as s3:
-        s3.make_bucket(BUCKET)
         work = Path(directory)
         identity = pyrage.x25519.Identity.generate()
         (work / "scratch").mkdir()
@@ -77,7 +74,7 @@ def main() -> None:
     datasets = LARGE if options.large else SMALL_KEYS
     if options.smallest:
         datasets = [Dataset("tiny", 3000, 16)]
-    print("| file | command | seconds | private MB | resident MB | target |\n|---|---|---|---|---|---|")
+    print("| file | command | seconds | private MB | resident MB |\n|---|---|---|---|---|")
     for dataset in datasets[:1] if options.file else datasets:
         bench(
             options.file or synthetic_database(dataset, etcd=binaries.etcd.parent, scattered=options.scattered),

@@ -7,8 +7,6 @@ on the same disk, so no network is involved. The two commands alternate, and the
 etcd-dr reads the changes while it fetches the snapshot. It cannot start the SHA-256 checksum until all pages are laid
 out, because the first two pages record the file's size. Writing and examining the pages run in parallel with hashing.
 
-Targets: at most 1.4 times as long as fetching only the snapshot, and at most 150 MB of private memory.
-
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_moments.py [--rounds 3] [--smallest]
 """
 
@@ -55,8 +53,6 @@ from fakes.events import RecordingEvents, RecordingProgress
 from fakes.toolset import FakeToolset
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 
-RATIO_TARGET = 1.4
-MEMORY_TARGET_MB = 150
 LAYOUT = ClusterLayout(prefix="", cluster="bench")
 DATASET = Dataset("950k-pods", 950_000, 1024, make_value=pod_value)
 _LEASES = 3000
@@ -237,7 +233,7 @@ def print_table(snapshot_runs: list[Run], replay_runs: list[Run], changes: int) 
     snapshot_seconds = print_row("snapshot only", snapshot_runs)
     replay_seconds = print_row(f"snapshot and {changes} changes", replay_runs)
     ratio = replay_seconds / snapshot_seconds
-    print(f"\nRatio: {ratio:.2f}; target {RATIO_TARGET}. Memory target: {MEMORY_TARGET_MB} MB.")
+    print(f"\nRatio: {ratio:.2f}")
 
 
 def print_row(name: str, runs: list[Run]) -> float:

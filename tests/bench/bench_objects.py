@@ -6,15 +6,12 @@ cache. Each round times both methods from start to exit. The baseline sees only 
 `--many` runs each variant of the command once on 600,000 small objects that were never compacted. Each object has its
 own key prefix, so the summary is as long as the full list. YAML output needs no more memory, but takes minutes.
 
-Targets: at most 60 MB of private memory, or 200 MB with `--many`.
-
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_objects.py [--rounds 5] [--many] [--smallest]
 """
 
 from __future__ import annotations
 
 import argparse
-import compileall
 import os
 import random
 import shutil
@@ -26,10 +23,10 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.bench_boltdb import PACKAGE
 from bench.etcd_files import BENCH_DIRECTORY, Dataset, snapshot_file
 from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds
+from bench.programs import precompile
 from etcd_dr.adapters.programs import free_ports, start_child
 from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
 from etcd_dr.boltdb.records import NewRecords
@@ -37,8 +34,6 @@ from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload
 from etcd_dr.domain.protobuf import encode_field
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 
-MEMORY_TARGET_MB = 60
-MANY_TARGET_MB = 200
 _KINDS = (
     ("pods", "v1", "Pod"),
     ("configmaps", "v1", "ConfigMap"),
@@ -141,7 +136,7 @@ def append_objects(base: Path, dataset: KubernetesDataset) -> Path:
 
 
 def list_many(command: list[str], variants: list[list[str]]) -> None:
-    print("\n| objects list flags | CPU s | private MB | ratio to memory target |\n|---|---|---|---|")
+    print("\n| objects list flags | CPU s | private MB |\n|---|---|---|")
     for flags in variants:
         cpu = child_cpu_seconds()
         process = subprocess.Popen([*command, *flags], stdout=subprocess.DEVNULL)
@@ -149,9 +144,7 @@ def list_many(command: list[str], variants: list[list[str]]) -> None:
             if process.wait():
                 raise SystemExit(f"etcd-dr objects list {' '.join(flags)} failed with status {process.returncode}")
         private = memory.peak_bytes / 1e6
-        print(
-            f"| {' '.join(flags)} | {child_cpu_seconds() - cpu:.1f} | {private:.0f} | {private / MANY_TARGET_MB:.2f} |"
-        )
+        print(f"| {' '.join(flags)} | {child_cpu_seconds() - cpu:.1f} | {private:.0f} |")
 
 
 def main() -> None:
@@ -162,7 +155,7 @@ def main() -> None:
     options = parser.parse_args()
     dataset = SMALLEST if options.smallest else OBJECTS
     rounds = 1 if options.smallest else options.rounds
-    compileall.compile_dir(PACKAGE, quiet=2)  # Installed packages are precompiled.
+    precompile()
     tools = preferred_etcd_binaries(os.environ)
     command = [str(Path(sys.executable).with_name("etcd-dr")), "objects", "list", "--from"]
     if options.many or options.smallest:
@@ -189,7 +182,6 @@ def main() -> None:
         f"| etcd-dr objects list, {file.stat().st_size / 1e6:.0f} MB | {seconds:.2f} | {seconds / baseline_seconds:.2f} | {cpu:.2f} | {private:.0f} |"
     )
     print(f"| restore, start, count keys | {baseline_seconds:.2f} | 1.00 | {baseline_cpu:.2f} | |")
-    print(f"\nMemory target of {MEMORY_TARGET_MB} MB: {'met' if private <= MEMORY_TARGET_MB else 'MISSED'}")
 
 
 if __name__ == "__main__":

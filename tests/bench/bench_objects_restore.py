@@ -8,8 +8,6 @@ rollout history and the volumes of PVCs. The time for etcd-dr is the duration th
 The second comparison uses 2,000 ConfigMaps of a typical size. etcd-dr writes eight objects at a time. For 400
 ConfigMaps, the ratio was 0.60 with eight concurrent writes, and 0.64 with four or sixteen.
 
-Target: a ratio of at most 1 for the ConfigMaps.
-
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_objects_restore.py [--rounds 5] [--smallest]
 """
 
@@ -35,7 +33,6 @@ from real.peers.local_cluster import preferred_etcd_binaries
 from real.shop import delete_shop, fill_shop, settle, shop_objects, wait_while
 from tools import envtest
 
-RATIO_TARGET = 1.0
 CONFIG_MAPS = 2000
 _INSTANCE_METADATA = (
     "creationTimestamp",
@@ -87,7 +84,6 @@ def main() -> None:
     ratio = statistics.median(restore_seconds / kubectl_seconds for restore_seconds, kubectl_seconds in bulk_rounds)
     print(f"| etcd-dr objects restore, {count} ConfigMaps | {bulk_restore_seconds:.2f} | {ratio:.2f} |")
     print(f"| kubectl create -f, same objects | {bulk_kubectl_seconds:.2f} | 1.00 |")
-    print(f"\nRatio target of {RATIO_TARGET} for ConfigMaps: {'met' if ratio <= RATIO_TARGET else 'MISSED'}")
 
 
 def measure_application(

@@ -7,9 +7,7 @@ comparing their hashes. It excludes the final snapshot, because the cluster is a
 The baseline downloads and decodes the snapshot, runs `etcdutl snapshot restore` once, and starts members on prepared
 data. It is measured with one member and with three, because the members share this machine's CPUs.
 
-Targets: at most 1.15 times the three-member baseline for 99 MB, and 1.1 times for 1.3 GB.
-
-    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_recovery.py [--rounds 3] [--only NAME] [--smallest]
+    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_recovery.py [--rounds 5] [--only NAME] [--smallest]
 """
 
 from __future__ import annotations
@@ -29,6 +27,8 @@ from pathlib import Path
 
 from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.kubernetes_values import pod_value
+from bench.rounds import format_ratio, format_spread
+from bench.s3_store import BUCKET
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.report import RecoveryReport
@@ -43,8 +43,6 @@ from real.recovery_driver import RecoveryDriver
 from real.recovery_parts import LAYOUT
 from real.store_settings import open_bucket, s3_section
 
-BUCKET = "bench"
-RATIO_TARGETS = {"72k-pods": 1.15, "950k-pods": 1.1}
 DATASETS = (
     Dataset("72k-pods", 72_000, 1024, make_value=pod_value),
     Dataset("950k-pods", 950_000, 1024, make_value=pod_value),
@@ -80,7 +78,7 @@ class Round:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--only", help="measure only the dataset with this name")
     parser.add_argument("--smallest", action="store_true", help="run one round with a tiny database as a smoke test")
     options = parser.parse_args()
@@ -101,6 +99,7 @@ def measure(dataset: Dataset, binaries: EtcdBinaries) -> Round:
     file = snapshot_file(dataset, etcd=binaries.etcd.parent)
     with wiped_cluster(file, binaries) as driver:
         plan = driver.restore_plan()
+        os.sync()  # The writes of the setup must not delay the recovery.
         outcome = driver.run(plan)
         baseline = measure_baseline(driver, plan, binaries)
     print(f"{dataset.name}: {outcome.report.recovery_seconds} {baseline}", file=sys.stderr)
@@ -144,6 +143,7 @@ def measure_baseline(driver: RecoveryDriver, plan: Plan, binaries: EtcdBinaries)
     driver.stop_all()
     work = driver.directory / "baseline"
     work.mkdir()
+    os.sync()
     snapshot = driver.snapshots.catalog.snapshots[0]
     download = timed(
         lambda: fetch_snapshot(
@@ -204,7 +204,7 @@ def timed(action: Callable[[], object]) -> float:
 
 def format_table(dataset: Dataset, rounds: Sequence[Round]) -> list[str]:
     size = rounds[0].database_bytes / 1e6
-    total = statistics.median(result.report.recovery_seconds or 0 for result in rounds)
+    totals = [result.report.recovery_seconds or 0 for result in rounds]
     download = statistics.median(result.baseline.download for result in rounds)
     restore = statistics.median(result.baseline.restore for result in rounds)
     startup_one = statistics.median(result.baseline.start_one for result in rounds)
@@ -215,14 +215,14 @@ def format_table(dataset: Dataset, rounds: Sequence[Round]) -> list[str]:
     lines += [
         f"| {name} | {statistics.median(result.phases[name] for result in rounds):.2f} |" for name in rounds[0].phases
     ]
-    target = RATIO_TARGETS.get(dataset.name, max(RATIO_TARGETS.values()))
     parts = f"download {download:.2f} + restore {restore:.2f}"
     lines += [
-        f"| **total until the cluster is verified** | **{total:.2f}** |",
+        f"| **total until the cluster is verified** | **{format_spread(totals)}** |",
         f"| one-member baseline: {parts} + start {startup_one:.2f} | {one:.2f} |",
         f"| three-member baseline: {parts} + start {startup_three:.2f} | {three:.2f} |",
         "",
-        f"Ratio: {total / one:.2f} for one member, {total / three:.2f} for three members; target {target}.",
+        f"Ratio for one member: {format_ratio(totals, (result.baseline.seconds(members=1) for result in rounds))}",
+        f"Ratio for three members: {format_ratio(totals, (result.baseline.seconds(members=3) for result in rounds))}",
         "",
     ]
     return lines

@@ -1,13 +1,17 @@
-"""Compares `etcd-dr snapshot save` to a local S3 server with a script that uses the standard tools.
+"""Compares snapshots to a local S3 server with a script that uses the standard tools.
 
 The script runs `etcdctl snapshot save`, `etcdutl snapshot status` and `rclone copyto`. etcd-dr streams, compresses,
 encrypts, uploads and reads back the snapshot, examines every page, and compares HashKV with the member. Each round runs
-both against the same member and server. The table shows median wall-clock and CPU times of entire processes. CPU time
-excludes the servers, and is the more reliable figure on a busy machine.
+all contenders against the same member and an empty bucket.
 
-Targets: the wall-clock ratios in `RATIO_TARGETS`, and at most 200 MB of private memory at every size.
+- `snapshot save` and the script are timed as entire processes. CPU time excludes the servers.
+- The operator's time is the duration that it logs for a scheduled snapshot. It is measured only for the small
+  databases, where startup matters. The operator is given the same member as two clusters, so that it takes two
+  snapshots in a row when it starts. The first one loads its modules, and the second one is measured.
+  As its cluster's first snapshot, it also scans up to 50,000 recent changes for deletions, which later ones do not.
 
-    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_save.py [--rounds 3] [--only NAME ...] [--ours] [--smallest]
+    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_save.py [--rounds N] [--only NAME ...] [--compare FILE]
+        [--smallest]
 """
 
 from __future__ import annotations
@@ -20,9 +24,11 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pyrage
 import yaml
@@ -30,142 +36,130 @@ import yaml
 from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.kubernetes_values import pod_value
 from bench.live_etcd import LiveEtcd, serve_snapshot
-from bench.private_memory import PrivateMemory
-from bench.processor_time import child_cpu_seconds, cpu_ratio
+from bench.processor_time import child_cpu_seconds
+from bench.programs import PROGRAM, add_compare_option, precompile
+from bench.rounds import alternate, format_ratio, format_spread
+from bench.s3_store import BUCKET, s3_store
+from real.operator_process import OperatorUnderTest
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 from real.peers.s3_server import ADMIN, venv_program
 from real.peers.weed import WeedS3
+from real.quiet_cron import cron_of_half_a_day_ago
 
-BUCKET = "bench"
-RATIO_TARGETS = {"72k-pods": 0.8, "72k-1KB": 1.0, "950k-pods": 0.6, "950k-1KB": 0.7}
-MEMORY_TARGET_MB = 200
 DATASETS = (
     Dataset("72k-pods", 72_000, 1024, make_value=pod_value),
     Dataset("72k-1KB", 72_000, 1024),
     Dataset("950k-pods", 950_000, 1024, make_value=pod_value),
     Dataset("950k-1KB", 950_000, 1024),
 )
+SMALL_BYTES = 200_000_000
+SMALL_ROUNDS = 9
+LARGE_ROUNDS = 5
+BASELINE = "etcdctl, etcdutl and rclone"
 
 
 @dataclass(frozen=True, slots=True)
-class EtcdDrRun:
-    wall_seconds: float
-    cpu_seconds: float
-    private_bytes: int
-    database_bytes: int
-    stored_bytes: int
-    phases: dict[str, float]
-    verifications: str
-
-
-@dataclass(frozen=True, slots=True)
-class BaselineRun:
-    cpu_seconds: float
-    save_seconds: float
-    status_seconds: float
-    upload_seconds: float
-
-    @property
-    def wall_seconds(self) -> float:
-        return self.save_seconds + self.status_seconds + self.upload_seconds
+class Run:
+    seconds: float
+    phases: Mapping[str, float]
+    cpu_seconds: float | None = None
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument(
-        "--only", nargs="+", choices=RATIO_TARGETS, default=RATIO_TARGETS, help="measure only these datasets"
-    )
-    parser.add_argument("--ours", action="store_true", help="measure only etcd-dr")
+    names = [dataset.name for dataset in DATASETS]
+    parser.add_argument("--rounds", type=int, help=f"default: {SMALL_ROUNDS}, or {LARGE_ROUNDS} for a large database")
+    parser.add_argument("--only", nargs="+", choices=names, default=names, help="measure only these datasets")
+    add_compare_option(parser)
     parser.add_argument("--smallest", action="store_true", help="run one round with a tiny database as a smoke test")
     options = parser.parse_args()
+    precompile()
     binaries = preferred_etcd_binaries(os.environ)
-    datasets = [dataset for dataset in DATASETS if dataset.name in options.only]
-    rounds = options.rounds
-    if options.smallest:
-        datasets = [SMALLEST]
-        rounds = 1
-    comparisons = [measure(dataset, binaries, rounds=rounds, with_baseline=not options.ours) for dataset in datasets]
-    print("\n".join(format_table(comparisons)))
+    datasets = [SMALLEST] if options.smallest else [dataset for dataset in DATASETS if dataset.name in options.only]
+    print(
+        "| database | contender | seconds | ratio | CPU s | median phases |\n| --- | --- | ---: | ---: | ---: | --- |"
+    )
+    for dataset in datasets:
+        file = snapshot_file(dataset, etcd=binaries.etcd.parent)
+        runs = measure(file, binaries, rounds=1 if options.smallest else options.rounds, other=options.compare)
+        for name, results in runs.items():
+            database = f"{dataset.name}, {file.stat().st_size / 1e6:.0f} MB"
+            print(f"| {database} | {name} | {format_runs(results, runs[BASELINE])} |", flush=True)
     return 0
 
 
-@dataclass(frozen=True, slots=True)
-class Comparison:
-    dataset: Dataset
-    etcd_dr_runs: Sequence[EtcdDrRun]
-    baseline_runs: Sequence[BaselineRun]
-
-
-def measure(dataset: Dataset, binaries: EtcdBinaries, *, rounds: int, with_baseline: bool) -> Comparison:
-    """Alternate between etcd-dr and the baseline on one member that serves the dataset."""
-    file = snapshot_file(dataset, etcd=binaries.etcd.parent)
-    etcd_dr_runs: list[EtcdDrRun] = []
-    baseline_runs: list[BaselineRun] = []
+def measure(file: Path, binaries: EtcdBinaries, *, rounds: int | None, other: Path | None) -> dict[str, list[Run]]:
+    is_small = file.stat().st_size < SMALL_BYTES
     with (
         tempfile.TemporaryDirectory(prefix="save-", dir=BENCH_DIRECTORY) as directory,
         WeedS3(Path(directory) / "weed") as s3,
         serve_snapshot(file, binaries) as etcd,
     ):
-        s3.make_bucket(BUCKET)
         work = Path(directory)
-        for number in range(rounds):
-            etcd_dr_runs.append(measure_etcd_dr(work, etcd, s3))
-            print(f"{dataset.name} {number + 1}: etcd-dr {etcd_dr_runs[-1]}", file=sys.stderr)
-            if with_baseline:
-                baseline_runs.append(measure_baseline(work, etcd, s3, binaries))
-                print(f"{dataset.name} {number + 1}: baseline {baseline_runs[-1]}", file=sys.stderr)
-            empty_bucket(s3)
-    return Comparison(dataset, etcd_dr_runs, baseline_runs)
+        (work / "scratch").mkdir()
+        config = configuration(work, etcd, s3)
+        contenders = {
+            BASELINE: partial(measure_baseline, work, etcd, s3, binaries),
+            "snapshot save": partial(measure_command, work, config, PROGRAM),
+        }
+        if is_small:
+            contenders["operator"] = partial(measure_operator, work, config)
+        if other is not None:
+            contenders["snapshot save, --compare"] = partial(measure_command, work, config, other)
+        return alternate(
+            {name: partial(run_from_scratch, contender, s3) for name, contender in contenders.items()},
+            rounds=rounds or (SMALL_ROUNDS if is_small else LARGE_ROUNDS),
+        )
 
 
-def measure_etcd_dr(work: Path, etcd: LiveEtcd, s3: WeedS3) -> EtcdDrRun:
-    config = work / "etcd-dr.yaml"
-    config.write_text(yaml.safe_dump(configuration(work, etcd, s3)))
-    scratch = work / "scratch"
-    scratch.mkdir(exist_ok=True)
-    command = [Path(sys.executable).with_name("etcd-dr"), "--config", config, "-o", "json", "snapshot", "save"]
+def run_from_scratch(contender: Callable[[], Run], s3: WeedS3) -> Run:
+    client = s3.client()
+    for page in client.get_paginator("list_objects_v2").paginate(Bucket=BUCKET):
+        for entry in page.get("Contents", []):
+            client.delete_object(Bucket=BUCKET, Key=entry["Key"])
+    os.sync()  # The previous contender's writes must not delay this one.
+    return contender()
+
+
+def measure_command(work: Path, config: dict[str, Any], program: Path) -> Run:
+    file = work / "etcd-dr.yaml"
+    file.write_text(yaml.safe_dump(config))
     cpu_before = child_cpu_seconds()
     started = time.perf_counter()
-    process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    with PrivateMemory(process.pid, tree_every=10) as memory:
-        output, stderr = process.communicate()
-    wall_seconds = time.perf_counter() - started
-    if process.returncode:
-        raise SystemExit(f"etcd-dr snapshot save failed with status {process.returncode}: {stderr.decode()}")
-    document = json.loads(output)
-    return EtcdDrRun(
-        wall_seconds=wall_seconds,
-        cpu_seconds=child_cpu_seconds() - cpu_before,
-        private_bytes=memory.peak_bytes,
-        database_bytes=next(phase["bytes"] for phase in document["phases"] if phase["name"] == "receiving"),
-        stored_bytes=next(phase["bytes"] for phase in document["phases"] if phase["name"] == "storing"),
-        phases={phase["name"]: phase["seconds"] for phase in document["phases"]},
-        verifications=" ".join(
-            f"{verification['level']}:{verification['result']}" for verification in document["proofs"]
-        ),
+    result = subprocess.run(
+        [program, "--config", file, "-o", "json", "snapshot", "save"], capture_output=True, check=False
+    )
+    seconds = time.perf_counter() - started
+    if result.returncode:
+        raise SystemExit(f"etcd-dr snapshot save failed with status {result.returncode}: {result.stderr.decode()}")
+    document = json.loads(result.stdout)
+    phases = {phase["name"]: phase["seconds"] for phase in document["phases"]}
+    return Run(
+        seconds,
+        {"startup and exit": seconds - document["duration_seconds"], **phases},
+        child_cpu_seconds() - cpu_before,
     )
 
 
-def configuration(work: Path, etcd: LiveEtcd, s3: WeedS3) -> dict[str, object]:
-    credentials = work / "credentials"
-    credentials.write_text(
-        f"[default]\naws_access_key_id = {ADMIN.access_key}\naws_secret_access_key = {ADMIN.secret_key}\n"
-    )
+def measure_operator(work: Path, config: dict[str, Any]) -> Run:
+    cluster = config["clusters"][0] | {"schedule": {"cron": cron_of_half_a_day_ago()}}
+    settings = {
+        "clusters": [cluster | {"name": "first"}, cluster | {"name": "second"}],
+        "operator": {"listen": "127.0.0.1:0", "snapshot_workers": 1},
+    }
+    with (
+        tempfile.TemporaryDirectory(dir=work) as directory,
+        OperatorUnderTest(Path(directory), config | settings) as operator,
+    ):
+        operator.wait_for(lambda: len(operator.of("snapshot.committed")) == 2, "two snapshots", every=0.25)
+        return Run(float(str(operator.of("snapshot.committed")[-1]["duration_seconds"])), {})
+
+
+def configuration(work: Path, etcd: LiveEtcd, s3: WeedS3) -> dict[str, Any]:
     tls = etcd.tls
     return {
         "scratch_dir": str(work / "scratch"),
-        "stores": [
-            {
-                "name": "local",
-                "s3": {
-                    "bucket": BUCKET,
-                    "endpoint": s3.endpoint,
-                    "region": "us-east-1",
-                    "credentials_file": str(credentials),
-                },
-            }
-        ],
+        "stores": [{"name": "local", "s3": s3_store(s3, work)}],
         "encryption": {"recipients": [recipient()]},
         "clusters": [
             {
@@ -186,12 +180,8 @@ def recipient() -> str:
     return str(pyrage.x25519.Identity.generate().to_public())
 
 
-def measure_baseline(work: Path, etcd: LiveEtcd, s3: WeedS3, binaries: EtcdBinaries) -> BaselineRun:
-    target = work / "snapshot.db"
-    target.unlink(missing_ok=True)
-    cpu_before = child_cpu_seconds()
-    save = timed([binaries.etcdctl, *etcd.etcdctl_flags, "snapshot", "save", target], {"ETCDCTL_API": "3"})
-    status = timed([binaries.etcdutl or binaries.etcdctl, "snapshot", "status", target, "-w", "json"])
+def measure_baseline(work: Path, etcd: LiveEtcd, s3: WeedS3, binaries: EtcdBinaries) -> Run:
+    file = work / "snapshot.db"
     remote = {
         "RCLONE_CONFIG": "/dev/null",
         "RCLONE_CONFIG_LOCAL_TYPE": "s3",
@@ -200,9 +190,14 @@ def measure_baseline(work: Path, etcd: LiveEtcd, s3: WeedS3, binaries: EtcdBinar
         "RCLONE_CONFIG_LOCAL_ACCESS_KEY_ID": ADMIN.access_key,
         "RCLONE_CONFIG_LOCAL_SECRET_ACCESS_KEY": ADMIN.secret_key,
     }
-    upload = timed([venv_program("rclone"), "copyto", target, f"local:{BUCKET}/baseline/snapshot.db"], remote)
-    target.unlink()
-    return BaselineRun(child_cpu_seconds() - cpu_before, save, status, upload)
+    cpu_before = child_cpu_seconds()
+    phases = {
+        "save": timed([binaries.etcdctl, *etcd.etcdctl_flags, "snapshot", "save", file], {"ETCDCTL_API": "3"}),
+        "status": timed([binaries.etcdutl or binaries.etcdctl, "snapshot", "status", file, "-w", "json"]),
+        "upload": timed([venv_program("rclone"), "copyto", file, f"local:{BUCKET}/baseline/snapshot.db"], remote),
+    }
+    file.unlink()
+    return Run(sum(phases.values()), phases, child_cpu_seconds() - cpu_before)
 
 
 def timed(command: Sequence[str | Path], environ: dict[str, str] | None = None) -> float:
@@ -211,44 +206,16 @@ def timed(command: Sequence[str | Path], environ: dict[str, str] | None = None) 
     return time.perf_counter() - started
 
 
-def empty_bucket(s3: WeedS3) -> None:
-    client = s3.client()
-    for page in client.get_paginator("list_objects_v2").paginate(Bucket=BUCKET):
-        for entry in page.get("Contents", []):
-            client.delete_object(Bucket=BUCKET, Key=entry["Key"])
-
-
-def format_table(comparisons: Sequence[Comparison]) -> list[str]:
-    lines = [
-        "| database | size MB | stored MB | etcd-dr s | CPU s | peak private MB | save + status + rclone s | CPU s | ratio | CPU ratio |",
-        "| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |",
-    ]
-    for comparison in comparisons:
-        wall = statistics.median(run.wall_seconds for run in comparison.etcd_dr_runs)
-        peak = statistics.median(run.private_bytes for run in comparison.etcd_dr_runs) / 1e6
-        size = comparison.etcd_dr_runs[0].database_bytes / 1e6
-        stored = comparison.etcd_dr_runs[0].stored_bytes / 1e6
-        cpu = statistics.median(run.cpu_seconds for run in comparison.etcd_dr_runs)
-        start = f"| {comparison.dataset.name} | {size:.0f} | {stored:.0f} | {wall:.1f} | {cpu:.1f} | {peak:.0f} |"
-        if not comparison.baseline_runs:
-            lines.append(f"{start} | | | |")
-            continue
-        save = statistics.median(run.save_seconds for run in comparison.baseline_runs)
-        status = statistics.median(run.status_seconds for run in comparison.baseline_runs)
-        upload = statistics.median(run.upload_seconds for run in comparison.baseline_runs)
-        total = statistics.median(run.wall_seconds for run in comparison.baseline_runs)
-        baseline_cpu = statistics.median(run.cpu_seconds for run in comparison.baseline_runs)
-        relative_cpu = cpu_ratio(
-            (run.cpu_seconds for run in comparison.etcd_dr_runs), (run.cpu_seconds for run in comparison.baseline_runs)
-        )
-        lines.append(
-            f"{start} {save:.1f} + {status:.1f} + {upload:.1f} = {total:.1f} "
-            f"| {baseline_cpu:.1f} | {wall / total:.2f} | {relative_cpu:.2f} |"
-        )
-    lines.append("")
-    ratios = ", ".join(f"{ratio} for {name}" for name, ratio in RATIO_TARGETS.items())
-    lines.append(f"Targets: ratio at most {ratios}; private memory at most {MEMORY_TARGET_MB} MB at every size.")
-    return lines
+def format_runs(runs: Sequence[Run], baseline: Sequence[Run]) -> str:
+    seconds = [run.seconds for run in runs]
+    cpu_seconds = [run.cpu_seconds for run in runs if run.cpu_seconds is not None]
+    cells = (
+        format_spread(seconds),
+        format_ratio(seconds, (run.seconds for run in baseline)),
+        f"{statistics.median(cpu_seconds):.1f}" if cpu_seconds else "",
+        ", ".join(f"{name} {statistics.median(run.phases[name] for run in runs):.2f}" for name in runs[0].phases),
+    )
+    return " | ".join(cells)
 
 
 if __name__ == "__main__":

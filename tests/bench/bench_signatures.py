@@ -6,8 +6,6 @@ their output to a pipe. The script prints the median times of the entire process
 Each manifest contains the digest of its predecessor, so only the newest signature needs to be verified. The measured
 ratio was 1.03. Signing took 0.06 ms, and verification took 0.17 ms.
 
-Target: a ratio of at most 1.1.
-
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_signatures.py [--calls 15] [--smallest]
 """
 
@@ -59,7 +57,7 @@ def main() -> None:
         ):
             wall_ms, cpu_ms = (statistics.median(column) * 1000 for column in zip(*timings, strict=True))
             print(f"| {label} | {wall_ms:.0f} ms | {cpu_ms:.0f} ms of CPU |")
-        print(f"Ratio: {cpu_ratio((cpu for _, (_, cpu) in pairs), (cpu for (_, cpu), _ in pairs)):.2f}; target 1.1.")
+        print(f"Ratio: {cpu_ratio((cpu for _, (_, cpu) in pairs), (cpu for (_, cpu), _ in pairs)):.2f}")
         signing, verifying = time_signature(owner, 1 if options.smallest else SIGNATURES)
         print(f"| sign one record | {signing * 1000:.3f} ms |")
         print(f"| verify one record | {verifying * 1000:.3f} ms |")

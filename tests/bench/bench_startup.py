@@ -8,8 +8,6 @@ which is the lower bound for listing a bucket. etcdctl and rclone are familiar G
 
 The table shows the median and maximum duration, the CPU time, and its ratio to alternating runs of `python -c pass`.
 
-Target: a CPU ratio of at most 6 for `--help`.
-
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_startup.py [--calls 15] [--smallest]
 """
 

@@ -10,8 +10,6 @@ A simulated node in a separate process sends 1 KiB messages over mutual TLS with
 The measured throughput was 1.2 times the baseline for the stream, and 1.06 times for `receiving`. The node, the reader
 and compression need more than two CPUs, so single rounds vary between 0.5 and 1.8 on a busy machine.
 
-Target: at least 0.8 times the baseline throughput for both.
-
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_talos.py [--file SNAPSHOT] [--megabytes 300] [--rounds 3]
         [--smallest]
 """
@@ -46,8 +44,6 @@ from fakes.etcd_database import EtcdDatabase
 from real.peers.talos.pki import Authority
 from real.peers.talos.talosconfig import write_talosconfig
 
-RATIO_TARGET = 0.8
-
 
 def main() -> None:
     options = _parse_options()
@@ -80,8 +76,6 @@ def main() -> None:
         # CPU time excludes the node. On a busy machine, it is more reliable than wall-clock time.
         scope = " for the entire command" if name.startswith("save") else ""
         print(f"  {throughput}   {statistics.median(cpu[name]):.2f} s of CPU{scope}")
-    slowest = max(statistics.median(durations) for durations in seconds.values())
-    print(f"Target: at least {RATIO_TARGET} of baseline: {'met' if baseline / slowest >= RATIO_TARGET else 'MISSED'}")
 
 
 def _cpu_seconds() -> float:

@@ -18,6 +18,7 @@ HERE = Path(__file__).resolve().parent
 SCRIPTS = sorted(path.stem for path in HERE.glob("bench_*.py"))
 
 NUMBER = r"\d+(?:\.\d+)?"
+SPREAD = rf"{NUMBER} \({NUMBER} to {NUMBER}\)"
 VERSION = r"[^|]+"
 
 
@@ -29,15 +30,14 @@ def table_row(*cells: str, numbers: int = 0) -> str:
 # Each regular expression must match an entire line of output, after runs of whitespace are collapsed.
 EXPECTED_OUTPUT = {
     "bench_boltdb": [
-        table_row(f"smallest, {NUMBER} MB", "etcd-dr snapshot status -o json", numbers=7),
-        table_row(f"smallest, {NUMBER} MB", f"etcdutl {VERSION}", numbers=7),
-        table_row(f"smallest, {NUMBER} MB", "etcd-dr snapshot status", numbers=7),
-        table_row(f"smallest, {NUMBER} MB", f"etcdutl {VERSION}, table", numbers=7),
-        table_row(f"smallest, {NUMBER} MB", "etcd-dr snapshot status --full -o json", numbers=7),
-        table_row(f"smallest, {NUMBER} MB", "library: examine", numbers=7),
-        table_row(f"smallest, {NUMBER} MB", "library: one process", numbers=7),
-        table_row(f"smallest, {NUMBER} MB", "library: hash_kv", numbers=7),
-        f"smallest, {NUMBER} MB: ratio {NUMBER}, {NUMBER} MB private: (met|MISSED)",
+        table_row(f"smallest, {NUMBER} MB", "etcd-dr snapshot status -o json", SPREAD, SPREAD, numbers=4),
+        table_row(f"smallest, {NUMBER} MB", f"etcdutl {VERSION}", SPREAD, SPREAD, numbers=4),
+        table_row(f"smallest, {NUMBER} MB", "etcd-dr snapshot status", SPREAD, SPREAD, numbers=4),
+        table_row(f"smallest, {NUMBER} MB", f"etcdutl {VERSION}, table", SPREAD, SPREAD, numbers=4),
+        table_row(f"smallest, {NUMBER} MB", "etcd-dr snapshot status --full -o json", SPREAD, SPREAD, numbers=4),
+        table_row(f"smallest, {NUMBER} MB", "library: examine", SPREAD, SPREAD, numbers=4),
+        table_row(f"smallest, {NUMBER} MB", "library: one process", SPREAD, SPREAD, numbers=4),
+        table_row(f"smallest, {NUMBER} MB", "library: hash_kv", SPREAD, SPREAD, numbers=4),
     ],
     "bench_catalog": [
         table_row("rclone lsl", numbers=4),
@@ -101,14 +101,14 @@ EXPECTED_OUTPUT = {
         f"health check and key count: {NUMBER} ms of the members' CPU",
     ],
     "bench_memory": [
-        table_row(f"tiny, {NUMBER} MB", "status", NUMBER, NUMBER, NUMBER, "met"),
-        table_row(f"tiny, {NUMBER} MB", "save", NUMBER, NUMBER, NUMBER, "met"),
-        table_row(f"tiny, {NUMBER} MB", "verify", NUMBER, NUMBER, NUMBER, "met"),
+        table_row(f"tiny, {NUMBER} MB", "status", numbers=3),
+        table_row(f"tiny, {NUMBER} MB", "save", numbers=3),
+        table_row(f"tiny, {NUMBER} MB", "verify", numbers=3),
     ],
     "bench_moments": [
         table_row("snapshot only", numbers=4),
         table_row(f"snapshot and {NUMBER} changes", numbers=4),
-        rf"Ratio: {NUMBER}; target {NUMBER}\. Memory target: {NUMBER} MB\.",
+        f"Ratio: {NUMBER}",
     ],
     "bench_new_machines": [
         table_row("old addresses", numbers=5),
@@ -118,14 +118,12 @@ EXPECTED_OUTPUT = {
         table_row("-A -o json", numbers=3),
         table_row(f"etcd-dr objects list, {NUMBER} MB", numbers=4),
         table_row("restore, start, count keys", numbers=3) + r" \|",
-        f"Memory target of {NUMBER} MB: (met|MISSED)",
     ],
     "bench_objects_restore": [
         table_row(f"etcd-dr objects restore, {NUMBER} objects", numbers=2),
         table_row("kubectl create, same objects", numbers=2),
         table_row(f"etcd-dr objects restore, {NUMBER} ConfigMaps", numbers=2),
         table_row("kubectl create -f, same objects", numbers=2),
-        f"Ratio target of {NUMBER} for ConfigMaps: (met|MISSED)",
     ],
     "bench_pods": [
         table_row("manual", numbers=3),
@@ -144,29 +142,30 @@ EXPECTED_OUTPUT = {
         table_row(f"{NUMBER} start-etcd", numbers=1),
         table_row(f"{NUMBER} await-cluster", numbers=1),
         table_row(f"{NUMBER} verify-cluster", numbers=1),
-        table_row(r"\*\*total until the cluster is verified\*\*", rf"\*\*{NUMBER}\*\*"),
+        table_row(r"\*\*total until the cluster is verified\*\*", rf"\*\*{SPREAD}\*\*"),
         table_row(rf"one-member baseline: download {NUMBER} \+ restore {NUMBER} \+ start {NUMBER}", numbers=1),
         table_row(rf"three-member baseline: download {NUMBER} \+ restore {NUMBER} \+ start {NUMBER}", numbers=1),
-        rf"Ratio: {NUMBER} for one member, {NUMBER} for three members; target {NUMBER}\.",
+        f"Ratio for one member: {SPREAD}",
+        f"Ratio for three members: {SPREAD}",
     ],
     "bench_save": [
-        table_row(
-            "smallest",
-            NUMBER,
-            NUMBER,
-            NUMBER,
-            NUMBER,
-            NUMBER,
-            rf"{NUMBER} \+ {NUMBER} \+ {NUMBER} = {NUMBER}",
-            numbers=3,
-        ),
+        table_row(f"smallest, {NUMBER} MB", "etcdctl, etcdutl and rclone", SPREAD, SPREAD, NUMBER, "save .+"),
+        table_row(f"smallest, {NUMBER} MB", "snapshot save", SPREAD, SPREAD, NUMBER, "startup and exit .+"),
+        table_row(f"smallest, {NUMBER} MB", "operator", SPREAD, SPREAD) + r" \| \|",
     ],
     "bench_signatures": [
         table_row(r"snapshot list \(2\)", f"{NUMBER} ms", f"{NUMBER} ms of CPU"),
         table_row("with a trusted signer", f"{NUMBER} ms", f"{NUMBER} ms of CPU"),
-        rf"Ratio: {NUMBER}; target {NUMBER}\.",
+        f"Ratio: {NUMBER}",
         table_row("sign one record", f"{NUMBER} ms"),
         table_row("verify one record", f"{NUMBER} ms"),
+    ],
+    "bench_soak": [
+        table_row(numbers=6),
+        f"growth in the second half: [+-]{NUMBER} MB per hour",
+        r"[1-9]\d* snapshot.committed, \d+ drill.finished, [1-9]\d* health.checked",
+        r"errors: \{\}",
+        "exit status: 0",
     ],
     "bench_startup": [
         table_row("python -c pass", numbers=4),

@@ -55,12 +55,14 @@ def start_stalling_proxy(cluster: LocalCluster, tcp_proxy: Callable[[int], TcpPr
 class OperatorUnderTest:
     """A running `etcd-dr operator` that is killed when the context exits. `through` is a wrapper command."""
 
-    def __init__(self, directory: Path, config: dict[str, Any], *, through: Sequence[str] = ()) -> None:
+    def __init__(
+        self, directory: Path, config: dict[str, Any], *, through: Sequence[str] = (), program: Path | None = None
+    ) -> None:
         self.directory = directory
         self.config_file = directory / "etcd-dr.yaml"
         self.config_file.write_text(yaml.safe_dump(config))
         self.log_file = directory / "operator.log"
-        command = Path(sys.executable).with_name("etcd-dr")
+        command = program or Path(sys.executable).with_name("etcd-dr")
         self.process = start_child([*through, command, "operator", "--config", self.config_file], log=self.log_file)
 
     @property
