@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from contract.buckets import OBJECT_TAGS, Bucket, LifecycleRule, MockBucket, RealBucket
-from etcd_dr.domain.retention.lifecycle import LifecycleAction
+from etcd_dr.domain.retention.lifecycle_action import LifecycleAction
 
 RULE = {"ID": "expire", "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 7}}
 ACTION = LifecycleAction(rule_id="expire", after_days=7)

@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from itertools import islice, pairwise
-from typing import Annotated, Literal, Self
+from typing import TYPE_CHECKING, Annotated, Literal, Self
 from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
@@ -32,10 +32,12 @@ from etcd_dr.config.durations import (
     parse_duration,
 )
 from etcd_dr.config.fields import ClusterName, CorrectableValue, Count, FilePath, Number, Section, Text, TimeZoneName
-from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import ConfigError
+
+if TYPE_CHECKING:
+    from etcd_dr.domain.retention.policy import RetentionPolicy
 
 CRON_ALIASES = {
     "@hourly": "0 * * * *",
@@ -364,6 +366,9 @@ class RetentionSection(Section):
 
     @property
     def policy(self) -> RetentionPolicy:
+        # Imported here, because every command loads the configuration, and few commands apply a retention policy.
+        from etcd_dr.domain.retention.policy import RetentionPolicy  # noqa: PLC0415
+
         return RetentionPolicy(**{**dict(self), "time_zone": ZoneInfo(self.time_zone)})
 
     def check_against(self, schedule: ScheduleSection | None) -> None:

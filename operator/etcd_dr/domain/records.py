@@ -26,7 +26,7 @@ _FOREIGN_RECORD_HINT = (
 class StoredRecord(BaseModel):
     """An immutable JSON record in a store. Its field names are part of the stored format and must not change."""
 
-    model_config = ConfigDict(frozen=True, extra="ignore")
+    model_config = ConfigDict(frozen=True, extra="ignore", defer_build=True)
 
     def replace(self, **changes: Any) -> Self:
         if unknown := changes.keys() - type(self).model_fields.keys():

@@ -15,15 +15,13 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
+from typing import NamedTuple, Protocol, runtime_checkable
 
+from etcd_dr.domain.retention.lifecycle_action import LifecycleAction
 from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.ports.signatures import Signatures
-
-if TYPE_CHECKING:
-    from etcd_dr.domain.retention.lifecycle import LifecycleAction
 
 OnOmitted = Callable[[str], object]
 

@@ -20,8 +20,6 @@ from etcd_dr.config.connections import EtcdSection, NodeSection, StaticPodSectio
 from etcd_dr.config.fields import Section
 from etcd_dr.config.target import Target
 from etcd_dr.domain.members.observation import Observation
-from etcd_dr.domain.nodes.talos import TalosRole
-from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import (
     ConfigError,
@@ -32,7 +30,6 @@ from etcd_dr.errors import (
 from etcd_dr.ports.context import Clock, Context
 from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
 from etcd_dr.ports.files import ScratchSpace
-from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
@@ -42,7 +39,9 @@ if TYPE_CHECKING:
     from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
     from etcd_dr.domain.nodes.report import NodeAccess
     from etcd_dr.domain.nodes.statefulset import StatefulSetReport
+    from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds
     from etcd_dr.ports.control_plane import ControlPlane
+    from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
     from etcd_dr.workflows.health.check_health import HealthMonitor
     from etcd_dr.workflows.health.count_keys import KeyCounter
     from etcd_dr.workflows.health.observe_cluster import ClusterObserver
@@ -107,7 +106,6 @@ class EmptyClusterObserver:
         self.clock = clock
 
     def observe(self, *, probe_peers: bool = True) -> Observation:  # noqa: ARG002 - matches ClusterObserver
-
         return Observation(self.clock.now(), ())
 
 
@@ -201,6 +199,7 @@ def _pods_observer(target: Target, context: Context) -> PodsObserver | None:
 
 
 def mass_deletion_thresholds(target: Target) -> MassDeletionThresholds | None:
+    from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds
 
     section = target.mass_deletion
     if not section.enabled or target.external_backups is not None:
@@ -234,6 +233,7 @@ def with_machine_configs(target: Target, context: Context) -> Target:
     admin role.
     """
     from etcd_dr.adapters.talos.talosconfig import parse_client_identity
+    from etcd_dr.domain.nodes.talos import TalosRole
 
     section = target.talos
     if section is None or section.machine_configs is not None or not target.encryption.enabled:

@@ -21,8 +21,9 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane, InspectableControlPlane
+from etcd_dr.ports.encryption_at_rest import EncryptionKey
 from etcd_dr.ports.files import JournalStore
-from etcd_dr.ports.kubernetes import ApiAccess, ApiServer, EncryptionKey
+from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
 from etcd_dr.ports.volumes import Volumes
 from etcd_dr.wiring.members import (
     cluster_observer,

@@ -25,9 +25,7 @@ from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdConnector, EtcdLogin, EtcdMember
 from etcd_dr.ports.files import CompanionSource, FileSink, ScratchDirectories, ScratchSpace
-from etcd_dr.ports.kubernetes import ValueDecryptor
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.ports.programs import EtcdPrograms, MemberHost, Restorer
 from etcd_dr.wiring.members import (
     connect_etcd,
     connect_members,
@@ -42,7 +40,9 @@ from etcd_dr.workflows.dependencies import ensure_configured
 if TYPE_CHECKING:
     from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
     from etcd_dr.adapters.platforms.shell import Shell
+    from etcd_dr.ports.encryption_at_rest import ValueDecryptor
     from etcd_dr.ports.keys import KeyClient
+    from etcd_dr.ports.programs import EtcdPrograms, MemberHost, Restorer
     from etcd_dr.ports.talos import TalosFleet
     from etcd_dr.workflows.companions import CompanionRequest
     from etcd_dr.workflows.external_backups.scan import BackupScanRequest
@@ -91,7 +91,6 @@ class ConfiguredToolset:
 
     @property
     def pause(self) -> Pause:
-
         return CancellablePause(self.context.cancellation)
 
     @cached_property
@@ -153,7 +152,6 @@ class ConfiguredToolset:
 
     @cached_property
     def scratch(self) -> ScratchSpace:
-
         configure_allocator()  # limits memory growth while entire databases are streamed
         return make_scratch(self._target)
 
@@ -231,13 +229,13 @@ def make_decoder(encryption: EncryptionSection, *, tools: ToolsSection) -> Envel
 
 
 def _companion_request(target: Target, context: Context) -> CompanionRequest | None:
-    from etcd_dr.adapters.companions import LocalCompanionSource, LocalKubeadmSource, NodeCompanionSource
-    from etcd_dr.workflows.companions import CompanionRequest
-
     section = target.control_plane_files
     keeps_machine_configs = target.talos is not None and target.talos.machine_configs
     if not section.is_enabled and not keeps_machine_configs:
         return None
+    from etcd_dr.adapters.companions import LocalCompanionSource, LocalKubeadmSource, NodeCompanionSource
+    from etcd_dr.workflows.companions import CompanionRequest
+
     sources: list[CompanionSource] = [LocalCompanionSource(section.files)] if section.files else []
     is_on_node = target.control_plane is None or target.local_setup is not None
     if section.kubeadm and is_on_node:
@@ -273,7 +271,6 @@ def _open_node_shell(section: ControlPlaneSection, context: Context, name: str) 
 
 
 def _key_files(target: Target) -> KeyFiles:
-    from etcd_dr.adapters.companions import LocalCompanionSource
     from etcd_dr.workflows.snapshots.key_files import KeyFiles
 
     def read(body: bytes, subject: str) -> ValueDecryptor:
@@ -282,7 +279,11 @@ def _key_files(target: Target) -> KeyFiles:
         return read_keys(body, subject)
 
     path = target.control_plane_files.encryption_config
-    return KeyFiles(read, LocalCompanionSource([str(path.absolute())]) if path is not None else None)
+    if path is None:
+        return KeyFiles(read, None)
+    from etcd_dr.adapters.companions import LocalCompanionSource
+
+    return KeyFiles(read, LocalCompanionSource([str(path.absolute())]))
 
 
 def snapshot_limits(target: Target) -> SnapshotLimits:

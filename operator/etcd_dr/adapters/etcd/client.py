@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from typing import TYPE_CHECKING
 
 import grpc
 
@@ -26,8 +27,6 @@ from etcd_dr.adapters.etcd.failures import (
     proxy_error,
 )
 from etcd_dr.adapters.etcd.history import MAX_HISTORY_BYTES, MemberHistory
-from etcd_dr.adapters.etcd.keys import GrpcKeyClient
-from etcd_dr.adapters.etcd.keys_connection import ClusterConnection
 from etcd_dr.adapters.etcd.keys_errors import MAX_KEY_RESPONSE_BYTES
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.etcd.snapshot_stream import GrpcSnapshotStream
@@ -42,6 +41,9 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock, Context
+
+if TYPE_CHECKING:
+    from etcd_dr.adapters.etcd.keys import GrpcKeyClient
 
 
 class _GrpcEtcdClient:
@@ -285,6 +287,10 @@ class GrpcEtcdConnector:
     @contextmanager
     def open_key_client(self, context: Context, *, timeout_seconds: float) -> Iterator[GrpcKeyClient]:
         """Open a client that fails over between all endpoints. Cancellation interrupts its requests."""
+        # Imported here, so that snapshots and health checks do not load the key restore modules.
+        from etcd_dr.adapters.etcd.keys import GrpcKeyClient  # noqa: PLC0415
+        from etcd_dr.adapters.etcd.keys_connection import ClusterConnection  # noqa: PLC0415
+
         with ExitStack() as stack:
             members = []
             for endpoint in self.endpoints:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from threading import Lock
 
-from etcd_dr.domain.retention.lifecycle import LifecycleAction
+from etcd_dr.domain.retention.lifecycle_action import LifecycleAction
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.errors import EtcdDrError, StoreError, StoreMisconfigured
 from etcd_dr.ports.object_store import (

@@ -11,12 +11,9 @@ again from another store.
 
 from __future__ import annotations
 
-import os
-import stat
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from shlex import quote
 from typing import TextIO
 
 import click
@@ -28,7 +25,12 @@ from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Cell, key_value_table, translate_write_errors
 from etcd_dr.cli.parameters import PATH, PATH_TEXT, collect_options, trust_unsigned_option
 from etcd_dr.cli.process import cancel_on_signals
-from etcd_dr.cli.snapshots.parameters import RestorePointOptions, overwrite_option, restore_point_options
+from etcd_dr.cli.snapshots.parameters import (
+    RestorePointOptions,
+    overwrite_option,
+    reject_special_file,
+    restore_point_options,
+)
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
 from etcd_dr.documents.snapshot_commands import FetchedRestorePointDocument, SnapshotFetchDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
@@ -38,7 +40,6 @@ from etcd_dr.domain.snapshots.companions import CompanionFile
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_size, format_timestamp
 from etcd_dr.errors import SnapshotNotFound, UsageError
-from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.files import FileSink, check_new_directory
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder
 from etcd_dr.workflows.companions import extract_companions, read_companions
@@ -252,26 +253,6 @@ def _reject_terminal(stream: TextIO) -> None:
             subject="--to -",
             next_step="Specify a file (--to etcd.db), or redirect the output to a file or a program (--to - > "
             "etcd.db).",
-        )
-
-
-def reject_special_file(to: Path) -> None:
-    """Raise UsageError if the destination is a device, a pipe or a socket.
-
-    Saving to such a path would replace the special file with a regular file.
-    """
-    try:
-        mode = os.stat(to).st_mode  # noqa: PTH116 - follows symbolic links
-    except (OSError, ValueError):
-        return
-    if not stat.S_ISREG(mode) and not stat.S_ISDIR(mode):
-        raise UsageError(
-            "the destination is a device or a pipe, not a regular file",
-            subject=str(to),
-            next_step=hint(
-                "Write to standard output and redirect it:",
-                ShellCommand(f"etcd-dr snapshot download --to - > {quote(str(to))}"),
-            ),
         )
 
 

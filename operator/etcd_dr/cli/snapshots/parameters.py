@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import os
+import stat
 from dataclasses import dataclass
+from pathlib import Path
+from shlex import quote
 
 import click
 
 from etcd_dr.cli.parameters import NON_NEGATIVE, collect_options, read_at_option, revision_option
+from etcd_dr.errors import UsageError
+from etcd_dr.hints import ShellCommand, hint
 
 label_option = click.option(
     "--label", metavar="KEY=VALUE", multiple=True, help="Add a label to the manifest. Can be repeated."
@@ -49,3 +55,23 @@ stored_snapshot_options = collect_options(
         "--revision", type=NON_NEGATIVE, metavar="N", help="Select the latest snapshot at or before this etcd revision."
     ),
 )
+
+
+def reject_special_file(to: Path) -> None:
+    """Raise UsageError if the destination is a device, a pipe or a socket.
+
+    Saving to such a path would replace the special file with a regular file.
+    """
+    try:
+        mode = os.stat(to).st_mode  # noqa: PTH116 - follows symbolic links
+    except (OSError, ValueError):
+        return
+    if not stat.S_ISREG(mode) and not stat.S_ISDIR(mode):
+        raise UsageError(
+            "the destination is a device or a pipe, not a regular file",
+            subject=str(to),
+            next_step=hint(
+                "Write to standard output and redirect it:",
+                ShellCommand(f"etcd-dr snapshot download --to - > {quote(str(to))}"),
+            ),
+        )

@@ -29,16 +29,8 @@ from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table
 from etcd_dr.cli.parameters import PATH, collect_options
 from etcd_dr.cli.process import cancel_on_signals, whoami
-from etcd_dr.cli.snapshots.copying import (
-    copies_page,
-    copy_between_stores,
-    copy_document,
-    raise_if_copying_was_cancelled,
-)
-from etcd_dr.cli.snapshots.fetch import reject_special_file
 from etcd_dr.cli.snapshots.formatting import format_snapshot_size, verification_cell, verification_table
-from etcd_dr.cli.snapshots.parameters import label_option, no_copy_option, overwrite_option
-from etcd_dr.cli.snapshots.stores import warn_of_failure
+from etcd_dr.cli.snapshots.parameters import label_option, no_copy_option, overwrite_option, reject_special_file
 from etcd_dr.cli.stop_hints import LIST_SNAPSHOTS_HINT
 from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection
@@ -72,7 +64,6 @@ from etcd_dr.wiring.members import with_kubeadm_files, with_machine_configs
 from etcd_dr.wiring.stores import layout_of, open_store
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.copies.sync import StoreSync
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import check_can_store
 from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
@@ -211,7 +202,17 @@ def save(invocation: Invocation, options: SnapshotSaveOptions) -> int:
 def _save_and_copy(
     invocation: Invocation, access: ClusterAccess, save_to: Callable[[_SaveDestination], _SaveResult], *, no_copy: bool
 ) -> int:
-    result, syncs = _save_to_first_usable_store(invocation, access, save_to)
+    # Imported here, so that a cluster with one store does not load the copy workflows.
+    from etcd_dr.cli.snapshots.copying import (
+        copies_page,
+        copy_between_stores,
+        copy_document,
+        raise_if_copying_was_cancelled,
+    )
+    from etcd_dr.workflows.copies.sync import StoreSync
+
+    result, errors = _save_to_first_usable_store(invocation, access, save_to)
+    syncs = [StoreSync(store, error=error) for store, error in errors.items()]
     invocation.print_text(result.page)
     for sync in syncs:
         catch_up = hint(
@@ -229,8 +230,10 @@ def _save_and_copy(
 
 def _save_to_first_usable_store(
     invocation: Invocation, access: ClusterAccess, save_to: Callable[[_SaveDestination], _SaveResult]
-) -> tuple[_SaveResult, list[StoreSync]]:
-    """Return the result and the stores that failed. Raises the main store's error if all stores fail."""
+) -> tuple[_SaveResult, dict[str, EtcdDrError]]:
+    """Return the result and the errors by store. Raises the main store's error if all stores fail."""
+    from etcd_dr.cli.snapshots.stores import warn_of_failure
+
     errors: dict[str, EtcdDrError] = {}
     for name in (store.name for store in access.target.stores):
         try:
@@ -239,7 +242,7 @@ def _save_to_first_usable_store(
             errors[name] = error
             warn_of_failure(invocation, f"cannot save the snapshot to {name}", Failure.of(error))
         else:
-            return result, [StoreSync(failed, error=error) for failed, error in errors.items()]
+            return result, errors
     raise errors[access.archive.name]
 
 

@@ -45,7 +45,7 @@ from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NodeError, NodeU
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane, InspectableNode, Node
-from etcd_dr.ports.kubernetes import ListKeys
+from etcd_dr.ports.encryption_at_rest import ListKeys
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import read_companions
 

@@ -35,8 +35,8 @@ from etcd_dr.domain.snapshots.rebuild_files import (
     RebuildFiles,
 )
 from etcd_dr.errors import ConfigError, NodeFault, RecoveryError
+from etcd_dr.ports.encryption_at_rest import ReadKeys
 from etcd_dr.ports.kubeadm import MachineFile
-from etcd_dr.ports.kubernetes import ReadKeys
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.kubeadm_access import (
     CONFIG_FILE,

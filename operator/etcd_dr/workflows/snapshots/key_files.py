@@ -17,8 +17,8 @@ from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
+from etcd_dr.ports.encryption_at_rest import ReadKeys, ValueDecryptor
 from etcd_dr.ports.files import CompanionSource, GatheredFiles
-from etcd_dr.ports.kubernetes import ReadKeys, ValueDecryptor
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import read_companions
 

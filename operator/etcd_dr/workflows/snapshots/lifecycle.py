@@ -9,13 +9,13 @@ from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.retention.lifecycle import (
     UNKNOWN,
-    LifecycleAction,
     RetainedObjects,
     conflicting_actions,
     describe_conflict,
     retained_changes,
     retained_snapshots,
 )
+from etcd_dr.domain.retention.lifecycle_action import LifecycleAction
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.errors import StoreError
 from etcd_dr.ports.object_store import BucketStore, ObjectStore

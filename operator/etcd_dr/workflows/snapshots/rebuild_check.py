@@ -28,7 +28,7 @@ from etcd_dr.domain.snapshots.rebuild_check import (
 from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, ObjectMissing, SnapshotDamaged
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.kubernetes import ReadKeys
+from etcd_dr.ports.encryption_at_rest import ReadKeys
 from etcd_dr.workflows.companions import read_companions
 from etcd_dr.workflows.snapshots.key_files import (
     EncryptedSample,

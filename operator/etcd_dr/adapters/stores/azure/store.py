@@ -32,7 +32,7 @@ from etcd_dr.adapters.stores.object_keys import (
 from etcd_dr.adapters.stores.previous_versions import upload_previous_version
 from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME, probe_guarantees, probe_key
 from etcd_dr.config.stores.azure import AzureSection
-from etcd_dr.domain.retention.lifecycle import LifecycleAction
+from etcd_dr.domain.retention.lifecycle_action import LifecycleAction
 from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.domain.timestamps import format_rfc3339_exact

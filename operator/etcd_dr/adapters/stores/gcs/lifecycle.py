@@ -10,7 +10,7 @@ from typing import Any
 
 from google.cloud.storage import Bucket
 
-from etcd_dr.domain.retention.lifecycle import LifecycleAction
+from etcd_dr.domain.retention.lifecycle_action import LifecycleAction
 
 _INAPPLICABLE_CONDITIONS = {
     "daysSinceNoncurrentTime",

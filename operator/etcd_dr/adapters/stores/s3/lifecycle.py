@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 
 from etcd_dr.adapters.stores.s3.archive import ARCHIVE_CLASSES
 from etcd_dr.adapters.stores.s3.bucket import S3Response
-from etcd_dr.domain.retention.lifecycle import LifecycleAction
+from etcd_dr.domain.retention.lifecycle_action import LifecycleAction
 
 
 def parse_rule(rule: S3Response, *, object_tags: Mapping[str, str]) -> Iterator[LifecycleAction]:

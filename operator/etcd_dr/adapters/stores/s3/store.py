@@ -34,7 +34,7 @@ from etcd_dr.adapters.stores.s3.upload import S3Upload
 from etcd_dr.adapters.stores.s3.versions import parse_hidden_objects
 from etcd_dr.adapters.stores.s3.write_check import check_writable
 from etcd_dr.adapters.stores.s3.writes import ConditionalWriteSupport, S3BucketWriter
-from etcd_dr.domain.retention.lifecycle import LifecycleAction
+from etcd_dr.domain.retention.lifecycle_action import LifecycleAction
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
