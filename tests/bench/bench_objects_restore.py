@@ -3,7 +3,7 @@
 The first comparison uses the sample application in real/shop.py, on a real API server with its controllers. kubectl
 uses manifests that were saved before the deletion, without UIDs, owners or old ReplicaSets. It therefore loses the
 rollout history and the volumes of PVCs. The time for etcd-dr is the duration that it reports, which excludes its final
-20 s check. The time for kubectl covers the entire process.
+check for deletions. The time for kubectl covers the entire process.
 
 The second comparison uses 2,000 ConfigMaps of a typical size. etcd-dr writes eight objects at a time. For 400
 ConfigMaps, the ratio was 0.60 with eight concurrent writes, and 0.64 with four or sixteen.

@@ -1,6 +1,6 @@
 """Helpers for tests of `etcd-dr objects` against a real API server.
 
-The restore command checks its objects again 20 s after creating them. One test covers that check. The other tests avoid
+The restore command checks its objects again for up to 20 s. One test covers that check. The other tests avoid
 the wait by calling the workflows through `run_restore`.
 """
 
