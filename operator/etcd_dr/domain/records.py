@@ -26,6 +26,7 @@ _FOREIGN_RECORD_HINT = (
 class StoredRecord(BaseModel):
     """An immutable JSON record in a store. Its field names are part of the stored format and must not change."""
 
+    # A command uses few record types, so each schema is built on first use. pydantic does that under a lock.
     model_config = ConfigDict(frozen=True, extra="ignore", defer_build=True)
 
     def replace(self, **changes: Any) -> Self:
