@@ -115,7 +115,7 @@ EXPECTED_OUTPUT = {
         table_row("new addresses", numbers=5),
     ],
     "bench_objects": [
-        table_row("-A -o json", numbers=3),
+        table_row("-A -o json", numbers=2),
         table_row(f"etcd-dr objects list, {NUMBER} MB", numbers=4),
         table_row("restore, start, count keys", numbers=3) + r" \|",
     ],
