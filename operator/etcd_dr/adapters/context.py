@@ -171,7 +171,7 @@ def configure_allocator() -> None:
 
 
 def collect_garbage_regularly() -> None:
-    """Restore the frequent garbage collections that the CLI turns off. A command that runs indefinitely must call this.
+    """Restore the garbage collection threshold that the CLI raises. A command that runs indefinitely must call this.
 
     Objects that exist now, such as modules and schemas, are excluded from collections. Otherwise, their number would
     postpone each full collection until a quarter as many objects had accumulated.
