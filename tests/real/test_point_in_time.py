@@ -29,7 +29,7 @@ from etcd_dr.workflows.changes.build import HistoryRetention
 from etcd_dr.workflows.changes.compare import ChangeDigests
 from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
 from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
-from real.peers.load_writer import LoadWriter
+from real.peers.load_writer import EXPIRING_LEASE_SECONDS, LoadWriter
 from real.peers.local_cluster import EtcdGateway, LocalCluster, to_base64
 from real.recording_harness import build_revision, make_snapshot_harness, restart_from_snapshot
 from real.snapshot_harness import LiveSnapshotHarness
@@ -61,6 +61,19 @@ def grant_leases(gateway: EtcdGateway, count: int) -> dict[int, int]:
     for lease in granted:
         gateway.call("/v3/kv/put", {"key": to_base64(b"/leased/%d" % lease), "value": "", "lease": lease})
     return granted
+
+
+def leases_of(keys: Keys) -> set[int]:
+    return {int(lease) for _, _, _, lease, _ in keys.values() if lease}
+
+
+def granted_seconds(gateway: EtcdGateway, lease: int) -> int:
+    """Return the TTL with which a lease was granted, or 0 if the lease does not exist."""
+    return int(gateway.call("/v3/lease/timetolive", {"ID": lease}).get("grantedTTL", 0))
+
+
+def has_expiring_keys(gateway: EtcdGateway) -> bool:
+    return any(granted_seconds(gateway, lease) <= EXPIRING_LEASE_SECONDS for lease in leases_of(keys_of(gateway)))
 
 
 def payload_of(events: dict[int, list[bytes]], leases: dict[int, int], *, at: datetime) -> PayloadWriter:
@@ -106,7 +119,8 @@ def watch_changes(
 class RecordedCluster:
     """A single member with a snapshot, a change log recorded under load, and hashes sampled during the load.
 
-    `revision` is the revision of the last sample, and `keys` is the key space at that revision.
+    `revision` is the revision of the last sample, and `keys` is the key space at that revision. This sample is taken
+    after the load has ended and its short leases have expired, so that a restored member's keys do not change.
     """
 
     def __init__(self, cluster: LocalCluster, directory: Path, *, seed: int, points: int) -> None:
@@ -118,15 +132,17 @@ class RecordedCluster:
         with member.gateway() as gateway:
             snapshot_leases = grant_leases(gateway, 60)  # Too many for an inline bbolt bucket.
         self.leases = dict(snapshot_leases)
-        with ExitStack() as compactions, LoadWriter(cluster, seed=seed + 1) as load:
-            compactions.enter_context(LoadWriter(cluster, seed=seed, retained_revisions=150)).wait_until_compacted()
+        with ExitStack() as writers:
+            load = writers.enter_context(LoadWriter(cluster, seed=seed + 1))
+            writers.enter_context(LoadWriter(cluster, seed=seed, retained_revisions=150)).wait_until_compacted()
             with watch_changes(self.snapshots, self.leases) as events_up_to, member.gateway() as gateway:
                 self.base = self.snapshots.take().snapshot
                 for number in range(points):
                     load.wait_for(self._random.randrange(20, 80))
                     write_nested(gateway, number)
                     if number == points - 1:
-                        compactions.close()  # The last sampled revision must remain readable.
+                        writers.close()
+                        member.wait_until(lambda: not has_expiring_keys(gateway), deadline_seconds=60)
                     with closing(self.snapshots.connector.connect(member.endpoint)) as client:
                         self.hashes.append(client.hash_kv(revision=0, deadline=30))
                 self.revision = self.hashes[-1].revision
@@ -188,9 +204,8 @@ def test_rebuilt_revisions_match_the_cluster_and_the_manual_procedure(
     restart_from_snapshot(built, cluster)
     with cluster.gateway() as gateway:
         assert keys_of(gateway) == recording.keys
-        for lease in {lease for _, _, _, lease, _ in recording.keys.values() if lease}:
-            granted = gateway.call("/v3/lease/timetolive", {"ID": lease}).get("grantedTTL", 0)
-            assert int(granted) == (recording.leases[int(lease)] or 60)
+        for lease in leases_of(recording.keys):
+            assert granted_seconds(gateway, lease) == (recording.leases[lease] or 60)
 
 
 @pytest.mark.every_etcd
@@ -211,7 +226,7 @@ def test_rebuild_compacts_old_superseded_versions(fresh_cluster: FreshCluster, t
     with recording.cluster.gateway() as gateway:
         assert keys_of(gateway) == recording.keys
         puts = [{"requestPut": {"key": key, "value": ""}} for key in recording.keys]
-        for start in range(0, len(puts), 100):  # Batch the writes to finish before the shortest leases expire.
+        for start in range(0, len(puts), 100):  # A transaction can have at most 128 operations.
             gateway.call("/v3/kv/txn", {"success": puts[start : start + 100]})
         versions = {key: (created, int(version)) for key, (created, _, version, *_) in keys_of(gateway).items()}
     assert versions == {key: (created, int(version) + 1) for key, (created, _, version, *_) in recording.keys.items()}

@@ -17,6 +17,8 @@ from typing import Any, Self
 from etcd_dr.errors import EtcdError
 from real.peers.local_cluster import EtcdGateway, LocalCluster, is_transient_error, revision_of, to_base64
 
+EXPIRING_LEASE_SECONDS = 2
+"""The TTL of the leases that expire during a test. The other leases last for an hour."""
 _LARGE_BYTES = 256 * 1024
 
 
@@ -155,8 +157,7 @@ class LoadWriter:
         return gateway.call("/v3/kv/txn", {"success": [*puts, removal]})
 
     def _grant(self, gateway: EtcdGateway) -> dict[str, Any]:
-        # The short leases expire during a test, and the long leases do not.
-        response = gateway.call("/v3/lease/grant", {"TTL": str(self._random.choice([2, 3600]))})
+        response = gateway.call("/v3/lease/grant", {"TTL": str(self._random.choice([EXPIRING_LEASE_SECONDS, 3600]))})
         self._leases.append(str(response["ID"]))
         return response
 
