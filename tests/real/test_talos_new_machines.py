@@ -20,7 +20,7 @@ from builders.command_line import CommandLine, CommandResult
 from etcd_dr.workflows.recovery import handlers
 from real.peers.talos import Machine, TalosSimulator
 from real.peers.talos.maintenance import BlankMachine
-from real.talos_harness import SAVED_VALUE, StartSimulator, step_kinds, verification
+from real.talos_harness import LONG_TIMEOUT_FLAG, SAVED_VALUE, StartSimulator, step_kinds, verification
 
 
 @dataclass
@@ -40,15 +40,15 @@ class Site:
     def __call__(self, *arguments: object, stdin: str | None = None) -> CommandResult:
         tools = Path(self.simulator.settings.binaries.etcdutl or "").parent
         environment = {"ETCD_DR_TOOLS__DIRECTORIES": f'["{tools}"]', "ETCD_DR_STATE_DIR": str(self.state)}
-        return self.cli(*arguments, "--store", self.store, "--identity", self.key, stdin=stdin, environment=environment)
+        options = ("--store", self.store, "--identity", self.key, LONG_TIMEOUT_FLAG)
+        return self.cli(*arguments, *options, stdin=stdin, environment=environment)
 
     def back_up(self, *, role: str = "os:admin") -> None:
         self.simulator.put(b"/kept", SAVED_VALUE)
         recipient = self.cli("config", "keygen", "--show-public-key", self.key).out.strip()
         talosconfig = self.simulator.talosconfig(roles=(role,))
-        result = self.cli(
-            "snapshot", "save", "--talosconfig", talosconfig, "--store", self.store, "--recipient", recipient
-        )
+        options = ("--talosconfig", talosconfig, "--store", self.store, "--recipient", recipient, LONG_TIMEOUT_FLAG)
+        result = self.cli("snapshot", "save", *options)
         assert result.status == 0, result.err
 
     def edit_config(self, machine: Machine, edit: Callable[[dict[str, Any]], object]) -> None:
