@@ -54,6 +54,7 @@ class LoopThread:
             coroutine.close()
             raise
         except CancelledError as error:
+            coroutine.close()  # it may have been canceled before it started
             raise LoopClosed from error
 
     def call_soon(self, callback: Any, *arguments: Any) -> None:
