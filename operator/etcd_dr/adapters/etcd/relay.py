@@ -26,6 +26,8 @@ from etcd_dr.adapters.connections import (
 from etcd_dr.adapters.loop_thread import LoopClosed, LoopThread
 
 _CHUNK_BYTES = 256 << 10
+_SEND_BUFFER_BYTES = 4 * _CHUNK_BYTES
+"""The default buffer is smaller than a chunk, so asyncio would have to copy the rest of each chunk and send it later."""
 _PEER_CREDENTIALS = struct.Struct("3i")  # the peer's PID, UID and GID (unix(7), SO_PEERCRED)
 
 
@@ -70,13 +72,13 @@ class TlsRelay:
 
         async def accept(client_reader: StreamReader, client_writer: StreamWriter) -> None:
             nonlocal is_used
-            peer = client_writer.get_extra_info("socket").getsockopt(
-                socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size
-            )
+            client = client_writer.get_extra_info("socket")
+            peer = client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size)
             if _PEER_CREDENTIALS.unpack(peer)[0] != os.getpid() or (is_single_use and is_used):
                 client_writer.transport.abort()
                 return
             is_used = True
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
             await self._forward(client_reader, client_writer)
 
         await asyncio.start_unix_server(accept, sock=listener)
