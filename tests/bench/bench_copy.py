@@ -24,6 +24,7 @@ from bench.bench_save import recipient
 from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds
+from bench.rounds import format_ratio
 from bench.s3_store import BUCKET
 from real.peers.local_cluster import preferred_etcd_binaries
 from real.peers.s3_server import ADMIN, venv_program
@@ -91,12 +92,12 @@ def compare(kind: str, file: Path, *, rounds: int) -> str:
     peak_mb = max(result.private_bytes for result in etcd_dr_runs) / 1e6
     copy_seconds = median(result.seconds for result in copies)
     check_seconds = median(result.seconds for result in checks)
-    rclone_seconds = copy_seconds + check_seconds
+    rclone_seconds = [copy.seconds + check.seconds for copy, check in zip(copies, checks, strict=True)]
     rclone_cpu = median(copy.cpu_seconds + check.cpu_seconds for copy, check in zip(copies, checks, strict=True))
     return (
         f"| {kind} to {kind} | {file.stat().st_size / 1e6:.0f} | {seconds:.1f} | {cpu_seconds:.1f} | {peak_mb:.0f} "
-        f"| {copy_seconds:.1f} + {check_seconds:.1f} = {rclone_seconds:.1f} | {rclone_cpu:.1f} "
-        f"| {seconds / rclone_seconds:.2f} |"
+        f"| {median(rclone_seconds):.1f} (copy {copy_seconds:.1f}, check {check_seconds:.1f}) | {rclone_cpu:.1f} "
+        f"| {format_ratio((result.seconds for result in etcd_dr_runs), rclone_seconds)} |"
     )
 
 

@@ -27,6 +27,7 @@ import grpc
 from bench.etcd_files import BENCH_DIRECTORY
 from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds
+from bench.rounds import format_ratio
 from builders.command_line import CommandLine
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from real.etcd_command_line import etcdctl_environment
@@ -74,15 +75,16 @@ def main() -> int:
                 measurements.append(measure_restore(cluster, values, source))
 
     put_seconds = median(put_times)
-    print("| source | keys | members | etcd-dr s | CPU s | peak private MB | single puts s | speedup |")
+    print("| source | keys | members | etcd-dr s | CPU s | peak private MB | single puts s | ratio |")
     print("| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: |")
     for source, measurements in restores.items():
         seconds = median(result.seconds for result in measurements)
         cpu_seconds = median(result.cpu_seconds for result in measurements)
         peak_mb = max(result.private_bytes for result in measurements) / 1e6
+        ratio = format_ratio((result.seconds for result in measurements), put_times, digits=3)
         print(
             f"| {source} | {options.keys} | {options.members} | {seconds:.1f} | {cpu_seconds:.1f} | {peak_mb:.0f} "
-            f"| {put_seconds:.1f} | {put_seconds / seconds:.1f} |"
+            f"| {put_seconds:.1f} | {ratio} |"
         )
     return 0
 

@@ -27,6 +27,7 @@ from bench.etcd_files import BENCH_DIRECTORY, Dataset, snapshot_file
 from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds
 from bench.programs import precompile
+from bench.rounds import format_ratio
 from etcd_dr.adapters.programs import free_ports, start_child
 from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
 from etcd_dr.boltdb.records import NewRecords
@@ -175,12 +176,12 @@ def main() -> None:
     cpu = statistics.median(run.cpu_seconds for run, _ in pairs)
     baseline_seconds = statistics.median(baseline.seconds for _, baseline in pairs)
     baseline_cpu = statistics.median(baseline.cpu_seconds for _, baseline in pairs)
+    ratio = format_ratio((run.seconds for run, _ in pairs), (baseline.seconds for _, baseline in pairs))
+    megabytes = file.stat().st_size / 1e6
     private = memory.peak_bytes / 1e6
     print(f"load average: {os.getloadavg()[0]:.1f} on {len(os.sched_getaffinity(0))} CPUs; rounds: {rounds}\n")
     print("| method | seconds | ratio | CPU s | private MB |\n|---|---|---|---|---|")
-    print(
-        f"| etcd-dr objects list, {file.stat().st_size / 1e6:.0f} MB | {seconds:.2f} | {seconds / baseline_seconds:.2f} | {cpu:.2f} | {private:.0f} |"
-    )
+    print(f"| etcd-dr objects list, {megabytes:.0f} MB | {seconds:.2f} | {ratio} | {cpu:.2f} | {private:.0f} |")
     print(f"| restore, start, count keys | {baseline_seconds:.2f} | 1.00 | {baseline_cpu:.2f} | |")
 
 

@@ -23,8 +23,10 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
+from bench.rounds import format_ratio
 from etcd_dr.ports.kubernetes import KubernetesObject
 from real.lost_objects import kube_command_line, open_admin_api
 from real.peers.kube_apiserver import KubeApiserver
@@ -72,18 +74,15 @@ def main() -> None:
         bulk_rounds = [
             measure_config_maps(server, f"many-{name}", Path(directory), kubectl, count=count) for name in names[:3]
         ]
-    object_count, restore_seconds, kubectl_seconds = (statistics.median(values) for values in zip(*rounds, strict=True))
-    print("| method | seconds | ratio |\n| --- | ---: | ---: |")
-    print(
-        f"| etcd-dr objects restore, {object_count:.0f} objects | {restore_seconds:.2f} | {restore_seconds / kubectl_seconds:.2f} |"
-    )
-    print(f"| kubectl create, same objects | {kubectl_seconds:.2f} | 1.00 |")
-    bulk_restore_seconds, bulk_kubectl_seconds = (
-        statistics.median(values) for values in zip(*bulk_rounds, strict=True)
-    )
-    ratio = statistics.median(restore_seconds / kubectl_seconds for restore_seconds, kubectl_seconds in bulk_rounds)
-    print(f"| etcd-dr objects restore, {count} ConfigMaps | {bulk_restore_seconds:.2f} | {ratio:.2f} |")
-    print(f"| kubectl create -f, same objects | {bulk_kubectl_seconds:.2f} | 1.00 |")
+    object_counts, restore_seconds, kubectl_seconds = zip(*rounds, strict=True)
+    print("| objects | etcd-dr objects restore s | kubectl create s | ratio |\n| --- | ---: | ---: | ---: |")
+    print_row(f"{statistics.median(object_counts):.0f} objects", restore_seconds, kubectl_seconds)
+    print_row(f"{count} ConfigMaps", *zip(*bulk_rounds, strict=True))
+
+
+def print_row(objects: str, restore_seconds: Sequence[float], kubectl_seconds: Sequence[float]) -> None:
+    times = f"{statistics.median(restore_seconds):.2f} | {statistics.median(kubectl_seconds):.2f}"
+    print(f"| {objects} | {times} | {format_ratio(restore_seconds, kubectl_seconds)} |")
 
 
 def measure_application(

@@ -16,7 +16,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -24,6 +23,7 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from bench.rounds import format_ratio, format_spread
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.platforms.member_files import read_member_records
 from etcd_dr.adapters.platforms.selection import open_nodes
@@ -36,7 +36,7 @@ from real.peers.sshd import find_sshd, sshd_skip_reason
 
 VALUE_BYTES = 250_000
 TIMEOUT_SECONDS = 60.0
-NEW_CONNECTION = "read files, new connection"
+COMMAND = "etcd-dr upgrade check"
 
 
 def main() -> int:
@@ -111,9 +111,9 @@ def build_methods(
         subprocess.run([*login, command], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=True)
 
     methods: dict[str, Callable[[], object]] = {
-        NEW_CONNECTION: connect_and_read,
+        "read files, new connection": connect_and_read,
         "read files, open connection": read,
-        "etcd-dr upgrade check": check,
+        COMMAND: check,
     }
     etcdutl = binaries.etcdutl
     if etcdutl and not subprocess.run([etcdutl, "check", "--help"], capture_output=True, check=False).returncode:
@@ -135,17 +135,15 @@ def measure(methods: Mapping[str, Callable[[], object]], *, rounds: int) -> Mapp
 
 
 def format_table(durations: Mapping[str, list[float]], *, log_mb: int) -> list[str]:
-    median = {name: statistics.median(seconds) for name, seconds in durations.items()}
-    lines = [
+    return [
         f"write-ahead log: {log_mb} MB",
-        "| method | median s | slowest s | ratio of the first row to this row |",
-        "| --- | ---: | ---: | ---: |",
+        "| method | seconds | ratio of the entire command to this method |",
+        "| --- | ---: | ---: |",
+        *(
+            f"| {name} | {format_spread(seconds)} | {format_ratio(durations[COMMAND], seconds)} |"
+            for name, seconds in durations.items()
+        ),
     ]
-    lines += [
-        f"| {name} | {median[name]:.2f} | {max(seconds):.2f} | {median[NEW_CONNECTION] / median[name]:.2f} |"
-        for name, seconds in durations.items()
-    ]
-    return lines
 
 
 if __name__ == "__main__":

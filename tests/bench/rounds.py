@@ -24,10 +24,11 @@ def alternate(contenders: Mapping[str, Callable[[], RunT]], *, rounds: int) -> d
     return runs
 
 
-def format_spread(values: Sequence[float]) -> str:
+def format_spread(values: Sequence[float], *, digits: int = 2) -> str:
     """Format values as "MEDIAN (LOWEST to HIGHEST)"."""
-    return f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
+    return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f} to {max(values):.{digits}f})"
 
 
-def format_ratio(seconds: Iterable[float], baseline_seconds: Iterable[float]) -> str:
-    return format_spread([ours / baseline for ours, baseline in zip(seconds, baseline_seconds, strict=True)])
+def format_ratio(seconds: Iterable[float], baseline_seconds: Iterable[float], *, digits: int = 2) -> str:
+    ratios = [ours / baseline for ours, baseline in zip(seconds, baseline_seconds, strict=True)]
+    return format_spread(ratios, digits=digits)

@@ -53,9 +53,9 @@ EXPECTED_OUTPUT = {
     ],
     "bench_copy": [
         table_row(
-            "directory to directory", NUMBER, NUMBER, NUMBER, NUMBER, rf"{NUMBER} \+ {NUMBER} = {NUMBER}", numbers=2
+            "directory to directory", *[NUMBER] * 4, rf"{NUMBER} \(copy {NUMBER}, check {NUMBER}\)", NUMBER, SPREAD
         ),
-        table_row("S3 to S3", NUMBER, NUMBER, NUMBER, NUMBER, rf"{NUMBER} \+ {NUMBER} = {NUMBER}", numbers=2),
+        table_row("S3 to S3", *[NUMBER] * 4, rf"{NUMBER} \(copy {NUMBER}, check {NUMBER}\)", NUMBER, SPREAD),
     ],
     "bench_fleet": [
         f"health checks {NUMBER} of {NUMBER} due",
@@ -78,8 +78,8 @@ EXPECTED_OUTPUT = {
         table_row(f"etcd {VERSION}, mTLS, one member paused", numbers=3),
     ],
     "bench_keys": [
-        table_row("history", numbers=7),
-        table_row("snapshot", numbers=7),
+        table_row("history", *[NUMBER] * 6, SPREAD),
+        table_row("snapshot", *[NUMBER] * 6, SPREAD),
     ],
     "bench_kubeadm": [
         table_row(NUMBER, "etcd was verified"),
@@ -116,14 +116,12 @@ EXPECTED_OUTPUT = {
     ],
     "bench_objects": [
         table_row("-A -o json", numbers=2),
-        table_row(f"etcd-dr objects list, {NUMBER} MB", numbers=4),
+        table_row(f"etcd-dr objects list, {NUMBER} MB", NUMBER, SPREAD, numbers=2),
         table_row("restore, start, count keys", numbers=3) + r" \|",
     ],
     "bench_objects_restore": [
-        table_row(f"etcd-dr objects restore, {NUMBER} objects", numbers=2),
-        table_row("kubectl create, same objects", numbers=2),
-        table_row(f"etcd-dr objects restore, {NUMBER} ConfigMaps", numbers=2),
-        table_row("kubectl create -f, same objects", numbers=2),
+        table_row(f"{NUMBER} objects", NUMBER, NUMBER, SPREAD),
+        table_row(f"{NUMBER} ConfigMaps", NUMBER, NUMBER, SPREAD),
     ],
     "bench_pods": [
         table_row("manual", numbers=3),
@@ -191,10 +189,10 @@ EXPECTED_OUTPUT = {
     ],
     "bench_upgrade_check": [
         f"write-ahead log: {NUMBER} MB",
-        table_row("read files, new connection", numbers=3),
-        table_row("read files, open connection", numbers=3),
-        table_row("etcd-dr upgrade check", numbers=3),
-        table_row("tar of the data directory", numbers=3),
+        table_row("read files, new connection", SPREAD, SPREAD),
+        table_row("read files, open connection", SPREAD, SPREAD),
+        table_row("etcd-dr upgrade check", SPREAD, SPREAD),
+        table_row("tar of the data directory", SPREAD, SPREAD),
     ],
 }
 
