@@ -111,6 +111,9 @@ class KubeadmCluster:
             "kind": "KubeletConfiguration",
             "cgroupDriver": "cgroupfs",
             "failSwapOn": False,
+            # Nodes share the host's disk. By default, they reject pods and delete images when it is 85% full.
+            "evictionHard": {"nodefs.available": "0%", "imagefs.available": "0%"},
+            "imageGCHighThresholdPercent": 100,
         }
         self.point_api_name(machine, at=machine)
         self._kubeadm(

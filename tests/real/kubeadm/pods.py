@@ -50,8 +50,6 @@ _TOOLS = (
     "rmdir", "sed", "awk", "seq", "sha256sum", "sleep", "sort", "stat", "sync", "tail", "tar", "tee", "timeout",
     "touch", "tr", "uniq", "wc", "xargs",
 )  # fmt: skip
-# By default, the kubelet evicts pods if the host's disk is 85% full.
-_KUBELET_SETTINGS = "evictionHard: {nodefs.available: 1%, imagefs.available: 1%}\nimageGCHighThresholdPercent: 100\n"
 _MANIFESTS = Path(__file__).with_name("pods.yaml")
 
 
@@ -60,9 +58,6 @@ def node_for_pods(network: Network, *, kit: KubeadmAssets, etcd: EtcdBinaries) -
     cluster = KubeadmCluster(network, kit=kit, etcd=etcd)
     cluster.init("cp1")
     node = cluster.machines["cp1"]
-    with (node.disk / "var/lib/kubelet/config.yaml").open("a") as file:
-        file.write(_KUBELET_SETTINGS)
-    node.run("systemctl", "restart", "kubelet")
     tools = [Path(path) for tool in _TOOLS if (path := shutil.which(tool))]
     cluster.import_image("cp1", pack_programs(network.directory / "shell.tar", name=UTILITY_IMAGE, programs=tools))
     cluster.wait_for_api("cp1")
