@@ -25,6 +25,7 @@ pytest_plugins = [
     "real.peers.talos_fixtures",
     "real.peers.kube_fixtures",
     "real.peers.chart_fixtures",
+    "real.kubeadm.failure_report",
     "real.kubeadm.fixtures",
     "real.kubeadm.summary",
 ]

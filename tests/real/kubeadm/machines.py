@@ -83,6 +83,8 @@ ip route add default via {TEST_HOST_ADDRESS}
 
 T = TypeVar("T")
 
+_open_networks: list[Network] = []
+
 
 class CommandFailed(Exception):
     """A program exited with a nonzero status. The message contains its output."""
@@ -96,7 +98,7 @@ class Network:
         self.group = f"{_CGROUP_PREFIX}{os.getpid()}-{secrets.token_hex(3)}"
         self.identity = directory / "ssh_key"
         self._namespace_process: subprocess.Popen[bytes] | None = None
-        self._machines: list[Machine] = []
+        self.machines: list[Machine] = []
 
     def __enter__(self) -> Self:
         _remove_stale_cgroups()
@@ -107,10 +109,12 @@ class Network:
         original = Path("/proc/self/ns/net").stat().st_ino
         wait_for("the network namespace", lambda: Path(self.namespace).stat().st_ino != original, seconds=60)
         self.run("sh", "-euc", _CREATE_BRIDGE_SCRIPT)
+        _open_networks.append(self)
         return self
 
     def __exit__(self, *_: object) -> None:
-        for machine in self._machines:
+        _open_networks.remove(self)
+        for machine in self.machines:
             machine.power_off()
         if self._namespace_process is not None:
             self._namespace_process.kill()
@@ -148,7 +152,7 @@ class Network:
 
     def attach(self, machine: Machine) -> None:
         """Register a machine, so that it is powered off when the network is closed."""
-        self._machines.append(machine)
+        self.machines.append(machine)
 
 
 class Machine:
@@ -268,6 +272,11 @@ class Machine:
             shutil.copyfile(self._network.identity.with_suffix(".pub"), authorized)
             for path in (authorized.parent, authorized):
                 os.chown(path, home.stat().st_uid, home.stat().st_gid)
+
+
+def running_machines() -> list[Machine]:
+    """Return the machines of this test process that are powered on."""
+    return [machine for network in _open_networks for machine in network.machines if machine.is_on]
 
 
 def _copy_containerd_state(source: Path, target: Path) -> None:
