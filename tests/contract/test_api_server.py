@@ -98,6 +98,16 @@ class SimulatedComponents:
         terminated = {"name": "trial", "image": "any", "imageID": "", "state": {"terminated": {"exitCode": 0}}}
         self._api.merge(f"{self._trial_pod}/status", {"status": {"containerStatuses": [terminated]}})
 
+    def evict_pod(self, name: str, message: str) -> None:
+        self._api.merge(
+            f"{self._trial_pod}/status", {"status": {"phase": "Failed", "reason": "Evicted", "message": message}}
+        )
+
+    def crash_pod(self, name: str, output: str) -> None:
+        state = {"terminated": {"exitCode": 1, "message": output}}
+        container = {"name": "trial", "image": "any", "imageID": "", "state": state}
+        self._api.merge(f"{self._trial_pod}/status", {"status": {"phase": "Failed", "containerStatuses": [container]}})
+
     def request_certificate(self, node: str) -> None:
         """Request a serving certificate for the node, as its kubelet would."""
         key = ec.generate_private_key(ec.SECP256R1())
@@ -188,6 +198,25 @@ def test_pod_trial_reports_the_component_that_must_act_next(cluster: Cluster) ->
 
     cluster.server.delete_trial(name, deadline=TIMEOUT_SECONDS)
     cluster.server.delete_trial(name, deadline=TIMEOUT_SECONDS)
+
+
+@pytest.mark.parametrize("fault", ["evict_pod", "crash_pod"])
+def test_pod_trial_replaces_a_pod_that_failed(cluster: Cluster, fault: str) -> None:
+    name = f"trial-{uuid.uuid4().hex[:12]}"
+    cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
+    cluster.components.create_service_account(name)
+    cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
+    cluster.components.bind_pod(name, NODE)
+    getattr(cluster.components, fault)(name, "no space left")
+
+    failed = cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
+
+    assert failed.missing
+    assert (failed.node, failed.failure) == (NODE, "no space left")
+    assert "kube-scheduler" in cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS).missing
+    cluster.components.bind_pod(name, NODE)
+    cluster.components.run_pod(name)
+    assert cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS) == PodTrial("", node=NODE)
 
 
 def test_pod_trial_does_not_use_the_node_of_another_machine(cluster: Cluster) -> None:

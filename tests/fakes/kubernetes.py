@@ -24,6 +24,7 @@ class FakeTrial:
     """The node that the pod requires. Empty if there is no pod."""
     node: str = ""
     ran: bool = False
+    failure: str = ""
 
 
 @dataclass
@@ -41,6 +42,8 @@ class FakeKubernetes:
     """Whether test pods start automatically. If False, call `create_service_account`, `bind_pod` and `run_pod`."""
     pod_rejection: str = ""
     """If set, an admission policy rejects the test pod with this message."""
+    node_pressure: str = ""
+    """If set, the kubelets reject the test pod with this message."""
     leader_leases: dict[str, LeaderLease] = field(default_factory=dict)
     heartbeat_revisions: dict[str, int] = field(default_factory=dict)
     """The revision of each node's last heartbeat."""
@@ -103,6 +106,12 @@ class FakeKubernetes:
 
     def run_pod(self, name: str) -> None:
         self.trials[name].ran = True
+
+    def evict_pod(self, name: str, message: str) -> None:
+        self.trials[name].failure = message
+
+    def crash_pod(self, name: str, output: str) -> None:
+        self.trials[name].failure = output
 
 
 class FakeApiServer:
@@ -193,7 +202,11 @@ class FakeApiServer:
             self._cluster.trials[name] = trial = FakeTrial(has_account=True, target=server.node)
         if self._cluster.runs_pods and not trial.node:
             trial.node = trial.target
+            trial.failure = self._cluster.node_pressure
             return PodTrial("waiting for kube-scheduler to schedule the test pod")
+        if trial.failure:
+            self._cluster.trials[name] = FakeTrial(has_account=True)
+            return PodTrial("waiting for a new test pod", node=trial.node, failure=trial.failure)
         if self._cluster.runs_pods:
             trial.ran = server.heartbeat_revision > self._cluster.restored_revision
         if trial.ran:

@@ -66,6 +66,28 @@ def test_kubeadm_cluster_is_restored_with_one_command(
 
 
 @pytest.mark.matrix
+def test_recovery_resumes_after_the_kubelet_has_rejected_the_test_pod(make_site: Callable[..., KubeadmSite]) -> None:
+    site = make_site(KubeadmSite, 1)
+    root = site.install_and_save_snapshot()
+    [node] = site.machines
+    config = node.disk / "var/lib/kubelet/config.yaml"
+    original = config.read_text()
+    # No machine has this many process IDs. Unlike disk pressure, this condition does not delete images.
+    config.write_text(original.replace("evictionHard:\n", "evictionHard:\n  pid.available: 100M\n"))
+    site.destroy_etcd_data()
+
+    failed = root.run_in_terminal(RESTORE)
+
+    assert failed.status == 74, failed.output
+    assert "PIDPressure" in failed.output
+    config.write_text(original)
+    node.run("systemctl", "restart", "kubelet")
+    resumed = root.run_in_terminal(RESTORE.replace("etcd-dr restore", "etcd-dr recover resume"))
+    assert resumed.status == 0, resumed.output
+    assert "a test pod ran on" in resumed.output
+
+
+@pytest.mark.matrix
 def test_kubeadm_tutorial(make_site: Callable[..., KubeadmSite], stock_program: Callable[[str], Path]) -> None:
     site = make_site(KubeadmSite, 3)
     site.cluster.kubectl("create", "configmap", "kept", "--from-literal=word=before")

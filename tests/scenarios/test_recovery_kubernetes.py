@@ -221,6 +221,16 @@ def test_recovery_succeeds_if_an_admission_policy_rejects_the_test_pod(recovery:
     assert report.kubernetes_seconds is None
 
 
+def test_resumes_after_the_kubelet_has_rejected_the_test_pod(recovery: RecoveryHarness) -> None:
+    recovery.kubernetes.node_pressure = "The node had condition: [DiskPressure]."
+
+    error = recovery.run_expecting_failure()
+
+    assert "failed on cp1 (The node had condition: [DiskPressure].)" in error.message
+    recovery.kubernetes.node_pressure = ""
+    assert recovery.resume().report.kubernetes["pod_ran_on"] == "cp1"
+
+
 def test_stale_api_server_addresses_are_removed_before_an_api_server_starts(recovery: RecoveryHarness) -> None:
     """An address without a lease never expires, so some requests would go to a machine that no longer exists.
 

@@ -48,12 +48,14 @@ class PodTrial:
     """The status of a test pod that checks whether the control plane can run workloads.
 
     `missing` describes what the pod is waiting for, and is empty once the pod has run on `node`. If an admission policy
-    rejects the pod, `rejection` contains the reason and the test cannot continue.
+    rejects the pod, `rejection` contains the reason and the test cannot continue. If the pod has failed, `failure`
+    contains the reason and the test continues with a new pod.
     """
 
     missing: str
     node: str = ""
     rejection: str = ""
+    failure: str = ""
 
 
 class ClusterObjects(Protocol):

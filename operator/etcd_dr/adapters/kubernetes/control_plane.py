@@ -15,6 +15,7 @@ import hashlib
 import ipaddress
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
@@ -164,6 +165,11 @@ class KubeApiServer:
             state.get("terminated", {}).get("exitCode") == 0 for state in states
         ):
             return PodTrial("", node=node)
+        if status.get("phase") == "Failed":  # Kubernetes never restarts such a pod, even after its node has recovered.
+            with suppress(ResourceMissing, ResourceConflict):
+                path = f"/api/v1/namespaces/{namespace}/pods/{pod['metadata']['name']}"
+                self._api.delete(path, uid=pod["metadata"]["uid"], seconds=deadline)
+            return PodTrial("waiting for a new test pod", node=node, failure=_failure_reason(status, states))
         if not node:
             conditions = [
                 condition for condition in status.get("conditions") or () if condition["type"] == "PodScheduled"
@@ -233,6 +239,15 @@ def _advertised_address(pod: KubernetesObject) -> str:
 
 def _append_last_reason(message: str, reasons: list[str]) -> str:
     return f"{message} ({collapse_whitespace(reasons[-1])[:300]})" if reasons and reasons[-1] else message
+
+
+def _failure_reason(status: KubernetesObject, container_states: Sequence[KubernetesObject]) -> str:
+    exits = [state["terminated"] for state in container_states if "terminated" in state]
+    reasons = [
+        status.get("message"),
+        *(terminated.get("message") or f"exit status {terminated['exitCode']}" for terminated in exits),
+    ]
+    return collapse_whitespace(str(next(filter(None, reasons), "no reason was reported")))[:_MAX_REASON_LENGTH]
 
 
 def _readiness(node: KubernetesObject) -> NodeReadiness:
@@ -305,6 +320,7 @@ def _build_test_pod(server: KubernetesObject) -> KubernetesObject:
                     "name": _TEST_CONTAINER_NAME,
                     "image": container["image"],
                     "command": [program, "--version"],
+                    "terminationMessagePolicy": "FallbackToLogsOnError",
                     "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
                 }
             ],

@@ -29,6 +29,7 @@ from etcd_dr.workflows.recovery.api_server import (
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
 
 _LEADER_ELECTED_COMPONENTS = ("kube-controller-manager", "kube-scheduler")
+_FAILED_POD_PAUSE_SECONDS = 5.0
 _KUBELET_FAST_RETRY_SECONDS = 8.0
 """The period during which a newly started kubelet tries to reach the API server every few seconds.
 
@@ -129,11 +130,16 @@ def _run_test_pod(poller: ApiServerPoller) -> StepFacts:
     execution = poller.execution
     name = f"etcd-dr-{execution.recovery_id.lower()}"
     limits = execution.limits
+    last_failure = ""
 
     def advance_test(server: ApiServer) -> StepFacts:
+        nonlocal last_failure
         trial = server.advance_trial(name, deadline=limits.call_deadline)
+        if trial.failure:
+            last_failure = f"; the previous test pod failed on {trial.node} ({trial.failure})"
+            execution.ports.pause(_FAILED_POD_PAUSE_SECONDS)
         if trial.missing:
-            raise ConditionNotMet(trial.missing)
+            raise ConditionNotMet(trial.missing + last_failure)
         if trial.rejection:
             return {"pod_refused": trial.rejection}
         return {"pod_ran_on": trial.node, "pod_ran_at": execution.context.clock.now().isoformat()}
