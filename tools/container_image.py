@@ -12,6 +12,7 @@ import hashlib
 import json
 import os
 import re
+import struct
 import subprocess
 import tarfile
 import tempfile
@@ -28,12 +29,14 @@ _PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _OCI = "application/vnd.oci.image"
 # This is hatchling's default if SOURCE_DATE_EPOCH is unset. GNU tar warns about timestamps from 1970.
 DEFAULT_MTIME = 1580601600
+_EFFECTIVE_CAPABILITIES_V2 = 0x02000001  # VFS_CAP_REVISION_2 | VFS_CAP_FLAGS_EFFECTIVE in linux/capability.h
 
 
-def pack_programs(target: Path, *, name: str, programs: Iterable[Path]) -> Path:
+def pack_programs(target: Path, *, name: str, programs: Iterable[Path], capabilities: int = 0) -> Path:
     """Build an image that contains the given programs and their shared libraries.
 
-    The programs are installed in /usr/local/bin, and the first program is the entrypoint.
+    The programs are installed in /usr/local/bin, and the first program is the entrypoint. `capabilities` is the bit
+    mask of the entrypoint's file capabilities.
     """
     files = {f"/usr/local/bin/{program.name}": program for program in programs}
     entrypoint = next(iter(files))
@@ -42,6 +45,7 @@ def pack_programs(target: Path, *, name: str, programs: Iterable[Path]) -> Path:
         name=name,
         layers=[files | shared_libraries(files.values())],
         config={"Env": [_PATH], "Entrypoint": [entrypoint]},
+        capabilities={entrypoint: capabilities},
     )
 
 
@@ -53,14 +57,19 @@ def pack(
     config: Mapping[str, object],
     mtime: int | None = DEFAULT_MTIME,
     level: int = 0,
+    capabilities: Mapping[str, int] | None = None,
 ) -> Path:
     """Write an image to `target`. Each layer maps paths in the image to local files or directories.
 
     `config` is the image configuration, with Docker's key names. `mtime` is the modification time for all files, or
-    None to preserve their times. `level` is the gzip level of the layers, and 0 disables compression.
+    None to preserve their times. `level` is the gzip level of the layers, and 0 disables compression. `capabilities`
+    maps paths in the image to bit masks of file capabilities.
     """
     with tempfile.TemporaryDirectory(dir=target.parent) as scratch, tarfile.open(target, mode="w") as image:
-        added_layers = [_add_layer(image, files, scratch=Path(scratch), mtime=mtime, level=level) for files in layers]
+        added_layers = [
+            _add_layer(image, files, scratch=Path(scratch), mtime=mtime, level=level, capabilities=capabilities or {})
+            for files in layers
+        ]
         image_config = {
             "created": datetime.fromtimestamp(mtime or DEFAULT_MTIME, tz=UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
             "architecture": ARCHITECTURE,
@@ -106,7 +115,13 @@ def shared_libraries(programs: Iterable[Path], *, library_dir: Path | None = Non
 
 
 def _add_layer(
-    image: tarfile.TarFile, files: Mapping[str, Path], *, scratch: Path, mtime: int | None, level: int
+    image: tarfile.TarFile,
+    files: Mapping[str, Path],
+    *,
+    scratch: Path,
+    mtime: int | None,
+    level: int,
+    capabilities: Mapping[str, int],
 ) -> tuple[dict[str, object], str]:
     """Add a layer to the image, and return its OCI descriptor and the digest of its uncompressed content."""
 
@@ -116,6 +131,9 @@ def _add_layer(
         member.mtime = member.mtime if mtime is None else mtime
         if not member.mode & 0o1000:  # Preserve the mode of sticky directories such as /tmp.
             member.mode = 0o755 if member.isdir() or member.mode & 0o100 else 0o644
+        if mask := capabilities.get(f"/{member.name}"):
+            attribute = struct.pack("<5I", _EFFECTIVE_CAPABILITIES_V2, mask, 0, 0, 0)
+            member.pax_headers = {"SCHILY.xattr.security.capability": attribute.decode(errors="surrogateescape")}
         return member
 
     with tempfile.TemporaryFile(dir=scratch) as layer, tempfile.TemporaryFile(dir=scratch) as compressed:

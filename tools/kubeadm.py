@@ -1,7 +1,7 @@
 """Build the files for the kubeadm test nodes and cache them for all clones (`make kubeadm`).
 
     ~/.cache/etcd-dr/kubeadm/kubernetes-<version>/    kubelet, kubeadm, kube-apiserver ..., crictl, coredns, pause
-    ~/.cache/etcd-dr/kubeadm/node-<version>/          the initial disk of every node (see tools/node_disk.py)
+    ~/.cache/etcd-dr/kubeadm/node-<version>-<n>/      the initial disk of every node (see tools/node_disk.py)
 
 The build requires root, Go, a Go module proxy and a Debian mirror, but no third-party Python packages. The tests
 download nothing, and are skipped if these files are missing.
@@ -94,7 +94,7 @@ def _cache(environ: Mapping[str, str]) -> InstallDirectory:
 
 
 def _disk_name(programs: Path) -> str:
-    return programs.name.replace("kubernetes-", "node-")
+    return f"node-{programs.name.removeprefix('kubernetes-')}-{node_disk.REVISION}"
 
 
 def main() -> int:

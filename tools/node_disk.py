@@ -20,7 +20,10 @@ from .process import ToolError, run
 REGISTRY = "rig.invalid"
 PAUSE_IMAGE = f"{REGISTRY}/pause:3.10.1"  # The version that kubeadm 1.34 expects (PauseVersion in constants.go).
 COREDNS_TAG = "built"
+REVISION = 2  # Increase this number when the disk changes, so that cached disks are rebuilt.
 
+# The official image sets cap_net_bind_service=+ep (build/server-image/kube-apiserver/Dockerfile in Kubernetes).
+_FILE_CAPABILITIES = {"kube-apiserver": 1 << 10}
 _SUITE = "bookworm"
 _PACKAGES = (
     *("systemd", "systemd-sysv", "dbus", "openssh-server", "sudo", "procps", "kmod", "less", "ca-certificates"),
@@ -170,7 +173,12 @@ def _import_images(scratch: Path, disk: Path, programs: Path) -> None:
     version = f"v{programs.name.removeprefix('kubernetes-')}"
     image_names = {name: f"{name}:{version}" for name in CONTROL_PLANE} | {"coredns": f"coredns:{COREDNS_TAG}"}
     for program, name in image_names.items():
-        pack_programs(images / f"{program}.tar", name=f"{REGISTRY}/{name}", programs=[programs / program])
+        pack_programs(
+            images / f"{program}.tar",
+            name=f"{REGISTRY}/{name}",
+            programs=[programs / program],
+            capabilities=_FILE_CAPABILITIES.get(program, 0),
+        )
     pack_programs(images / "pause.tar", name=PAUSE_IMAGE, programs=[programs / "pause"])
     unshare = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
     run(*unshare, "sh", "-c", _IMPORT_SCRIPT, "sh", disk, images)

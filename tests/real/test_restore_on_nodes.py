@@ -7,11 +7,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from builders.restore_output import assert_concise
+from etcd_dr.adapters.kubernetes.control_plane import open_api_server
+from etcd_dr.ports.kubernetes import ApiAccess
+from real.kubeadm.machines import wait_for
 from real.kubeadm.sites import CREDENTIALS, RESTORE_ON_NODE, KubeadmSite, Site, SystemdSite
 from real.kubeadm.user import User
 from real.readme_sandbox import RESTORE, TEST_RECOVERY
@@ -27,6 +31,29 @@ def restoring_user(site: Site, *, on_node: bool) -> tuple[User, str]:
     user = site.node_user() if on_node else site.workstation_user()
     site.take_key(user)
     return user, (RESTORE if on_node else RESTORE_ELSEWHERE).rstrip()
+
+
+def run_restricted_test_pod(site: KubeadmSite) -> str:
+    """Run the recovery's test pod under the restricted Pod Security Standard, and return the pod's final phase.
+
+    A recovery is satisfied as soon as the container starts, so it does not always notice that the program fails.
+    """
+    cluster = site.cluster
+    cluster.kubectl("create", "namespace", "trial")
+    cluster.kubectl("label", "namespace", "trial", "pod-security.kubernetes.io/enforce=restricted")
+    access = ApiAccess(f"https://{site.machines[0].address}:6443", cluster.kubeconfig().read_bytes())
+
+    def phases() -> set[str]:
+        return {pod["status"]["phase"] for pod in cluster.get_json("pods", "-n", "trial").get("items", ())}
+
+    def create_pod() -> bool:
+        assert server.advance_trial("trial", deadline=60).rejection == ""
+        return bool(phases())
+
+    with site.network.entered(), closing(open_api_server(access)) as server:
+        wait_for("the test pod", create_pod, seconds=300)
+    wait_for("the test pod to exit", lambda: phases() & {"Succeeded", "Failed"}, seconds=300)
+    return phases().pop()
 
 
 @pytest.mark.parametrize(
@@ -63,6 +90,7 @@ def test_kubeadm_cluster_is_restored_with_one_command(
     assert_concise(result.output, max_lines=65)
     assert site.cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
     site.cluster.wait_until_pods_run()
+    assert run_restricted_test_pod(site) == "Succeeded"
 
 
 @pytest.mark.matrix

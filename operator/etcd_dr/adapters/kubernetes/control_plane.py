@@ -321,7 +321,12 @@ def _build_test_pod(server: KubernetesObject) -> KubernetesObject:
                     "image": container["image"],
                     "command": [program, "--version"],
                     "terminationMessagePolicy": "FallbackToLogsOnError",
-                    "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+                    "securityContext": {
+                        "allowPrivilegeEscalation": False,
+                        # The program in the official image has this file capability, and cannot be executed without
+                        # it (kubernetes/kubernetes#100914).
+                        "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]},
+                    },
                 }
             ],
         },
