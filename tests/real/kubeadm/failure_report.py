@@ -9,18 +9,19 @@ import pytest
 
 from real.kubeadm.machines import Machine, running_machines
 
-# A worker has no directory for static pods, which its kubelet logs every second.
+_MAX_LINE_LENGTH = 300
+# The kubelet of a worker logs an error every second, because the directory for static pods does not exist.
 _NODE_STATE_SCRIPT = """\
 df -h /
 crictl ps --all --state exited
-journalctl --unit kubelet --output cat | grep '^[EW]' | grep -v 'read config path' | tail -n 5 | cut -c -300
+journalctl --unit kubelet --output cat | grep '^[EW]' | grep -v 'read config path' | tail -n 5
 """
 _CLUSTER_STATE_SCRIPT = """\
 set -e
 get() { kubectl --kubeconfig /etc/kubernetes/admin.conf --request-timeout 10s get --all-namespaces "$@"; }
 get nodes -o 'custom-columns=NODE:metadata.name,CONDITIONS:status.conditions[?(@.status=="True")].type,TAINTS:spec.taints[*].key'
 get pods -o wide
-get events --field-selector type=Warning --sort-by lastTimestamp | tail -n 15 | tr -s ' ' | cut -c -300
+get events --field-selector type=Warning --sort-by lastTimestamp | tail -n 15 | tr -s ' '
 """
 
 
@@ -30,7 +31,8 @@ def _output(machine: Machine, script: str) -> tuple[bool, str]:
         result = machine.attempt("sh", "-c", script)
     except subprocess.TimeoutExpired:
         return False, "timed out\n"
-    return result.returncode == 0, result.stdout + result.stderr
+    lines = (result.stdout + result.stderr).splitlines()
+    return result.returncode == 0, "".join(f"{line[:_MAX_LINE_LENGTH]}\n" for line in lines)
 
 
 def describe(machines: list[Machine]) -> str:
