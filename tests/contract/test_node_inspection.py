@@ -194,6 +194,37 @@ def test_detects_an_unmounted_disk_with_new_data_in_its_mount_point(unmounted_no
     assert_diagnosis(unmounted_node, finding="data.not_mounted", verdict=MemberVerdict.UNKNOWN)
 
 
+@pytest.mark.parametrize(
+    ("data_link", "mount_point"),
+    [
+        pytest.param("", "link/etcd", id="link in the mount point"),
+        pytest.param("disk/etcd/data", "disk", id="data directory links two levels into the disk"),
+        pytest.param("link/my disk/etcd/data", r"my\040disk", id="several links and a space"),
+    ],
+)
+@pytest.mark.slow
+def test_detects_an_unmounted_disk_behind_symbolic_links(
+    unmounted_node: StoppedNode, tmp_path: Path, data_link: str, mount_point: str
+) -> None:
+    (tmp_path / "link").symlink_to(tmp_path)
+    (tmp_path / "fstab").write_text(f"/dev/sdb1 {tmp_path / mount_point} ext4 defaults 0 2\n")
+    unmounted_node.remove("" if data_link else "member")
+    if data_link:
+        (tmp_path / mount_point.replace(r"\040", " ")).mkdir()
+        unmounted_node.data.symlink_to(data_link)
+
+    assert_diagnosis(unmounted_node, finding="data.not_mounted", verdict=MemberVerdict.UNKNOWN)
+
+
+@pytest.mark.slow
+def test_mounted_disk_behind_a_symbolic_link_is_not_reported(unmounted_node: StoppedNode, tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to("/")
+    (tmp_path / "fstab").write_text(f"/dev/sda1 {tmp_path / 'link'} ext4 defaults 0 2\n")
+    unmounted_node.remove("member")
+
+    assert_diagnosis(unmounted_node, finding="data.missing", verdict=MemberVerdict.WIPED)
+
+
 def test_detects_a_missing_wal(node: StoppedNode) -> None:
     node.wal.unlink()
 

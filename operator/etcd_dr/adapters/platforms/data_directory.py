@@ -39,6 +39,8 @@ from etcd_dr.errors import FileUnreadable, NodeFault, NodeUnreachable
 # Prints the state of a data directory as NAME=VALUE lines. Arguments: DATA_DIR WAL_DIR (empty for the default).
 #
 # An unreadable path is an error. Reporting it as missing could cause the member to be declared permanently lost.
+# Links are resolved in both the data directory and the mount points, even if they lead into a disk that is not mounted.
+# A mount point is not resolved if it is mounted under its own name, because a network file system may hang.
 # Manually moved data is recognized by its contents, inside or next to the data directory. Locked databases are skipped
 # because they belong to a running etcd.
 #
@@ -47,7 +49,26 @@ from etcd_dr.errors import FileUnreadable, NodeFault, NodeUnreachable
 # start, but it would ignore all writes until the log regained its previous length.
 INSPECT = """\
 d=$1 w=$2
-resolved() { readlink -f -- "$1" 2>/dev/null || printf '%s\\n' "$1"; }
+resolved() {
+  path=$1 missing= links=0
+  until existing=$(readlink -f -- "$path" 2>/dev/null); do
+    if [ $((links += 1)) -gt 100 ]; then printf '%s\\n' "$1"; return; fi
+    if target=$(readlink -- "$path" 2>/dev/null); then
+      case $target in /*) path=$target ;; *) path=$(dirname -- "$path")/$target ;; esac
+    else
+      missing=/$(basename -- "$path")$missing path=$(dirname -- "$path")
+    fi
+  done
+  if [ -n "$missing" ]; then existing=${existing%/}; fi
+  printf '%s\\n' "$existing$missing"
+}
+is_mounted() {
+  while read -r _ _ _ _ point _; do
+    case $point in *\\\\*) point=$(printf %b "$point") ;; esac
+    if [ "$point" = "$1" ]; then return 0; fi
+  done < /proc/self/mountinfo
+  return 1
+}
 there() {
   if [ -e "$1" ]; then return 0; fi
   if said=$(stat -- "$1" 2>&1); then return 0; fi
@@ -58,15 +79,14 @@ there() {
 d=$(resolved "$d")
 if [ -n "$w" ]; then w=$(resolved "$w"); else w=$d/member/wal; fi
 printf 'directory=%s\\n' "$d"
+member_dir=$(resolved "$d/member")
 while read -r device at _; do
   case $device in '#'*|'') continue ;; esac
-  case $at in /?*) ;; *) continue ;; esac
-  case $d/ in "${at%/}"/*) ;; *) continue ;; esac
-  mounted=
-  while read -r _ _ _ _ point _; do
-    if [ "$point" = "${at%/}" ]; then mounted=1; fi
-  done < /proc/self/mountinfo
-  if [ -z "$mounted" ]; then printf 'unmounted=%s\\n' "$at"; fi
+  case $at in /?*) at=$(printf %b "${at%/}") ;; *) continue ;; esac
+  if is_mounted "$at"; then continue; fi
+  real=$(resolved "$at")
+  case $d/ in "$real"/*) ;; *) case $member_dir/ in "$real"/*) ;; *) continue ;; esac ;; esac
+  if ! is_mounted "$real"; then printf 'unmounted=%s\\n' "$at"; fi
 done 2>/dev/null < /etc/fstab || true
 if there "$d"; then
   echo exists=1
