@@ -36,7 +36,7 @@ from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.journal.store import StoreJournal
 from etcd_dr.workflows.recovery.past_recoveries import JournalSource
-from etcd_dr.workflows.recovery.plan import AssessmentResult, AssessPorts, PlanAuthor, assess_cluster
+from etcd_dr.workflows.recovery.plan import AssessmentResult, AssessPorts, CompareMembers, PlanAuthor, assess_cluster
 from fakes.catalog import State, snapshot
 from fakes.control_plane import NODE_TYPES, FakeControlPlane, FakeData, FakeNode
 from fakes.etcd import FakeCluster, FakeMember, named_member
@@ -120,6 +120,7 @@ class PlanningHarness(FakeEnvironment):
         self.etcdutl_versions: Sequence[EtcdVersion] | None = None
         """The installed versions of etcdutl. If None, the planner does not check them."""
         self.pause: Pause | None = None
+        self.compare_members: CompareMembers | None = None
         self._declarations: dict[str, UserDeclaration] = {}
         self._platform = "static-pod"
         self.new_nodes: list[str] = []
@@ -165,6 +166,7 @@ class PlanningHarness(FakeEnvironment):
             pause=self.pause,
             journals=[JournalSource(self.journal)],
             new_nodes=self.new_nodes,
+            compare_members=self.compare_members,
         )
         return assess_cluster(
             ports,
@@ -486,7 +488,7 @@ class PlanningHarness(FakeEnvironment):
 
     def _node_calls(self) -> list[list[str]]:
         """Return the calls that each node has received, except for reads of etcd's files."""
-        reads = ("read_records", "read_wal_position")
+        reads = ("read_records", "read_wal_position", "read_database")
         return [[call for call in node.calls if call not in reads] for node in self.plane.nodes]
 
     def _stored_objects(self) -> dict[str, bytes]:

@@ -103,6 +103,9 @@ class SnapshotFactsBuilder:
     def sign_snapshot(self) -> None:
         self.snapshots[-1] = signed(self.snapshots[-1])
 
+    def confirm_snapshot(self) -> None:
+        self._update_manifest(is_confirmed=True)
+
     def set_downgrade_target(self, version: str) -> None:
         self._update_manifest(database=self.snapshots[-1].manifest.database.replace(downgrade_to=version))
 

@@ -87,6 +87,26 @@ class ClusterFingerprint(StoredRecord):
         )
         return ClusterMatch.SAME if 2 * matching > len(other_records) else ClusterMatch.DIFFERENT
 
+    def has_same_origin(self, other: ClusterFingerprint) -> bool:
+        """Return whether the two fingerprints alone show that their databases descend from the same cluster."""
+        if set(self.namespaces) & set(other.namespaces) - {""}:
+            return True
+        digests = self._digests
+        other_digests = other._digests
+        matches = [digests[position] == other_digests[position] for position in digests.keys() & other_digests.keys()]
+        return 2 * sum(matches) > len(matches)
+
+    def is_forked_by(self, other: ClusterFingerprint, *, cluster: str, records_at: RecordLookup) -> bool:
+        """Return whether the other fingerprint's database has other writes at the revisions of this one.
+
+        `records_at` must read from that database.
+        """
+        records = records_at(self._digests)
+        return ClusterMatch.DIFFERENT in (
+            self.compare(other, cluster=cluster, records_at=lambda _: records),
+            self.compare_history(records, cluster=cluster),
+        )
+
     def revisions_to_compare(self, *, up_to: int) -> set[int]:
         """Return the revisions of a few sample records, for a database that is expensive to read.
 

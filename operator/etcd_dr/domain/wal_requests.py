@@ -6,6 +6,7 @@ in rpc.proto. Invalid requests are treated as no-ops.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -110,6 +111,14 @@ class WalTxn(NamedTuple):
 _MOD = int(CompareTarget.MOD)
 _EQUAL = int(CompareResult.EQUAL)
 WalOperation = WalPut | WalDelete | WalLeaseGrant | WalLeaseRevoke | WalAlarm | WalTxn
+
+
+def flatten_operations(step: WalOperation) -> Iterator[WalOperation]:
+    if isinstance(step, WalTxn):
+        for operation in (*step.then, *step.otherwise):
+            yield from flatten_operations(operation)
+    else:
+        yield step
 
 
 def parse_wal_request(

@@ -419,9 +419,10 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
 
         Return None if the recovery was aborted before it started.
         """
-        ports = session.ports()
+        proposal = _open_proposals(session).plan(recovery_id)
+        ports = session.with_store_access_of(proposal or session.journal().plan(recovery_id)).ports()
         journal_plan = ports.journal.plan(recovery_id)
-        plan = journal_plan or _open_proposals(session).plan(recovery_id)
+        plan = journal_plan or proposal
         self._entries = list(ports.journal.entries(recovery_id)) if journal_plan else []
         reason = "" if self._entries else outdated_plan_reason(self.request, plan, now=self._clock.now())
         if not self._entries and (reason or self._spec.abort):

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 
 from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
+from etcd_dr.domain.recovery.assessment import AssessmentInput, DataComparison, MemberAssessment
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -44,6 +46,9 @@ from etcd_dr.workflows.recovery.session import (
 class ConfiguredSessionDependencies:
     """Implements `SessionDependencies` using the configured adapters."""
 
+    def __init__(self) -> None:
+        self._comparisons: dict[Hashable, DataComparison] = {}
+
     def decoder(self, target: Target) -> Decoder:
         return make_decoder(target.encryption, tools=target.tools)
 
@@ -71,7 +76,32 @@ class ConfiguredSessionDependencies:
 
     def for_assessment(self, session: RecoverySession) -> AssessPorts:
         ports = assess_ports(session.target, session.stores, session.context, control_plane=session.control_plane)
-        return replace(ports, journals=journal_sources(session.stores, session.cluster, state_dir=session.state_dir))
+        return replace(
+            ports,
+            journals=journal_sources(session.stores, session.cluster, state_dir=session.state_dir),
+            compare_members=None if is_driven_by_talos(session.target) else partial(self._compare, session, ports),
+        )
+
+    def _compare(
+        self, session: RecoverySession, ports: AssessPorts, inputs: AssessmentInput, members: Sequence[MemberAssessment]
+    ) -> DataComparison:
+        """Compare the members' databases. A command assesses the cluster several times, but copies them only once."""
+        from etcd_dr.workflows.recovery.compare_members import MemberComparer  # loads numpy
+
+        target = session.target
+        key = (target.encryption.identity_files, *((m.name, m.revision, m.applied_index) for m in members))
+        if key not in self._comparisons:
+            comparer = MemberComparer(
+                context=session.context,
+                scratch=ConfiguredToolset(target, session.context).scratch,
+                limits=ports.limits,
+                connector=ports.connector,
+                control_plane=session.control_plane,
+                archive=session.stores,
+                decoder=partial(self.decoder, target),
+            )
+            self._comparisons[key] = comparer.compare(inputs, members)
+        return self._comparisons[key]
 
     def for_execution(self, session: RecoverySession, *, trust_unsigned: Sequence[str]) -> RecoveryPorts:
         return recovery_ports(

@@ -143,8 +143,8 @@ def test_lists_members_without_a_node_and_nodes_without_a_member(planning: Plann
 
 
 def test_highest_observed_revision_includes_damaged_snapshots(planning: PlanningHarness) -> None:
-    planning.save_snapshot(hours_ago=2, revision=5000, state="damaged")
-    planning.save_snapshot()
+    planning.save_snapshot(hours_ago=2)
+    planning.save_snapshot(revision=5000, state="damaged")
     planning.wipe("cp1", "cp2")
 
     result = planning.assess()

@@ -123,7 +123,8 @@ def _run_checks(
         return checks, None
     # The nodes that were checked for another cluster's snapshot are not the nodes of the store's cluster.
     dry_run = None if mismatch else PassedDryRun(at=session.context.clock.now(), by=session.author)
-    data_check, verified = check_snapshot_data(snapshot, dry_run, ports)
+    is_own_store = not overview.assessment.store_ownership.is_foreign
+    data_check, verified = check_snapshot_data(snapshot, dry_run, ports, record=is_own_store)
     return [*checks, data_check], None if mismatch else verified
 
 

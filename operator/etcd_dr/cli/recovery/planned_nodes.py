@@ -44,9 +44,9 @@ def use_remaining_nodes_in_hints(invocation: Invocation, plan: Plan) -> None:
 
 
 def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session: RecoverySession) -> Plan | None:
-    """Return the plan of the recovery to resume or abort, if it has new machines.
+    """Return the plan of the recovery to resume or abort, or None if there is none.
 
-    The recovery sends the cluster's keys to these machines. If the plan comes from the store, the user must therefore
+    The recovery sends the cluster's keys to any new machines. If the plan comes from the store, the user must therefore
     confirm their addresses.
     """
     try:
@@ -57,7 +57,7 @@ def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session:
     except EtcdDrError:
         return None  # The command reads the journal again and reports the error.
     if plan is None or not plan.new_machines:
-        return None
+        return plan
 
     local_plan = recovery_journal(None, session.cluster, state_dir=session.state_dir).plan(plan.recovery_id)
     specified = {node.address for node in session.target.ssh_nodes} | {

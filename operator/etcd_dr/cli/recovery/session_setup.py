@@ -79,7 +79,7 @@ def open_session(
     disappear.
 
     `new_nodes` are the values of `--new-node`. If the command runs an existing plan, `find_plan` returns it, so that
-    the plan's new machines are used instead.
+    the plan's new machines and its access to the store are used instead.
 
     Raises UsageError if `changes_cluster` is true and TLS certificate verification is disabled.
     """
@@ -123,7 +123,9 @@ def open_session(
             warn=invocation.warn,
             unselected_stores=unselected,
         )
-        if (plan := find_plan(session)) is not None and plan.new_machines:
+        plan = find_plan(session)
+        session = session.with_store_access_of(plan)
+        if plan is not None and plan.new_machines:
             target = with_planned_nodes(session, plan)
 
         node_error = None

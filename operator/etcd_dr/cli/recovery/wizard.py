@@ -34,7 +34,7 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, Quorum
 from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, SWITCH_FIELDS, Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import build_no_method_error
-from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector
+from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector, parse_time_selector
 from etcd_dr.domain.text import escape_unprintable, format_timestamp
 from etcd_dr.errors import Cancelled, NothingPossible, UsageError
 from etcd_dr.hints import hint, problem_advice, problem_summary
@@ -90,6 +90,7 @@ class RecoveryDialog:
         if candidate is None:
             return None
         if candidate.way is RecoveryMethod.RESTORE:
+            choice, overview = self._choose_history(overview, choice)
             self.session, overview = _prompt_for_key(self.session, overview, prompter, choice)
             choice, overview = self._prepare_restore(overview, choice)
             candidate = restore_candidate(overview)
@@ -155,6 +156,24 @@ class RecoveryDialog:
         notes = set(chosen.reasons).difference(*(method.reasons for method in earlier))
         self._shown.update(notes, chosen.warnings, chosen.because)
         return chosen
+
+    def _choose_history(
+        self, overview: RecoveryOverview, choice: RecoveryChoice
+    ) -> tuple[RecoveryChoice, RecoveryOverview]:
+        """Ask which data to restore if several restore points are plausible. There is no default."""
+        candidate = restore_candidate(overview)
+        if candidate.ambiguity is None:
+            return choice, overview
+        points = {str(number): point for number, point in enumerate(candidate.ambiguity.alternatives, start=1)}
+        self._draw(
+            "",
+            hint_block(candidate.ambiguity.reason, label=""),
+            [f"{number}. Restore {point.description}" for number, point in points.items()],
+        )
+        option, value = points[self._prompter.choose("Which data do you want back?", tuple(points))].flags.split()
+        selector = parse_time_selector(value) if option == "--at" else parse_selector(value)
+        choice = replace(choice, options=replace(choice.options, method=RecoveryMethod.RESTORE, selector=selector))
+        return choice, self._assess(choice)
 
     def _prepare_restore(
         self, overview: RecoveryOverview, choice: RecoveryChoice

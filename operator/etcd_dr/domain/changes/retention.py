@@ -28,9 +28,9 @@ from itertools import groupby
 
 from etcd_dr.domain.changes.change_log import ChangeLog, LogSpan, Segment, SegmentName
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.cluster_reset import newest_good
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.timeline import build_timeline
 
 _ORPHAN_GRACE_PERIOD = timedelta(days=1)
 
@@ -59,7 +59,7 @@ def bases_to_keep(
 
     `snapshots` must contain all snapshots, oldest first.
     """
-    newest = newest_good(snapshots)
+    newest = build_timeline(snapshots).latest
     if newest is None:
         return {}
     since = newest.taken_at - retained.keep
@@ -90,7 +90,7 @@ def removable_segments(
     `snapshots` contains the usable snapshots that the retention policy keeps, oldest first. `uncertain_ids` contains
     the IDs of snapshots whose state is unknown. Unexpired segments that may depend on one of those snapshots are kept.
     """
-    newest = newest_good(snapshots)
+    newest = build_timeline(snapshots).latest
     if newest is None:
         return ()
     since = newest.taken_at - keep

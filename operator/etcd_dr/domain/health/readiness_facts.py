@@ -70,6 +70,6 @@ class ReadinessFacts:
         """The evidence that `source` is not a backup of the running cluster, or an empty string."""
         if self.source is None or self.running is None:
             return ""
-        if self.running.is_registered and self.catalog.unresolved_reset is not None:
+        if self.running.is_registered and self.catalog.timeline.loss is not None:
             return ""  # The store shows that this cluster lost its data, which `cluster.began_anew` reports.
         return describe_mismatch(self.source, self.running)

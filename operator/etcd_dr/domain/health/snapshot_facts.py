@@ -14,11 +14,11 @@ from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger, group_b
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.readiness.objectives import ObjectivesReport
 from etcd_dr.domain.snapshots.catalog import Catalog, ClusterMarker
-from etcd_dr.domain.snapshots.cluster_reset import is_confirmed
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.mass_deletion import MassDeletion
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.summary import SnapshotSummary
+from etcd_dr.domain.snapshots.timeline import is_confirmed
 from etcd_dr.domain.snapshots.verification import HashKvWitness, VerificationLevel
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Failure

@@ -40,6 +40,7 @@ from etcd_dr.domain.wal_requests import (
     WalOperation,
     WalPut,
     WalTxn,
+    flatten_operations,
 )
 
 UNKNOWN = -1
@@ -300,14 +301,6 @@ class KeyStates:
     def _save_for_undo(self, key: bytes) -> None:
         if self._undo_log is not None and key not in self._undo_log:
             self._undo_log[key] = (key in self.known, self.known.get(key), key in self._uncertain_keys)
-
-
-def flatten_operations(step: WalOperation) -> Iterator[WalOperation]:
-    if isinstance(step, WalTxn):
-        for operation in (*step.then, *step.otherwise):
-            yield from flatten_operations(operation)
-    else:
-        yield step
 
 
 def request_keys(step: WalOperation) -> Iterator[bytes]:

@@ -293,7 +293,6 @@ class RevisionRegression:
 
     `new_revisions` is an upper bound on the revisions written since the loss. `survivors` lists the members that have data
     that the `emptied_members` lack. Both are empty unless comparing the members revealed a regression.
-    `incomplete_snapshots` has the IDs of the safety snapshots that were taken after the loss.
     """
 
     finding: str
@@ -303,7 +302,6 @@ class RevisionRegression:
     command: str = ""
     survivors: tuple[str, ...] = ()
     emptied_members: tuple[str, ...] = ()
-    incomplete_snapshots: tuple[str, ...] = ()
 
     @property
     def reason(self) -> str:
@@ -312,6 +310,39 @@ class RevisionRegression:
     @property
     def restore_hint(self) -> str:
         return hint("To restore the data from the store, run:", ShellCommand(self.command)) if self.command else ""
+
+
+@dataclass(frozen=True, slots=True)
+class StoreOwnership:
+    """Whether the store belongs to the cluster (see `store_ownership.py`).
+
+    `is_foreign` is true if nothing links the nodes to the store. `problem` is set if another store may be the right one,
+    and `is_main_store_wrong` if that is certain.
+    """
+
+    is_foreign: bool = False
+    problem: str = ""
+    is_main_store_wrong: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DataComparison:
+    """The result of comparing the members' complete databases (see `record_differences.py`).
+
+    - `members` are the compared members if their records differ.
+    - `damaged` maps the name of each member with wrong data to the evidence.
+    - `conflict` is set if the user must choose a member.
+    - `problems` describe the members and other sources that could not be read.
+    """
+
+    members: frozenset[str] = frozenset()
+    damaged: Mapping[str, str] = field(default_factory=dict)
+    conflict: str = ""
+    problems: tuple[str, ...] = ()
+
+    @property
+    def correct_members(self) -> frozenset[str]:
+        return frozenset() if self.conflict else self.members.difference(self.damaged)
 
 
 @dataclass(frozen=True, slots=True)
@@ -324,6 +355,7 @@ class Assessment:
     - `committed_revision` is the highest revision of the cluster's history in any member or store. It is 0 if the
       cluster has quorum or cannot regain it.
     - `is_store_unrelated` is true if nothing links the data on the nodes to the cluster that owns the store.
+    - `uncompared_members` are the members whose complete databases must be compared before one of them is trusted.
     - `data_conflict` is set if the user must decide which copy of the data is correct, as is always the case when
       `regression` is set.
     - `alarms` includes alarms from former members.
@@ -357,6 +389,9 @@ class Assessment:
     server: DistributionServer | None = None
     committed_revision: int = 0
     is_store_unrelated: bool = False
+    store_ownership: StoreOwnership = StoreOwnership()
+    uncompared_members: tuple[str, ...] = ()
+    comparison: DataComparison = field(default_factory=DataComparison)
 
     def revisions_between(self, after: int | None, up_to: int | None) -> int | None:
         """Return the number of revisions written in the given range.
@@ -525,6 +560,10 @@ class NodeInspection:
         return self.node_state.value.maintenance if self.node_state.value else None
 
     @property
+    def is_new_machine(self) -> bool:
+        return self.is_new or (self.node_state.value is not None and self.node_state.value.is_blank)
+
+    @property
     def launch(self) -> LaunchConfig | None:
         return self.node_state.value.etcd if self.node_state.value else None
 
@@ -563,6 +602,7 @@ class AssessmentInput:
     - `declarations` are keyed by member or node name, and `member_faults` by member name.
     - `in_progress` describes an unfinished recovery, which may be running or abandoned.
     - `is_observed_last` is true if the members were queried after their nodes were inspected.
+    - `foreign_catalogs` has the catalog of each store that belongs to another cluster than the main store, by name.
     """
 
     cluster: str
@@ -580,6 +620,8 @@ class AssessmentInput:
     server: DistributionServer | None = None
     is_observed_last: bool = False
     member_faults: Mapping[str, MemberFault] = field(default_factory=dict)
+    foreign_catalogs: Mapping[str, Catalog] = field(default_factory=dict)
+    comparison: DataComparison = field(default_factory=DataComparison)
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:

@@ -22,12 +22,18 @@ from etcd_dr.domain.recovery.assessment import (
     MemberAssessment,
     MemberVerdict,
     NodeInspection,
+    QuorumStatus,
     UserDeclaration,
     assess_quorum,
 )
-from etcd_dr.domain.recovery.divergence import detect_divergence
+from etcd_dr.domain.recovery.divergence import Divergence, detect_divergence
 from etcd_dr.domain.recovery.member_table import MemberTable, build_member_table
-from etcd_dr.domain.recovery.member_verdicts import ClusterEvidence, apply_recorded_fault, evaluate_member
+from etcd_dr.domain.recovery.member_verdicts import (
+    ClusterEvidence,
+    apply_comparison,
+    apply_recorded_fault,
+    evaluate_member,
+)
 from etcd_dr.domain.recovery.regressions import (
     describe_hidden_data,
     find_history_conflict,
@@ -36,7 +42,8 @@ from etcd_dr.domain.recovery.regressions import (
     highest_committed_revision,
     highest_recorded_revision,
 )
-from etcd_dr.domain.recovery.shared_history import classify_histories, find_unrelated_cluster_ids
+from etcd_dr.domain.recovery.shared_history import classify_histories
+from etcd_dr.domain.recovery.store_ownership import evaluate_store_ownership, find_unrelated_cluster_ids
 from etcd_dr.domain.recovery.talos_machines import skip_if_declared_lost
 from etcd_dr.domain.recovery.versions import most_common_version
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
@@ -68,10 +75,11 @@ def assess(inputs: AssessmentInput) -> Assessment:
     _validate_declarations(inputs, table)
     inputs = replace(inputs, declarations={**_replaced_by_name(table), **inputs.declarations})
     table = replace(table, rows=tuple(skip_if_declared_lost(row, inputs.declarations) for row in table.rows))
-    cluster, quorum_reason = _gather_evidence(inputs, view, cluster_id)
+    cluster, quorum_reason = _gather_evidence(inputs, view, table, cluster_id)
     members = tuple(evaluate_member(row, cluster) for row in table.rows)
     members = classify_histories(members, inputs, cluster_id=cluster_id, has_quorum=cluster.has_quorum)
-    members = tuple(_mark_stuck_learner(apply_recorded_fault(member, cluster), cluster) for member in members)
+    members = tuple(apply_comparison(apply_recorded_fault(member, cluster), inputs.comparison) for member in members)
+    members = tuple(_mark_stuck_learner(member, cluster) for member in members)
     unrelated_ids = find_unrelated_cluster_ids(inputs)
     proxy_problem = _find_proxy_problem(view)
     if proxy_problem:
@@ -110,6 +118,9 @@ def assess(inputs: AssessmentInput) -> Assessment:
         ),
         known_cluster_ids=unrelated_ids or cluster.known_ids,
         is_store_unrelated=bool(unrelated_ids),
+        store_ownership=evaluate_store_ownership(inputs, members),
+        uncompared_members=_members_to_compare(members, verdict.quorum, cluster.divergence),
+        comparison=inputs.comparison,
         declarations=dict(inputs.declarations),
         access_problem=access_problem,
         highest_member_revision=_highest_member_revision(members),
@@ -126,6 +137,8 @@ def assess(inputs: AssessmentInput) -> Assessment:
         alarms=tuple(sorted({kind for kinds in cluster.alarms.values() for kind in kinds})),
     )
 
+    if assessment.store_ownership.is_main_store_wrong:  # Comparing the members with that store would be misleading.
+        return replace(assessment, data_conflict=assessment.store_ownership.problem)
     regression = find_revision_regression(inputs, assessment) or find_moved_data_regression(assessment)
     if regression:
         data_problem = regression.reason
@@ -138,9 +151,25 @@ def assess(inputs: AssessmentInput) -> Assessment:
     return replace(
         assessment,
         regression=regression,
-        data_conflict=cluster.divergence.conflict or data_problem,
+        data_conflict=inputs.comparison.conflict or cluster.divergence.conflict or data_problem,
         committed_revision=highest_committed_revision(inputs, assessment),
     )
+
+
+def _members_to_compare(
+    members: Sequence[MemberAssessment], quorum: QuorumStatus, divergence: Divergence
+) -> tuple[str, ...]:
+    """Return the members that a recovery could keep, unless their hashes already show which data is correct.
+
+    Members that can regain quorum are compared by their hashes after they have started.
+    """
+    sources = [member for member in members if member.can_be_source and member.revision is not None]
+    is_needed = (
+        quorum is QuorumStatus.LOST_FOR_GOOD or divergence.has_no_majority or any(m.is_disputed for m in sources)
+    )
+    if not is_needed or len(sources) < 2 or all(member.id in divergence.matching for member in sources):
+        return ()
+    return tuple(member.name for member in sources)
 
 
 def _describe_disputed_data(members: Sequence[MemberAssessment]) -> str:
@@ -243,7 +272,9 @@ def _replaced_by_name(table: MemberTable) -> dict[str, UserDeclaration]:
     return {row.name: UserDeclaration.LOST for row in replaced}
 
 
-def _gather_evidence(inputs: AssessmentInput, view: ClusterView, cluster_id: int | None) -> tuple[ClusterEvidence, str]:
+def _gather_evidence(
+    inputs: AssessmentInput, view: ClusterView, table: MemberTable, cluster_id: int | None
+) -> tuple[ClusterEvidence, str]:
     quorum = evaluate_quorum(view)
     alarms = alarm_kinds(view)
     has_quorum = quorum.verdict.has_quorum
@@ -252,6 +283,7 @@ def _gather_evidence(inputs: AssessmentInput, view: ClusterView, cluster_id: int
         has_quorum = True
         quorum_reason = "the cluster has a leader and quorum, but it rejects reads because of the CORRUPT alarm"
     ids = tuple(dict.fromkeys([*inputs.marker_cluster_ids, *([cluster_id] if cluster_id is not None else [])]))
+    correct_ids = [row.id for row in table.rows if row.id and row.name in inputs.comparison.correct_members]
     evidence = ClusterEvidence(
         inputs=inputs,
         view=view,
@@ -259,7 +291,7 @@ def _gather_evidence(inputs: AssessmentInput, view: ClusterView, cluster_id: int
         known_ids=ids,
         has_quorum=has_quorum,
         alarms=alarms,
-        divergence=detect_divergence(view, inputs.hashes),
+        divergence=detect_divergence(view, inputs.hashes, correct_ids=correct_ids),
         recorded_revision=highest_recorded_revision(inputs, ids),
     )
     return evidence, quorum_reason
@@ -512,6 +544,9 @@ def _notes(
             "To list the snapshots, run:",
             ShellCommand("etcd-dr snapshot list"),
         )
+    timeline = inputs.catalog.value.timeline if inputs.catalog.value is not None else None
+    if timeline is not None and timeline.loss is None and (history_break := timeline.unexplained_break):
+        yield hint(history_break.description, history_break.accept_hint)
     yield from hidden_warnings(inputs.catalog.value, is_critical=False)
     if inputs.marker_problem:
         yield f"cannot read the cluster's known IDs from the store: {inputs.marker_problem}"

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import timedelta
 from enum import StrEnum
 from typing import TypedDict
 
@@ -20,6 +21,7 @@ from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord
 from etcd_dr.domain.snapshots.selection import Selector
+from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, hint
 
 
@@ -39,6 +41,32 @@ class LogRestorePoint(BaseModel):
     changes: int = Field(ge=0, description="the number of changes after the snapshot; 0 if there were no writes")
     size_bytes: int = Field(ge=0, description="the size of these changes in etcd's database")
     digest: Digest = Field(description="the SHA-256 digest of the changes that are replayed on top of the snapshot")
+
+    @property
+    def flags(self) -> str:
+        """The flags that select this restore point. The time is rounded up, so that no change is excluded."""
+        return f"--at {format_rfc3339(self.at + timedelta(microseconds=999_999))}"
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreAlternative:
+    """One of several restore points among which the user must choose. `flags` is `--snapshot ID` or `--at TIME`."""
+
+    flags: str
+    description: str
+    revision: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Ambiguity:
+    """The restore points among which the user must choose, oldest first.
+
+    `reason` consists of complete sentences. `planned` is the restore point whose steps and loss the candidate shows.
+    """
+
+    reason: str
+    alternatives: tuple[RestoreAlternative, ...]
+    planned: RestoreAlternative
 
 
 REQUESTED_RESTORE_POINT = "this is the requested restore point"
@@ -64,6 +92,11 @@ class RecoveryMethod(StrEnum):
     """Build a new cluster from the data of the best surviving member."""
     RESTORE = "restore"
     """Build a new cluster from the newest verified snapshot."""
+
+    @property
+    def chooses_data(self) -> bool:
+        """Whether the method installs data that the user has chosen, instead of continuing with the current data."""
+        return self in (RecoveryMethod.RESERVE, RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
 
     @property
     def option_value(self) -> str:
@@ -135,6 +168,7 @@ class Candidate(BaseModel):
     - `needs` lists the missing confirmation flags, and `because` explains why they are required. Neither is stored,
       since a plan is created only after confirmation.
     - `named` contains the CLI flags for selecting this restore point again.
+    - `ambiguity` is set if the user must choose among several restore points.
     - `earlier_failure` is set if the method has already failed in the same situation.
     """
 
@@ -164,6 +198,7 @@ class Candidate(BaseModel):
     because: tuple[str, ...] = Field(default=(), exclude=True)
     named: str = Field(default="", exclude=True)
     switches: tuple[str, ...] = Field(default=(), exclude=True)
+    ambiguity: Ambiguity | None = Field(default=None, exclude=True)
     earlier_failure: str = Field(default="", exclude=True)
 
     @property

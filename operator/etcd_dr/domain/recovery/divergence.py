@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Hashable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import combinations
 
 from etcd_dr.domain.members.cluster_view import ClusterView, alarm_kinds
@@ -21,24 +21,28 @@ SMALL_DATABASE_BYTES = 256 << 20
 class Divergence:
     """The result of comparing the data of the live members.
 
-    `conflict` is set if it is unclear which members have the correct data.
+    `conflict` is set if it is unclear which members have the correct data. `has_no_majority` is true if that is
+    because no hash is more common than the others.
     """
 
     outliers: Mapping[int, str] = field(default_factory=dict)
     matching: frozenset[int] = frozenset()
     conflict: str = ""
+    has_no_majority: bool = False
 
 
-def detect_divergence(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
+def detect_divergence(
+    view: ClusterView, hashes: tuple[MemberHash, ...], *, correct_ids: Collection[int] = ()
+) -> Divergence:
     """Detect diverged members by comparing their hashes and revisions.
 
     Hashes are comparable only at the same revision and compact revision, so they cover only the history common to all
     members. A second check detects members whose revision is too high for their Raft index (etcd-io/etcd#13766).
 
-    The majority is assumed to be correct. If there is no majority, or the leader disagrees with it, the user must
-    resolve the conflict.
+    `correct_ids` are the members whose data is known to be correct. Without them, the majority is assumed to be correct.
+    If there is no majority, or the leader disagrees with it, the user must resolve the conflict.
     """
-    by_hash = _compare_hashes(view, hashes)
+    by_hash = _compare_hashes(view, hashes, correct_ids)
     if by_hash.outliers or by_hash.conflict:
         return by_hash
     by_revision = _compare_revisions(view)
@@ -47,7 +51,7 @@ def detect_divergence(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Dive
     return Divergence(by_revision.outliers, by_hash.matching - by_revision.outliers.keys())
 
 
-def _compare_hashes(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
+def _compare_hashes(view: ClusterView, hashes: tuple[MemberHash, ...], correct_ids: Collection[int]) -> Divergence:
     groups: dict[tuple[int, int], dict[int, Hashable]] = defaultdict(dict)
     for response in hashes:
         groups[response.hash_kv.revision, response.hash_kv.compact_revision][response.member_id] = response.hash_kv.hash
@@ -61,18 +65,21 @@ def _compare_hashes(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Diverg
     details = (
         f"{label}: {', '.join(f'{view.label(member)}: {value}' for member, value in sorted(member_hashes.items()))}"
     )
+    correct_hashes = {value for member_id, value in member_hashes.items() if member_id in correct_ids}
+    if len(correct_hashes) == 1:
+        [correct_hash] = correct_hashes
+        reference = "the correct hash is"
+    elif votes * 2 > len(member_hashes):
+        correct_hash = majority_hash
+        reference = "the majority of the members report"
+    else:
+        return replace(_classify_difference(view, {}, details, matching=(), has_majority=False), has_no_majority=True)
     outliers = {
-        member_id: f"the member's {label} is {value}, but the majority of the members report {majority_hash}"
+        member_id: f"the member's {label} is {value}, but {reference} {correct_hash}"
         for member_id, value in member_hashes.items()
-        if value != majority_hash
+        if value != correct_hash
     }
-    return _classify_difference(
-        view,
-        outliers,
-        details,
-        matching=member_hashes.keys() - outliers.keys(),
-        has_majority=votes * 2 > len(member_hashes),
-    )
+    return _classify_difference(view, outliers, details, matching=member_hashes.keys() - outliers.keys())
 
 
 def _compare_revisions(view: ClusterView) -> Divergence:
@@ -103,7 +110,12 @@ def _compare_revisions(view: ClusterView) -> Divergence:
 
 
 def _classify_difference(
-    view: ClusterView, outliers: Mapping[int, str], details: str, *, matching: Collection[int], has_majority: bool
+    view: ClusterView,
+    outliers: Mapping[int, str],
+    details: str,
+    *,
+    matching: Collection[int],
+    has_majority: bool = True,
 ) -> Divergence:
     if not has_majority:
         return Divergence(
@@ -112,7 +124,7 @@ def _classify_difference(
     if any(status.is_leader and status.member_id in outliers for _, status in view.statuses):
         return Divergence(
             conflict=hint(
-                f"the leader's data differs from the data on most other members ({details})",
+                f"the leader's data differs from the correct data on other members ({details})",
                 "To keep the data of the other members, transfer leadership to one of them with `etcdctl move-leader`. "
                 "Then create a new plan.",
             )

@@ -36,12 +36,17 @@ from etcd_dr.domain.members.observation import EndpointObservation, to_remote_ti
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict, UserDeclaration
+from etcd_dr.domain.recovery.assessment import (
+    AssessmentInput,
+    DataComparison,
+    MemberAssessment,
+    MemberVerdict,
+    UserDeclaration,
+)
 from etcd_dr.domain.recovery.divergence import Divergence
 from etcd_dr.domain.recovery.new_cluster import compute_member_id
 from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
-from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION
-from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions, written_range, written_ranges
+from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, WrittenRevisions, written_range, written_ranges
 from etcd_dr.domain.text import format_count
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import AccessDenied, TlsRefused
@@ -633,6 +638,10 @@ def apply_recorded_fault(member: MemberAssessment, cluster: ClusterEvidence) -> 
         return member
     if member.verdict is MemberVerdict.HEALTHY and (member.id in cluster.divergence.matching or not fault.is_certain):
         return member
+    if not fault.is_certain and member.name in cluster.inputs.comparison.correct_members:
+        faults = cluster.inputs.member_faults
+        if any(faults.get(name) == fault for name in cluster.inputs.comparison.damaged):
+            return member  # The comparison has settled that dispute.
     problem = "is damaged" if fault.is_certain else "may be damaged"
     return replace(
         member,
@@ -641,6 +650,21 @@ def apply_recorded_fault(member: MemberAssessment, cluster: ClusterEvidence) -> 
         is_disputed=not fault.is_certain,
         evidence=(*member.evidence, f"the member's data {problem}, because {fault.description}"),
     )
+
+
+def apply_comparison(member: MemberAssessment, comparison: DataComparison) -> MemberAssessment:
+    """Mark a member as damaged if the comparison of the members' databases has found wrong data on it."""
+    if evidence := comparison.damaged.get(member.name):
+        return replace(
+            member,
+            verdict=MemberVerdict.DAMAGED,
+            can_be_source=False,
+            is_disputed=False,
+            evidence=(*member.evidence, f"the member's data is damaged, because {evidence}"),
+        )
+    if comparison.conflict and member.name in comparison.members:
+        return replace(member, is_disputed=False)  # Only the keys that the conflict lists are in doubt.
+    return member
 
 
 def _find_deleted_files(state: NodeReport | None) -> FaultEvidence | None:

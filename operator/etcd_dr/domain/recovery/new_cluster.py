@@ -252,7 +252,7 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     nodes = spec.membership.nodes
     survivor = spec.survivor
     is_deleted_but_open = survivor is not None and survivor.data is not None and survivor.data.is_lost_on_exit
-    is_stopped = survivor is not None and not survivor.verdict.is_reachable and not is_deleted_but_open
+    is_stopped = survivor is not None and not _can_stream(assessment, survivor) and not is_deleted_but_open
     copied = _members_to_copy(assessment, spec.membership)
 
     # 1. Prepare the source.
@@ -458,6 +458,16 @@ def _start_clients(plan: StepList, spec: NewClusterSpec) -> None:
     _join_and_finish(plan, spec, nodes)
 
 
+def _can_stream(assessment: Assessment, survivor: MemberAssessment) -> bool:
+    """Return whether the survivor's data is fetched through etcd's API, before the cluster is stopped.
+
+    A cluster with quorum would accept more writes afterward. If the files were deleted, a snapshot request could crash
+    etcd and lose the data, so the database is read from the process's open file.
+    """
+    is_deleted = survivor.data is not None and survivor.data.is_lost_on_exit
+    return survivor.verdict.is_reachable and not assessment.has_quorum and not is_deleted
+
+
 def add_fetch_step(plan: StepList, spec: NewClusterSpec) -> None:
     survivor = spec.survivor
     fields: dict[str, Any] = {}
@@ -469,10 +479,7 @@ def add_fetch_step(plan: StepList, spec: NewClusterSpec) -> None:
         check = "every database page is readable, and the configured etcd credentials are valid for the downloaded data"
         fields = {"fits_login": True, "title": f"{title}{_UPDATE_PASSWORD}", "check": check}
     if survivor is not None:
-        # If the files were deleted, read the database from the process's open file. A snapshot request could crash etcd
-        # and lose the data.
-        can_send = survivor.verdict.is_reachable and not (survivor.data is not None and survivor.data.is_lost_on_exit)
-        endpoint = survivor.endpoint if can_send else ""
+        endpoint = survivor.endpoint if _can_stream(plan.assessment, survivor) else ""
         plan.add(steps.FetchSurvivor, member=survivor.name, node=survivor.node, endpoint=endpoint, **fields)
         return
     if spec.restore_point is not None:

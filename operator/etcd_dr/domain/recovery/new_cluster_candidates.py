@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
+from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import ProbeResult
@@ -21,6 +22,7 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, Mem
 from etcd_dr.domain.recovery.candidate import (
     DEFAULT_OPTIONS,
     NO_PRECONDITIONS,
+    Ambiguity,
     Candidate,
     NodeEffect,
     PlanOptions,
@@ -34,6 +36,13 @@ from etcd_dr.domain.recovery.histories import (
     diverged_members,
     diverged_rebuild_loss,
     with_diverged_data,
+)
+from etcd_dr.domain.recovery.history_choice import (
+    describe_restore_point,
+    find_ambiguous_history,
+    find_moved_restore_point,
+    plausible_histories,
+    require_choice,
 )
 from etcd_dr.domain.recovery.later_writes import (
     LaterWrites,
@@ -65,6 +74,7 @@ from etcd_dr.domain.recovery.source_choice import (
     describe_unreadable_stores,
     format_restore_point_flags,
     is_foreign,
+    restores_end_of_log,
     unreadable_member_notes,
 )
 from etcd_dr.domain.recovery.start_and_repair import start_candidate
@@ -90,6 +100,10 @@ _DISCARDS_STOPPED_CLUSTER = (
 _DISCARDS_AFTER_FAILED_START = (
     "this method would discard the current data on a majority of the members. They still have their data, but "
     "starting them has failed"
+)
+_DISCARDS_DIFFERING_CLUSTER = (
+    "this method would stop a cluster that still has quorum, and replace the data of all members. The members have "
+    "different data, and no majority agrees"
 )
 _FOREIGN_SNAPSHOT_LOSS = Loss(text="possibly all data, because the snapshot is from another etcd cluster")
 _UNKNOWN_LOSS = Loss(text="unknown, because no data source is available")
@@ -120,21 +134,14 @@ class RecoverySituation:
     quota_usage: Mapping[int, QuotaUsage] = field(default_factory=dict)
     log_result: LogReadResult | None = None
     past_recoveries: Sequence[PastRecovery] = ()
+    log: ChangeLog | None = None
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:
         return self.catalog.value.snapshots if self.catalog.value else ()
 
     def is_from_rebootstrapped_cluster(self, snapshot: Snapshot) -> bool:
-        rebootstrap = self.catalog.value.unresolved_reset if self.catalog.value else None
-        return snapshot.summary.id in self.incomplete_snapshots or (
-            rebootstrap is not None and rebootstrap.lacks_data(snapshot)
-        )
-
-    @property
-    def incomplete_snapshots(self) -> tuple[str, ...]:
-        regression = self.assessment.regression
-        return regression.incomplete_snapshots if regression is not None else ()
+        return self.catalog.value is not None and not self.catalog.value.has_cluster_data(snapshot)
 
     @cached_property
     def rates(self) -> RestoreRates:
@@ -235,20 +242,43 @@ def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCand
             known_cluster_ids=assessment.known_cluster_ids,
             options=options,
             log_result=situation.log_result,
-            incomplete=situation.incomplete_snapshots,
+            has_quorum=assessment.has_quorum,
         )
 
     if assessment.is_talos:
         survivors = talos.choose_survivor(assessment, options)
     else:
         survivors = choose_survivor(assessment, options)
+    restore = _restore_candidate(situation, choice, survivors)
+    is_survivor_newer = _is_survivor_newer(assessment, survivors.survivor, choice)
+    if (ambiguity := _find_ambiguity(situation, restore, choice)) is not None:
+        restore = require_choice(restore, ambiguity, assessment)
+        survivor_revision = survivors.survivor.revision if survivors.survivor is not None else None
+        is_survivor_newer &= all((point.revision or 0) <= (survivor_revision or 0) for point in ambiguity.alternatives)
     return NewClusterCandidates(
         rebuild=_rebuild_candidate(situation, survivors, choice),
-        restore=_restore_candidate(situation, choice, survivors),
+        restore=restore,
         diverged_rebuilds=() if assessment.is_talos else tuple(_diverged_rebuild_candidates(situation)),
-        is_survivor_newer=_is_survivor_newer(assessment, survivors.survivor, choice),
+        is_survivor_newer=is_survivor_newer,
         has_unreadable_data=bool(survivors.unreadable_members),
     )
+
+
+def _find_ambiguity(situation: RecoverySituation, restore: Candidate, choice: SnapshotChoice) -> Ambiguity | None:
+    catalog = situation.catalog.value
+    if catalog is None or choice.snapshot is None:
+        return None
+    assessment = situation.assessment
+    options = situation.options
+    log = situation.log if restores_end_of_log(assessment, catalog, options) else None
+    by_history = find_ambiguous_history(
+        plausible_histories(catalog, options, has_quorum=assessment.has_quorum),
+        options,
+        log=log.without_mismatches(catalog.snapshots) if log is not None else None,
+    )
+    selected = describe_restore_point(choice.snapshot, restore.moment)
+    offered = by_history or Ambiguity("", (selected,), planned=selected)
+    return find_moved_restore_point(offered, catalog, options, situation.past_recoveries) or by_history
 
 
 def _rebuild_candidate(
@@ -284,6 +314,8 @@ def _rebuild_candidate(
     regression = assessment.regression
     if regression is None and situation.has_start_failed:
         preconditions = _confirm_rebuild(situation.options, survivor, because=_DISCARDS_AFTER_FAILED_START)
+    if assessment.has_quorum and assessment.comparison.members and not assessment.access_problem:
+        preconditions = _confirm_rebuild(situation.options, survivor, because=_DISCARDS_DIFFERING_CLUSTER)
     if regression is not None and survivor.name in regression.survivors:
         preconditions = _confirm_rebuild(situation.options, survivor, because=_DISCARDS_INCOMPLETE_DATA)
         loss = Loss(
@@ -320,7 +352,7 @@ def _candidate_from_member(
     reasons: tuple[str, ...],
     loss: Loss,
 ) -> Candidate:
-    unreadable_stores = describe_unreadable_stores(situation.catalog.value)
+    warnings = (*describe_unreadable_stores(situation.catalog.value), *situation.assessment.comparison.problems)
     size = member.database_bytes or 0
     preconditions = first + situation.check_preconditions(situation.rebuild_compatibility, source_bytes=size) + last
     revision = f"revision {member.revision}" if member.revision is not None else "revision not yet known"
@@ -339,8 +371,8 @@ def _candidate_from_member(
         way=RecoveryMethod.REBUILD,
         target=member.name,
         summary=f"rebuild the cluster from the data of {member.name} ({revision}){suffix}",
-        warnings=unreadable_stores,
-        reasons=(*unreadable_stores, *reasons),
+        warnings=warnings,
+        reasons=(*warnings, *reasons),
         loss=loss,
         expected_seconds=situation.estimate_seconds(
             source_seconds=size / situation.rates.snapshot_bytes_per_second, plain_bytes=size

@@ -198,6 +198,11 @@ class Plan(RecoveryRecord):
         exclude_if=lambda value: not value,
         description="the nodes in `addresses` whose machines are permanently lost",
     )
+    is_store_foreign: bool = Field(
+        default=False,
+        exclude_if=lambda value: not value,
+        description="whether the store may belong to another cluster, so that the recovery does not write to it",
+    )
 
     @property
     def method(self) -> RecoveryMethod:

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.recovery import talos, talos_machines
-from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus, StoreOwnership
 from etcd_dr.domain.recovery.candidate import (
     NO_MISSING_COMPANIONS,
     Candidate,
@@ -77,6 +77,11 @@ from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import NothingPossible, UsageError
 from etcd_dr.hints import ShellCommand, combine_problems, hint, problem_advice, problem_summary
 
+_FOREIGN_STORE_WARNING = (
+    "the store may belong to another cluster, because no node has a cluster ID or peer URL of its snapshots. The "
+    "recovery does not write to the store, so it takes no snapshots and can be resumed only on this machine"
+)
+
 
 def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
     """Return a candidate for every recovery method.
@@ -102,6 +107,7 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
         ]
 
     candidates = [_block_if_uncertain(candidate, assessment) for candidate in candidates]
+    candidates = [_block_if_wrong_store(candidate, assessment.store_ownership, options) for candidate in candidates]
 
     volumes = VolumeReservation.of(situation)
     if volumes is not None:
@@ -115,6 +121,7 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
         if reserve.is_ready:
             recommended = reserve
     marked = [_with_recommendation(c, situation, is_recommended=c is recommended) for c in candidates]
+    marked = [_with_store_warning(candidate, assessment.store_ownership) for candidate in marked]
     marked = [with_distribution_steps(candidate, assessment) for candidate in marked]
     if assessment.is_talos:
         marked = [talos_machines.with_warnings(candidate, assessment) for candidate in marked]
@@ -137,6 +144,24 @@ def _block_if_uncertain(candidate: Candidate, assessment: Assessment) -> Candida
         and (member.node in nodes or (creates_cluster and member.verdict is not MemberVerdict.SAID_LOST))
     )
     return candidate.model_copy(update={"obstacle": obstacle, "needs": (), "because": ()}) if obstacle else candidate
+
+
+def _block_if_wrong_store(candidate: Candidate, ownership: StoreOwnership, options: PlanOptions) -> Candidate:
+    is_affected = ownership.is_main_store_wrong or candidate.way is RecoveryMethod.RESTORE
+    if not ownership.problem or not is_affected or options.foreign_snapshot:
+        return candidate
+    return candidate.model_copy(update={"obstacle": ownership.problem, "needs": (), "because": (), "ambiguity": None})
+
+
+def _with_store_warning(candidate: Candidate, ownership: StoreOwnership) -> Candidate:
+    if not ownership.is_foreign or candidate.way is RecoveryMethod.NOTHING:
+        return candidate
+    return candidate.model_copy(
+        update={
+            "warnings": (_FOREIGN_STORE_WARNING, *candidate.warnings),
+            "reasons": (_FOREIGN_STORE_WARNING, *candidate.reasons),
+        }
+    )
 
 
 def _with_recommendation(candidate: Candidate, situation: RecoverySituation, *, is_recommended: bool) -> Candidate:
@@ -178,6 +203,8 @@ def _recommend(
             return start or repair
         case QuorumStatus.LOST_FOR_GOOD:
             if new_cluster.has_unreadable_data or assessment.data_conflict or blocking_diverged_members(assessment):
+                return None
+            if new_cluster.restore.ambiguity is not None and not new_cluster.is_survivor_newer:
                 return None
             order = (
                 (new_cluster.rebuild, new_cluster.restore)
@@ -328,8 +355,9 @@ def _method_label(candidate: Candidate) -> str:
 
 
 def _explain_no_recommendation(assessment: Assessment, candidates: Sequence[Candidate]) -> str:
-    if assessment.access_problem or assessment.data_conflict:
-        return assessment.access_problem or assessment.data_conflict
+    choices = [c.because[0] for c in candidates if c.ambiguity is not None and c.because]
+    if assessment.access_problem or assessment.data_conflict or (choices and not assessment.has_quorum):
+        return assessment.access_problem or combine_problems([assessment.data_conflict, *choices])
     if failure := next((c.earlier_failure for c in candidates if c.earlier_failure), ""):
         return hint(failure, "If you have fixed the cause, select that method explicitly.")
     if assessment.quorum is QuorumStatus.CANNOT_TELL:
@@ -403,9 +431,9 @@ def build_plan(
         new_cluster = _define_new_cluster(situation, candidate, token=origin.token, lost_files=lost_files)
 
     has_external_backups = any(s.summary.external_file is not None for s in situation.snapshots)
-    steps = StepList(
-        assessment, takes_snapshots=not has_external_backups and (new_cluster is not None or is_store_available)
-    )
+    is_store_foreign = assessment.store_ownership.is_foreign
+    can_save = not has_external_backups and not is_store_foreign
+    steps = StepList(assessment, takes_snapshots=can_save and (new_cluster is not None or is_store_available))
     volumes = VolumeReservation.of(situation)
     reserved = volumes if candidate.way is RecoveryMethod.RESERVE else None
     if reserved is not None:
@@ -455,7 +483,9 @@ def build_plan(
             *lost_files.manual_steps(_nodes_with_step(steps, RestoreCompanions)),
             *_restart_and_cleanup_advice(steps, origin.recovery_id),
             *_backup_advice(
-                has_external_backups=has_external_backups, is_manual=creates_cluster and new_cluster is None
+                has_external_backups=has_external_backups,
+                is_store_foreign=is_store_foreign,
+                is_manual=creates_cluster and new_cluster is None,
             ),
             *follow_up_tasks(
                 assessment,
@@ -469,6 +499,7 @@ def build_plan(
         ),
         statements=dict(assessment.declarations),
         new_machines=new_machines,
+        is_store_foreign=is_store_foreign,
         trusted_unsigned=tuple(str(s.id) for s in situation.snapshots if not s.signature.is_acceptable),
     )
 
@@ -486,16 +517,24 @@ def _promised_snapshot_hash(situation: RecoverySituation, candidate: Candidate) 
             return None
     elif candidate.way not in (RecoveryMethod.START, RecoveryMethod.REPAIR) or diverged_members(assessment):
         return None
-    snapshots = snapshots_for_cluster(situation.snapshots, [assessment.cluster_id])
+    catalog = situation.catalog.value
+    relevant = [s for s in situation.snapshots if catalog is not None and not catalog.timeline.is_irrelevant(s)]
+    snapshots = snapshots_for_cluster(relevant, [assessment.cluster_id])
     consistency = snapshots[-1].newest_results.get(VerificationLevel.CONSISTENT) if snapshots else None
     return snapshots[-1].manifest.database.hash_kv if consistency is not None and consistency.passed else None
 
 
-def _backup_advice(*, has_external_backups: bool, is_manual: bool) -> Iterator[str]:
+def _backup_advice(*, has_external_backups: bool, is_store_foreign: bool, is_manual: bool) -> Iterator[str]:
     if has_external_backups:
         yield (
             "Take a backup now with the tool that normally backs up this cluster. The cluster uses external "
             "backups, so the recovery does not take a snapshot."
+        )
+    elif is_store_foreign:
+        yield hint(
+            "If the store belongs to another cluster, configure a separate store for this cluster. Then take a "
+            "snapshot:",
+            ShellCommand("etcd-dr snapshot save"),
         )
     elif is_manual:
         yield hint("Take a snapshot of the new cluster:", ShellCommand("etcd-dr snapshot save"))

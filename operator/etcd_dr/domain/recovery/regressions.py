@@ -49,10 +49,9 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     RevisionRegression,
 )
-from etcd_dr.domain.recovery.shared_history import find_diverged_safety_snapshots
-from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION, is_from_reset_cluster
-from etcd_dr.domain.snapshots.revision_bump import highest_logged, revision_of, written_range
+from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, highest_logged, revision_of, written_range
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.timeline import is_from_reset_cluster
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, combine_problems, hint
 
@@ -166,8 +165,7 @@ def _find_regression_from_store(
     evidence: AssessmentInput, assessment: Assessment, cluster_id: int
 ) -> RevisionRegression | None:
     available = _available_members(assessment)
-    incomplete = find_diverged_safety_snapshots(evidence, available, cluster_id)
-    snapshots = [snapshot for snapshot in evidence.snapshots if snapshot.summary.id not in incomplete]
+    snapshots = _snapshots_to_keep(evidence)
 
     def find_lacking(revision: int) -> list[MemberAssessment]:
         lacking = [member for member in available if _lacks_stored(member, revision)]
@@ -177,8 +175,7 @@ def _find_regression_from_store(
         point = highest_restore_point(evidence.log.value, snapshots=evidence.snapshots, bases=(best,), now=evidence.at)
         flags = f"--at {format_rfc3339(point.at)}" if point is not None else f"--snapshot {best.id}"
         stored = f"snapshot {missing.id}"
-        found = _regression_from_store(_newest(members), stored, revision_of(missing), flags, assessment=assessment)
-        return replace(found, incomplete_snapshots=incomplete)
+        return _regression_from_store(_newest(members), stored, revision_of(missing), flags, assessment=assessment)
 
     with_revision = [member for member in available if member.revision is not None]
     if _can_serve_alone(assessment, with_revision) and (
@@ -187,10 +184,15 @@ def _find_regression_from_store(
         return describe(with_revision, last_good, best=last_good)
 
     same_id_snapshots = snapshots_for_cluster(snapshots, [cluster_id])
-    highest = max(same_id_snapshots, key=revision_of, default=None)
-    if highest is not None and (lacking := find_lacking(revision_of(highest))):
-        best = max(snapshots_for_cluster(snapshots, assessment.known_cluster_ids), key=revision_of)
-        return describe(lacking, highest, best=best)
+    regular = [snapshot for snapshot in same_id_snapshots if not snapshot.summary.is_safety_snapshot]
+    for group in (regular, same_id_snapshots):
+        highest = max(group, key=revision_of, default=None)
+        if highest is not None and (lacking := find_lacking(revision_of(highest))):
+            newer = [
+                s for s in snapshots_for_cluster(snapshots, assessment.known_cluster_ids) if s.order > highest.order
+            ]
+            regular_newer = (snapshot for snapshot in newer if not snapshot.summary.is_safety_snapshot)
+            return describe(lacking, highest, best=max([highest, *regular_newer], key=revision_of))
 
     point = highest_restore_point(
         evidence.log.value, snapshots=evidence.snapshots, bases=same_id_snapshots, now=evidence.at
@@ -203,12 +205,20 @@ def _find_regression_from_store(
     )
 
 
+def _snapshots_to_keep(evidence: AssessmentInput) -> list[Snapshot]:
+    """Return the snapshots whose data the cluster is expected to have."""
+    catalog = evidence.catalog.value
+    if catalog is None:
+        return []
+    return [s for s in catalog.snapshots if catalog.has_cluster_data(s) and not catalog.timeline.is_irrelevant(s)]
+
+
 def _newest(members: Sequence[MemberAssessment]) -> MemberAssessment:
     return max(members, key=lambda member: member.revision or 0)
 
 
 def _highest_stored_revision(evidence: AssessmentInput, cluster_id: int) -> int:
-    snapshots = snapshots_for_cluster(evidence.snapshots, [cluster_id])
+    snapshots = snapshots_for_cluster(_snapshots_to_keep(evidence), [cluster_id])
     point = highest_restore_point(evidence.log.value, snapshots=evidence.snapshots, bases=snapshots, now=evidence.at)
     return max([0 if point is None else point.revision or 0, *map(revision_of, snapshots)])
 
@@ -225,7 +235,7 @@ def _last_snapshot_before_rebootstrap(
     if (wal := newest_member.wal) is not None and wal.pending_writes:
         revision += wal.pending_writes
         entries = wal.last_index
-    rebootstrap = catalog.unresolved_reset
+    rebootstrap = catalog.timeline.loss
     return (
         last_verified
         if is_from_reset_cluster(last_verified, rebootstrap, cluster_id=cluster_id, revision=revision, entries=entries)
@@ -295,23 +305,25 @@ def find_history_conflict(evidence: AssessmentInput, assessment: Assessment) -> 
 
     Returns an empty string if they can, or an explanation if they cannot.
     """
-    cluster_snapshots = snapshots_for_cluster(evidence.snapshots, assessment.known_cluster_ids)
-    if assessment.quorum is not QuorumStatus.LOST_FOR_GOOD or not cluster_snapshots:
+    cluster_snapshots = snapshots_for_cluster(_snapshots_to_keep(evidence), assessment.known_cluster_ids)
+    if assessment.quorum is not QuorumStatus.LOST_FOR_GOOD:
         return ""
+    sources = [m for m in assessment.members if m.can_be_source and m.revision is not None]
+    loss = evidence.catalog.value.timeline.loss if evidence.catalog.value is not None else None
+    if loss is not None and sources:
+        return hint(
+            loss.description,
+            "etcd-dr cannot determine which source has the newest data. It is unknown whether the data on "
+            f"{sources[0].name} (revision {sources[0].revision}) predates the data loss.",
+        )
+    if not cluster_snapshots:
+        return ""
+
     log = evidence.log.value
     highest_point = highest_restore_point(log, snapshots=evidence.snapshots, bases=cluster_snapshots, now=evidence.at)
     stored_revision = max(
         [*map(revision_of, cluster_snapshots), *([highest_point.revision or 0] if highest_point else [])]
     )
-    sources = [m for m in assessment.members if m.can_be_source and m.revision is not None]
-    rebootstrap = evidence.catalog.value.unresolved_reset if evidence.catalog.value is not None else None
-    if rebootstrap is not None and sources:
-        return hint(
-            rebootstrap.description,
-            "etcd-dr cannot determine which source has the newest data. It is unknown whether the data on "
-            f"{sources[0].name} (revision {sources[0].revision}) predates the data loss.",
-        )
-
     for member in sources:
         if member.snapshot_match is ClusterMatch.DIFFERENT:
             return hint(

@@ -14,15 +14,14 @@ disks are rolled back continue from an earlier revision. Records are compared in
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
-from etcd_dr.domain.cluster import format_etcd_id, parse_etcd_id
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
-from etcd_dr.domain.members.urls import same_host_port
 from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.record_samples import RecordSample, compare_samples
-from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION
+from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 
@@ -33,7 +32,7 @@ def _snapshots_to_compare(inputs: AssessmentInput, cluster_id: int | None) -> li
         return []
     snapshots = []
     for snapshot in filter(catalog.has_cluster_data, reversed(catalog.snapshots)):
-        if _has_cluster_id(snapshot, cluster_id):
+        if _has_cluster_id(snapshot, cluster_id) and not catalog.timeline.is_irrelevant(snapshot):
             snapshots.append(snapshot)
             if not snapshot.summary.is_safety_snapshot:
                 break
@@ -88,19 +87,6 @@ def classify_histories(
         return tuple(members)
     return tuple(
         _classify(member, reference, has_quorum=has_quorum) if member in comparable else member for member in members
-    )
-
-
-def find_diverged_safety_snapshots(
-    inputs: AssessmentInput, members: Sequence[MemberAssessment], cluster_id: int | None
-) -> tuple[str, ...]:
-    """Return the IDs of the safety snapshots that were taken from these members after they left the stored history."""
-    diverged = [member for member in members if member.snapshot_match is ClusterMatch.DIFFERENT]
-    return tuple(
-        snapshot.summary.id
-        for snapshot in _snapshots_to_compare(inputs, cluster_id)
-        if snapshot.summary.is_safety_snapshot
-        and any(_compare_with_snapshot(member.records, snapshot) is ClusterMatch.SAME for member in diverged)
     )
 
 
@@ -165,41 +151,3 @@ def _classify(member: MemberAssessment, reference: MemberAssessment, *, has_quor
         predates_rebootstrap=not is_newcomer,
         evidence=(*member.evidence, evidence),
     )
-
-
-def find_unrelated_cluster_ids(inputs: AssessmentInput) -> tuple[int, ...]:
-    """Return the IDs of the clusters on the nodes if nothing links them to the store, or else an empty tuple.
-
-    A cluster is linked if it created the store or has a regular snapshot in it, or if it has a peer URL in common with
-    the newest regular snapshot. A common history is not a link, because a clone also has one. Members without any
-    writes are ignored, because a restore cannot discard their data.
-    """
-    snapshots = [s for s in inputs.snapshots if not s.summary.is_safety_snapshot and not s.summary.is_imported]
-    stored_ids = [parse_etcd_id(snapshot.summary.cluster_id) for snapshot in snapshots]
-    if not inputs.marker_cluster_ids or not snapshots or stored_ids[-1] is None:
-        return ()
-    cluster_ids = _observed_cluster_ids(inputs)
-    if not set(cluster_ids).isdisjoint((inputs.marker_cluster_ids[0], *stored_ids)):
-        return ()
-    stored_urls = [url for member in snapshots[-1].manifest.topology for url in member.peer_urls]
-    if any(same_host_port(stored, observed) for stored in stored_urls for observed in _observed_peer_urls(inputs)):
-        return ()
-    return cluster_ids
-
-
-def _observed_cluster_ids(inputs: AssessmentInput) -> tuple[int, ...]:
-    statuses = (endpoint.latest_status for endpoint in inputs.observation.endpoints)
-    cluster_ids = [status.cluster_id for status in statuses if status and status.revision > INITIAL_REVISION]
-    for inspection in inputs.inspections:
-        data = inspection.data
-        if data is not None and data.cluster_id and (data.peek is None or data.peek.revision > INITIAL_REVISION):
-            cluster_ids.append(data.cluster_id)
-    return tuple(dict.fromkeys(cluster_ids))
-
-
-def _observed_peer_urls(inputs: AssessmentInput) -> Collection[str]:
-    urls = {url for node in inputs.inspections if node.launch is not None for url in node.launch.peer_urls}
-    for endpoint in inputs.observation.endpoints:
-        if endpoint.members.value is not None:
-            urls.update(url for member in endpoint.members.value.members for url in member.peer_urls)
-    return urls

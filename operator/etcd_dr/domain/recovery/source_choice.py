@@ -8,7 +8,7 @@ Snapshots and the change log:
   problem.
 - Damaged and unverified snapshots are skipped and reported.
 - Snapshots taken after a mass deletion remain eligible, because only the user knows whether it was intended.
-- Snapshots taken after the cluster was reinitialized with no data must be selected explicitly.
+- Only the snapshots of the history that the user wants are used by default (`history_choice.py`).
 - Snapshots of other clusters are rejected, because restoring the wrong data is worse than not restoring. Imported files
   have no cluster ID and must be selected explicitly. Talos snapshots also lack one, but are accepted because etcd-dr
   stored them for this cluster. Configured external backups are accepted unless they come from several clusters.
@@ -24,7 +24,7 @@ Surviving members:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
@@ -43,6 +43,7 @@ from etcd_dr.domain.recovery.candidate import (
     Preconditions,
 )
 from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
+from etcd_dr.domain.recovery.history_choice import plausible_histories, uses_change_log
 from etcd_dr.domain.recovery.plan import SourceChoice
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -51,11 +52,14 @@ from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.selection import (
     AtRevision,
     AtTime,
+    ById,
+    Latest,
     Selector,
     describe_all_unsigned,
     describe_skipped,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.timeline import History
 from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, combine_problems, hint
@@ -118,8 +122,7 @@ def format_restore_point_flags(
         case AtRevision(revision, by) if restore_point is not None:
             return f"--at-revision {revision}" + (f" --at {format_rfc3339(by)}" if by is not None else "")
         case _ if restore_point is not None:
-            # Round up to a full second so that no change is excluded.
-            return f"--at {format_rfc3339(restore_point.at + timedelta(microseconds=999_999))}"
+            return restore_point.flags
         case _:
             return f"--snapshot {snapshot_id}"
 
@@ -188,33 +191,55 @@ class SnapshotChoice:
         )
 
 
+def restores_end_of_log(assessment: Assessment, catalog: Catalog, options: PlanOptions) -> bool:
+    """Return whether the restore uses the end of the change log instead of a snapshot.
+
+    That is the default, unless the cluster is still running with all its data. The end of the log would then only
+    reproduce the current state.
+    """
+    newest = catalog.newest
+    cluster_id = assessment.cluster_id
+    is_running_intact = assessment.has_quorum and assessment.regression is None and cluster_id is not None
+    is_rollback = is_running_intact and newest is not None and not is_foreign(newest, (cluster_id or 0,))
+    return options.selector is None and not is_rollback
+
+
 def select_log_restore_point(
     assessment: Assessment, catalog: Catalog, log: ChangeLog, options: PlanOptions
 ) -> RestorePointSelection | None:
     """Select the restore point in the change log, or return None if the restore should not use the log.
 
-    The default is the end of the log. However, if the cluster is still running with all its data, the default is the
-    newest snapshot, because restoring to the end of the log would only reproduce the current state. Raises the same
-    errors as `select_restore_point`.
+    Raises the same errors as `select_restore_point`.
     """
+    history = plausible_histories(catalog, options, has_quorum=assessment.has_quorum)[0]
+    if isinstance(options.selector, Latest):
+        return _select_latest(catalog, history, options.selector)
     if options.selector is not None:
         return select_restore_point(catalog, log, options.selector, now=assessment.assessed_at)
-    newest = catalog.newest
-    cluster_id = assessment.cluster_id
-    known_cluster_ids = assessment.known_cluster_ids
-    is_running_intact = assessment.has_quorum and assessment.regression is None and cluster_id is not None
-    if is_running_intact and newest is not None and not is_foreign(newest, (cluster_id or 0,)):
+    if not restores_end_of_log(assessment, catalog, options) or not uses_change_log(history):
         return None
     has_several_clusters = bool(group_backups_by_cluster(catalog))
     usable = [
         snapshot
-        for snapshot in filter(catalog.has_cluster_data, catalog.snapshots)
+        for snapshot in history.snapshots
         if not _rejection_reason(
-            snapshot, known_cluster_ids, options, is_requested=False, has_several_clusters=has_several_clusters
+            snapshot,
+            assessment.known_cluster_ids,
+            options,
+            is_requested=False,
+            has_several_clusters=has_several_clusters,
         )
     ]
     end = end_of_log(log.without_mismatches(catalog.snapshots), usable)
     return RestorePointSelection(end) if end is not None else None
+
+
+def _select_latest(catalog: Catalog, history: History, selector: Latest) -> RestorePointSelection:
+    snapshot = history.newest_verified if selector.verified else next(reversed(history.snapshots), None)
+    if snapshot is None:
+        return select_snapshot(catalog, selector)
+    note = describe_skipped(catalog, after=snapshot)
+    return RestorePointSelection(RestorePoint.of(snapshot), note=note, is_warning=bool(note))
 
 
 def choose_snapshot(
@@ -223,18 +248,50 @@ def choose_snapshot(
     known_cluster_ids: tuple[int, ...],
     options: PlanOptions,
     log_result: LogReadResult | None = None,
-    incomplete: Collection[str] = (),
+    has_quorum: bool = False,
 ) -> SnapshotChoice:
     """Return the snapshot to restore and the changes to replay on top of it.
 
-    `incomplete` has the IDs of snapshots that are used only if they are selected.
-
     Raises SnapshotNotFound or SnapshotAmbiguous if the selector does not match exactly one snapshot.
     """
-    choice = _with_log(_choose_snapshot(catalog, known_cluster_ids, options, log_result, incomplete), log_result)
-    caution = catalog.cautions.get(choice.snapshot.summary.id) if choice.snapshot is not None else None
+    history = plausible_histories(catalog, options, has_quorum=has_quorum)[0]
+    if options.selector is None:
+        choice = _default_snapshot(catalog, history, known_cluster_ids, options)
+    elif log_result is not None:
+        choice = _requested_snapshot(log_result.selection, known_cluster_ids, options)
+    elif isinstance(options.selector, Latest):
+        choice = _requested_snapshot(_select_latest(catalog, history, options.selector), known_cluster_ids, options)
+    else:
+        choice = _requested_snapshot(select_snapshot(catalog, options.selector), known_cluster_ids, options)
+    choice = _with_log(choice, log_result)
+    snapshot = choice.snapshot
+    if snapshot is None:
+        return replace(choice, warnings=describe_unreadable_stores(catalog))
+
+    preconditions = choice.preconditions
+    if problem := _explain_unexpected_data(choice, snapshot, catalog, history, options.selector):
+        preconditions = Preconditions.require_flags(f"--snapshot {snapshot.id}", problem) + preconditions
+    caution = catalog.cautions.get(snapshot.summary.id)
     cautions = () if caution is None else (caution.summary,)
-    return replace(choice, warnings=(*cautions, *describe_unreadable_stores(catalog)))
+    return replace(choice, preconditions=preconditions, warnings=(*cautions, *describe_unreadable_stores(catalog)))
+
+
+def _explain_unexpected_data(
+    choice: SnapshotChoice, snapshot: Snapshot, catalog: Catalog, history: History, selector: Selector | None
+) -> str:
+    """Return the reason why the user must specify the snapshot's ID, or an empty string."""
+    has_changes = choice.restore_point is not None and choice.restore_point.changes > 0
+    if isinstance(selector, ById) or has_changes or snapshot in history.snapshots:
+        return ""
+    rollback = catalog.timeline.aborted_rollback
+    if snapshot.summary.is_safety_snapshot and rollback is not None and rollback.precedes(snapshot):
+        return (
+            f"snapshot {snapshot.id} has the data that an unfinished rollback was about to discard. The last snapshot "
+            f"before that rollback is {rollback.last.id}"
+        )
+    if isinstance(selector, AtTime | AtRevision):
+        return ""
+    return f"the history that you probably want has no usable snapshot, and snapshot {snapshot.id} has other data"
 
 
 def describe_unreadable_stores(catalog: Catalog | None) -> tuple[str, ...]:
@@ -272,35 +329,30 @@ def _with_selection_warning(choice: SnapshotChoice, warning: str) -> SnapshotCho
     return replace(choice, reasons=(warning, *choice.reasons), selection_warnings=(warning, *choice.selection_warnings))
 
 
-def _choose_snapshot(
-    catalog: Catalog,
-    known_cluster_ids: tuple[int, ...],
-    options: PlanOptions,
-    log_result: LogReadResult | None,
-    incomplete: Collection[str],
+def _requested_snapshot(
+    selection: RestorePointSelection, known_cluster_ids: tuple[int, ...], options: PlanOptions
 ) -> SnapshotChoice:
-    if options.selector is not None:
-        selection = log_result.selection if log_result is not None else select_snapshot(catalog, options.selector)
-        selected = selection.restore_point.snapshot
-        rejection = _rejection_reason(selected, known_cluster_ids, options, is_requested=True)
-        notes = (selection.note,) if selection.note else ()
-        is_final = not rejection or selected.is_damaged
-        return SnapshotChoice(
-            selected,
-            notes if selection.is_warning else (REQUESTED_RESTORE_POINT, *notes),
-            Preconditions(rejection)
-            if is_final
-            else Preconditions.require_flags("--allow-cluster-mismatch", rejection),
-            selection_warnings=notes if selection.is_warning else (),
-        )
+    selected = selection.restore_point.snapshot
+    rejection = _rejection_reason(selected, known_cluster_ids, options, is_requested=True)
+    notes = (selection.note,) if selection.note else ()
+    is_final = not rejection or selected.is_damaged
+    return SnapshotChoice(
+        selected,
+        notes if selection.is_warning else (REQUESTED_RESTORE_POINT, *notes),
+        Preconditions(rejection) if is_final else Preconditions.require_flags("--allow-cluster-mismatch", rejection),
+        selection_warnings=notes if selection.is_warning else (),
+    )
 
+
+def _default_snapshot(
+    catalog: Catalog, history: History, known_cluster_ids: tuple[int, ...], options: PlanOptions
+) -> SnapshotChoice:
     skipped: list[str] = []
     with_flags: list[SnapshotChoice] = []
     has_several_clusters = bool(group_backups_by_cluster(catalog))
-    for snapshot in filter(catalog.has_cluster_data, reversed(catalog.snapshots)):
-        if snapshot.summary.id in incomplete:
-            skipped.append(f"skipped {snapshot.id}: it was taken after the cluster had lost its data")
-            continue
+    for snapshot in dict.fromkeys([*reversed(history.snapshots), *catalog.timeline.by_preference]):
+        if with_flags and not catalog.has_cluster_data(snapshot):
+            break
         rejection = _rejection_reason(
             snapshot, known_cluster_ids, options, is_requested=False, has_several_clusters=has_several_clusters
         )

@@ -32,8 +32,7 @@ from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
 from etcd_dr.domain.recovery.start_and_repair import IMMEDIATE_SNAPSHOT_REASON, startable_members
 from etcd_dr.domain.recovery.step_list import StepList
-from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION
-from etcd_dr.domain.snapshots.revision_bump import revision_of, written_range
+from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, revision_of, written_range
 from etcd_dr.domain.text import format_count, format_timestamp, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 

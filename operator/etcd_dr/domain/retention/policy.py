@@ -11,8 +11,8 @@ These snapshots are kept regardless of the policy:
 - Future-dated snapshots, and imported snapshots with an incorrect date. They do not count toward any limit.
 - Snapshots with an earlier timestamp but a higher revision than the latest verified snapshot of the same etcd cluster,
   which indicates a slow clock.
-- The verified snapshots immediately before and after a `ClusterReset`. Until the reset is resolved, the policy is
-  applied separately to the new cluster's snapshots.
+- The snapshots on both sides of a break in the cluster's history, and the snapshot that resolved it (`timeline.py`).
+  While a break is open, the policy is applied separately to each side.
 - Snapshots that the change log depends on (`domain/changes/retention.py`).
 
 A policy can keep the last N snapshots, all snapshots up to a given age, and one snapshot per hour, day, ISO week, month
@@ -47,8 +47,8 @@ from etcd_dr.domain.changes.retention import RetainedLog, bases_to_keep
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry, find_misdated
-from etcd_dr.domain.snapshots.cluster_reset import find_resets
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.timeline import BreakCause, Timeline
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.domain.text import format_duration
 
@@ -75,7 +75,7 @@ class RetentionReasonCode(StrEnum):
     FUTURE = "safety.future"
     MISDATED = "safety.misdated"
     CLOCK_BEHIND = "safety.clock_behind"
-    CLUSTER_RESET = "safety.new_beginning"
+    HISTORY_BREAK = "safety.new_beginning"
     LAST = "keep.last"
     HOURLY = "keep.hourly"
     DAILY = "keep.daily"
@@ -205,25 +205,20 @@ def decide_retention(
     If `reserve_for_next` is true, the policy is applied as if the next snapshot already existed. This frees space for
     that snapshot when the store is full.
     """
-    # During an unresolved cluster reset, the snapshots with and without the original data are evaluated separately.
-    # The next snapshot belongs to the group of the cluster that is running now.
-    next_has_data = catalog.unresolved_reset is None
+    timeline = catalog.timeline
+    groups = timeline.split_at_open_breaks()
     decisions = []
-    for has_data in (True, False):
+    for group in groups:
         decisions += _decide_group(
-            [snapshot for snapshot in catalog.snapshots if catalog.has_cluster_data(snapshot) is has_data],
+            group,
             policy,
             cluster=catalog.cluster,
             now=now,
             changes=changes,
-            reserve_for_next=reserve_for_next and has_data is next_has_data,
+            reserve_for_next=reserve_for_next and group is groups[-1],
         )
-
-    details = {}
-    for reset in find_resets(catalog.snapshots):
-        details[reset.last.summary.id] = "last snapshot before the cluster was bootstrapped again with empty data"
-        details[reset.first.summary.id] = "first snapshot after the cluster was bootstrapped again with empty data"
-    decisions = [_keep_for_reset(decision, details.get(decision.snapshot.summary.id)) for decision in decisions]
+    reasons = _timeline_reasons(timeline, [decision.snapshot for decision in decisions if decision.is_kept])
+    decisions = [_with_reason(decision, reasons.get(decision.snapshot.summary.id)) for decision in decisions]
 
     if catalog.unsigned:
         unsigned_ids = {snapshot.summary.id for snapshot in catalog.unsigned}
@@ -239,10 +234,33 @@ def decide_retention(
     return RetentionPlan(cluster=catalog.cluster, decisions=tuple(decisions), unreadable=catalog.unreadable)
 
 
-def _keep_for_reset(decision: RetentionDecision, detail: str | None) -> RetentionDecision:
-    if not detail:
-        return decision
-    return _decision(decision.snapshot, [RetentionReason(RetentionReasonCode.CLUSTER_RESET, detail), *decision.reasons])
+def _timeline_reasons(timeline: Timeline, kept: Sequence[Snapshot]) -> dict[str, RetentionReason]:
+    """Return the reasons to keep the snapshots without which "latest" would mean other data, by snapshot ID."""
+    details: dict[Snapshot, str] = {}
+    for entry in timeline.breaks:
+        if entry.cause is BreakCause.ROLLBACK:
+            details[entry.last] = "last snapshot before a rollback that was not finished"
+            details[entry.first] = "safety snapshot of a rollback that was not finished"
+        elif entry.resolved_by is not entry.first:
+            details[entry.last] = "last snapshot before a break in the cluster's history"
+            details[entry.first] = "first snapshot after a break in the cluster's history"
+    oldest_kept = min((snapshot.order for snapshot in (*kept, *details)), default=None)
+    for entry in timeline.breaks:
+        if entry.resolved_by is not None and oldest_kept is not None and oldest_kept < entry.first.order:
+            details.setdefault(entry.resolved_by, "shows which history was chosen after a break")
+
+    reasons = {
+        snapshot.summary.id: RetentionReason(RetentionReasonCode.HISTORY_BREAK, detail)
+        for snapshot, detail in details.items()
+    }
+    if timeline.latest is not None and timeline.latest not in kept:
+        reason = RetentionReason(RetentionReasonCode.NEWEST_VERIFIED, "has the cluster's newest verified data")
+        reasons.setdefault(timeline.latest.summary.id, reason)
+    return reasons
+
+
+def _with_reason(decision: RetentionDecision, reason: RetentionReason | None) -> RetentionDecision:
+    return decision if reason is None else _decision(decision.snapshot, [reason, *decision.reasons])
 
 
 def _decide_group(

@@ -32,7 +32,6 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.cautions import find_cautions
-from etcd_dr.domain.snapshots.cluster_reset import ClusterReset, find_unresolved_reset
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.manifest import (
     EarlierSnapshot,
@@ -42,6 +41,7 @@ from etcd_dr.domain.snapshots.manifest import (
 )
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.timeline import Timeline, build_timeline
 from etcd_dr.domain.snapshots.verification import (
     Verification,
     VerificationLevel,
@@ -327,27 +327,20 @@ class Catalog:
         return self.snapshots[-1] if self.snapshots else None
 
     @cached_property
-    def unresolved_reset(self) -> ClusterReset | None:
-        return find_unresolved_reset(self.snapshots)
+    def timeline(self) -> Timeline:
+        return build_timeline(self.snapshots)
 
     @cached_property
     def cautions(self) -> Mapping[str, Finding]:
-        return find_cautions(self.snapshots)
+        return find_cautions(self.timeline)
 
     def has_cluster_data(self, snapshot: Snapshot) -> bool:
-        return self.unresolved_reset is None or not self.unresolved_reset.lacks_data(snapshot)
+        return not self.timeline.is_after_loss(snapshot)
 
-    @cached_property
+    @property
     def newest_verified(self) -> Snapshot | None:
-        """The newest verified snapshot that contains the cluster's data. A recovery uses it by default."""
-        return next(
-            (
-                snapshot
-                for snapshot in reversed(self.snapshots)
-                if snapshot.is_verified and self.has_cluster_data(snapshot)
-            ),
-            None,
-        )
+        """The snapshot that `latest-verified` selects."""
+        return self.timeline.latest
 
     def last_taken_at(self, *, now: datetime) -> datetime | None:
         """Return the time when the newest snapshot was taken, or None if there is no snapshot.

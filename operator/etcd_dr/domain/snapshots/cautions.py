@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from enum import StrEnum
 
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.snapshots.cluster_reset import ClusterReset, find_resets
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.timeline import BreakCause, HistoryBreak, Timeline
 from etcd_dr.domain.text import format_count
 
 
@@ -15,7 +14,7 @@ class CautionKind(StrEnum):
     """The codes of the findings about a single snapshot."""
 
     EMPTIED_CLUSTER = "emptied-cluster"
-    """The snapshot was taken after the cluster had lost its data and was bootstrapped again."""
+    """The snapshot was taken after the cluster had lost data, for example when it was bootstrapped again."""
     BEFORE_RECOVERY = "before-recovery"
     """A recovery took the snapshot to preserve the state that it was about to replace."""
 
@@ -24,30 +23,27 @@ class CautionKind(StrEnum):
         return self.value.replace("-", " ")
 
 
-def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Finding]:
-    """Return warnings about snapshots that probably should not be restored, keyed by snapshot ID.
-
-    `snapshots` must be ordered oldest first.
-    """
-    resets = find_resets(snapshots)
+def find_cautions(timeline: Timeline) -> dict[str, Finding]:
+    """Return warnings about snapshots that probably should not be restored, keyed by snapshot ID."""
+    losses = [entry for entry in timeline.breaks if entry.cause is BreakCause.LOSS]
     cautions = {}
-    for snapshot in snapshots:
-        reset = next((candidate for candidate in resets if candidate.includes(snapshot)), None)
-        if reset is not None:
-            cautions[snapshot.summary.id] = _emptied_cluster(snapshot, reset)
+    for snapshot in timeline.snapshots:
+        loss = next((entry for entry in losses if entry.precedes(snapshot)), None)
+        if loss is not None:
+            cautions[snapshot.summary.id] = _emptied_cluster(snapshot, loss)
         elif snapshot.summary.is_safety_snapshot:
             cautions[snapshot.summary.id] = _before_recovery(snapshot)
     return cautions
 
 
-def _emptied_cluster(snapshot: Snapshot, reset: ClusterReset) -> Finding:
+def _emptied_cluster(snapshot: Snapshot, loss: HistoryBreak) -> Finding:
     keys = format_count(snapshot.summary.live_keys, "key")
-    earlier_keys = format_count(reset.last.summary.live_keys, "key")
+    earlier_keys = format_count(loss.last.summary.live_keys, "key")
     return Finding(
         CautionKind.EMPTIED_CLUSTER,
         Severity.WARNING,
-        f"snapshot {snapshot.id} was taken after the cluster had lost its data, and contains only {keys}. "
-        f"The last snapshot from before the loss is {reset.last.id}, with {earlier_keys}",
+        f"snapshot {snapshot.id} was taken after the cluster had lost its data, and contains {keys}. "
+        f"The last snapshot from before the loss is {loss.last.id}, with {earlier_keys}",
     )
 
 

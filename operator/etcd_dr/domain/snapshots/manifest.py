@@ -353,8 +353,12 @@ class Manifest(StoredRecord):
     watched: ExternalBackupLocation | None = None
     """The location of the data of an external backup, or None if the data is stored next to this manifest."""
     is_confirmed: bool = Field(default=False, exclude_if=lambda value: not value)
-    """Whether a user confirmed that this data belongs to the cluster, with `--accept-new-cluster-id` or by running a
-    recovery."""
+    """Whether a user confirmed that this data belongs to the cluster, with `--accept-new-cluster-id` or by choosing it
+    in a recovery."""
+    diverges_from: str | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The ID of the preceding snapshot, if this snapshot was found to have other writes at the same revisions."""
+    may_lag: bool = Field(default=False, exclude_if=lambda value: not value)
+    """Whether the snapshot is known to come from a member that had no quorum or was behind the cluster."""
     previous: tuple[EarlierSnapshot, ...] = ()
     """The earlier signed snapshots that no other manifest lists yet, usually just one.
 

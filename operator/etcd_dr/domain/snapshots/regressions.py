@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, timedelta
 
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.snapshots.cluster_reset import find_unresolved_reset
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.timeline import build_timeline
 from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
@@ -35,7 +35,7 @@ def find_regressions(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
     )
     recent = snapshots[first:]
     yield from _check_alarms(newest.manifest)
-    yield from _check_reset(snapshots)
+    yield from _check_history(snapshots)
     yield from _check_companions(recent, newest)
     yield from _check_fault_tolerance(recent, newest)
     yield from _check_authentication(recent[0].manifest, newest.manifest)
@@ -65,18 +65,17 @@ def _check_alarms(newest: Manifest) -> Iterator[Finding]:
         )
 
 
-def _check_reset(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
-    reset = find_unresolved_reset(snapshots)
-    if reset is not None:
+def _check_history(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
+    history_break = build_timeline(snapshots).unexplained_break
+    if history_break is not None:
         yield Finding(
             "cluster.began_anew",
             Severity.WARNING,
-            f"{reset.description}. A recovery would use that snapshot",
+            history_break.description,
             hint(
-                "To restore the data, plan a recovery from the last snapshot before the loss:",
-                ShellCommand(f"etcd-dr restore {reset.last.id} --allow-data-loss"),
-                "If the data was deleted intentionally, pin the first snapshot of the new cluster to confirm:",
-                ShellCommand(f"etcd-dr snapshot pin {reset.first.id}"),
+                "To get the earlier data back, run:",
+                ShellCommand(f"etcd-dr restore {history_break.last.id} --allow-data-loss"),
+                history_break.accept_hint,
             ),
         )
 

@@ -31,6 +31,7 @@ from typing import NamedTuple
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
+INITIAL_REVISION = 1
 MIN_BUMP = 1_000_000
 SAFETY_FACTOR = 10
 _MIN_WRITE_RATE = 100.0
@@ -149,6 +150,34 @@ def written_range(revision: int, *, entries: int | None) -> WrittenRevisions:
     return WrittenRevisions(0 if entries is None else max(0, revision - entries), revision)
 
 
+def is_restored(revision: int, *, entries: int | None) -> bool:
+    """Return whether a database was restored from a snapshot, so that it has too few Raft entries for its revision."""
+    return written_range(revision, entries=entries).after > INITIAL_REVISION
+
+
+def may_be_restored_from(snapshot: Snapshot, revision: int) -> bool:
+    """Return whether the snapshot's Raft log may have started at `revision` or later."""
+    written = written_range(revision_of(snapshot), entries=snapshot.summary.consistent_index)
+    return revision <= written.after + _slack(written)
+
+
+def share_restore(older: Snapshot, newer: Snapshot) -> bool:
+    """Return whether the Raft logs of two snapshots appear to have been started by the same restore."""
+    before = older.summary
+    after = newer.summary
+    started_at = written_range(after.revision, entries=after.consistent_index).after
+    return (
+        before.cluster_id == after.cluster_id
+        and is_restored(before.revision, entries=before.consistent_index)
+        and may_be_restored_from(older, started_at)
+    )
+
+
+def _slack(written: WrittenRevisions) -> int:
+    """Return the tolerance for `written.after`. Entries for members, leases and compactions create no revisions."""
+    return _MIN_SLACK + (written.up_to - written.after) // 10
+
+
 def written_ranges(snapshots: Sequence[Snapshot]) -> Iterator[WrittenRevisions]:
     """Yield the range of written revisions for each snapshot. `snapshots` are ordered oldest first."""
     for older, newer in zip((None, *snapshots), snapshots, strict=False):
@@ -195,7 +224,7 @@ def revision_histories(snapshots: Sequence[Snapshot], *, logged: Mapping[str, in
             continue
         up_to = max(written.up_to, logged.get(snapshot.summary.id, 0))
         continued = next(
-            (history for history in reversed(histories) if _share_raft_log(history.snapshots[-1], snapshot)), None
+            (history for history in reversed(histories) if share_raft_log(history.snapshots[-1], snapshot)), None
         )
         if continued is None:
             histories.append(RevisionHistory((snapshot,), WrittenRevisions(_restored_from(written, histories), up_to)))
@@ -207,7 +236,7 @@ def revision_histories(snapshots: Sequence[Snapshot], *, logged: Mapping[str, in
     return histories
 
 
-def _share_raft_log(older: Snapshot, newer: Snapshot) -> bool:
+def share_raft_log(older: Snapshot, newer: Snapshot) -> bool:
     """Return whether two snapshots come from the same cluster, with no restore between them.
 
     The check also works for snapshots that have no cluster ID, such as those taken through Talos.
@@ -223,11 +252,10 @@ def _share_raft_log(older: Snapshot, newer: Snapshot) -> bool:
 def _restored_from(written: WrittenRevisions, histories: Iterable[RevisionHistory]) -> int:
     """Return the revision that the cluster was restored from.
 
-    `written.after` is only an estimate, because Raft entries for members, leases and compactions do not create
-    revisions. If a snapshot's revision is within a tolerance of that estimate, the snapshot's revision is returned
-    instead.
+    `written.after` is only an estimate. If a snapshot's revision is within a tolerance of that estimate, the snapshot's
+    revision is returned instead.
     """
-    slack = _MIN_SLACK + (written.up_to - written.after) // 10
+    slack = _slack(written)
     revisions = (revision_of(snapshot) for history in histories for snapshot in history.snapshots)
     return min(
         (revision for revision in revisions if written.after <= revision <= written.after + slack),

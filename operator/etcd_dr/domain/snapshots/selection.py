@@ -3,8 +3,8 @@
 - If no snapshot matches, the error lists the closest snapshots, but none of them is selected automatically.
 - A time or revision selects the newest state at or before that point. If a revision number was reused after a restore,
   the user must also specify a time.
-- After an unresolved `ClusterReset`, `latest-verified` selects the last snapshot from before the reset. The other
-  selectors are not affected.
+- `latest-verified` selects from the history that the user most likely wants (`timeline.py`). `latest` selects the
+  snapshot that was taken last, so that it can be inspected, pinned or deleted.
 - If trusted signers are configured, an unsigned snapshot can be selected only by ID. It can be shown, pinned or
   deleted, but the user must trust it explicitly to use its content.
 
@@ -14,9 +14,9 @@ This module does not use the change log. See `select_restore_point` for point-in
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from datetime import UTC, datetime
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
 from os.path import commonprefix
 from types import MappingProxyType
 
@@ -69,10 +69,14 @@ class Latest:
 
 @dataclass(frozen=True, slots=True)
 class AtTime:
-    """Selects the latest state at or before `timestamp`. `assumption` notes any defaults used in parsing."""
+    """Selects the latest state at or before `timestamp`. `assumption` notes any defaults used in parsing.
+
+    `is_relative` is true for a time such as `10m`, which means something else whenever the command is repeated.
+    """
 
     timestamp: datetime
     assumption: str = ""
+    is_relative: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +149,7 @@ def parse_time_selector(text: str, *, now: datetime | None = None) -> AtTime:
     """
     text = text.strip()
     if now is not None and (relative := parse_relative_time(text, now=now)) is not None:
-        return AtTime(*relative)
+        return AtTime(*relative, is_relative=parse_relative_time(text, now=now + timedelta(seconds=1)) != relative)
     try:
         return AtTime(parse_compact_time(text))
     except ValueError:
@@ -413,22 +417,27 @@ def describe_skipped(catalog: Catalog, *, after: Snapshot, until: datetime | Non
     unreadable = [entry for entry in catalog.unreadable_after(after) if not last or entry.name[: len(last)] <= last]
     if unreadable:
         notes.append(f"cannot read the newer snapshot {unreadable[-1].name}: {unreadable[-1].reason}")
-    reset = catalog.unresolved_reset
-    if reset is not None and not reset.lacks_data(after) and (until is None or reset.first.taken_at <= until):
-        notes.append(
-            hint(
-                f"{reset.description}.",
-                "Snapshots taken after the loss are skipped unless you specify an ID. If the data was deleted "
-                "intentionally, pin the first snapshot of the new cluster to confirm:",
-                ShellCommand(f"etcd-dr snapshot pin {reset.first.id}"),
-            )
-        )
+    notes += _timeline_notes(catalog, after, until)
     number = sum(
         snapshot.order > after.order and (until is None or snapshot.taken_at <= until) for snapshot in catalog.unsigned
     )
     if number:
         notes.append(f"skipped {format_count(number, 'newer snapshot')} without a trusted signature")
     return hint(*notes)
+
+
+def _timeline_notes(catalog: Catalog, selected: Snapshot, until: datetime | None) -> Iterator[str]:
+    loss = catalog.timeline.loss
+    if loss is not None and not loss.precedes(selected) and (until is None or loss.first.taken_at <= until):
+        yield hint(
+            f"{loss.description}.",
+            "Snapshots taken after the loss are skipped unless you specify an ID.",
+            loss.accept_hint,
+        )
+    newest = catalog.newest
+    is_skipped = until is None and newest is not None and newest is not selected and catalog.has_cluster_data(newest)
+    if newest is not None and is_skipped and newest.summary.is_safety_snapshot:
+        yield f"skipped the safety snapshot {newest.id}, which has the data that a rollback was about to discard"
 
 
 def _at_time(catalog: Catalog, timestamp: datetime, assumption: str) -> SnapshotSelection:

@@ -73,6 +73,7 @@ class SnapshotSummary(NamedTuple):
     recipients: tuple[str, ...]
     companions_recipients: tuple[str, ...]
     is_confirmed: bool
+    diverges_from: str | None
     previous: tuple[EarlierSnapshot, ...] | None
     """The manifest's links to earlier snapshots, or None if it was written by a release without such links."""
     changes: ComparedChanges | None
@@ -111,6 +112,7 @@ class SnapshotSummary(NamedTuple):
             recipients=tuple(sorted(recipients_of(manifest.stages))),
             companions_recipients=tuple(sorted(recipients_of(companions.stages))) if companions else (),
             is_confirmed=manifest.is_confirmed,
+            diverges_from=manifest.diverges_from,
             previous=manifest.previous if "previous" in manifest.model_fields_set else None,
             changes=manifest.changes,
             external_file=manifest.watched,

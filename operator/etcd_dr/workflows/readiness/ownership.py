@@ -17,8 +17,8 @@ from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.object_keys import KUBE_SYSTEM_SUFFIX
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.readiness.ownership import RunningCluster
-from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
+from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ConfigError, EtcdError, FileUnreadable, KubernetesError, ManifestInvalid, StoreError
 from etcd_dr.ports.etcd import EtcdConnector

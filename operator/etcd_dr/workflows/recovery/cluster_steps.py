@@ -710,6 +710,7 @@ def take_fresh_snapshot(step: steps.TakeSnapshot, execution: RecoveryExecution) 
         taken_by=execution.recorder.by,
         labels=labels,
         accept_new_cluster_id=True,  # The user confirmed the plan, including any change of cluster ID.
+        is_data_chosen=not step.cluster_id and execution.plan.method.chooses_data,
         platform=execution.plan.platform,
     )
     if archive.copies and request.cluster_id is not None:

@@ -4,7 +4,8 @@
 - If a leader election is in progress, the assessment waits for it to finish, to avoid recommending the wrong method.
 - If the store or an unreachable member appears to have newer data than the running cluster, the members are queried
   again, because a concurrent write could explain the difference.
-- The members' files are read a second time, to compare their data (`member_data.py`).
+- The members' files are read a second time, to compare their data (`member_data.py`). If a recovery could rely on one of
+  several members whose hashes are not known to agree, their complete databases are compared (`compare_members.py`).
 - Computing a database hash blocks a member. Hashes are therefore requested only if the database is small, the cluster
   has no quorum, or there are signs that the members have diverged.
 """
@@ -32,6 +33,8 @@ from etcd_dr.domain.nodes.talos_config import StoredConfig
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
+    DataComparison,
+    MemberAssessment,
     MemberHash,
     MemberVerdict,
     NodeInspection,
@@ -60,7 +63,7 @@ from etcd_dr.domain.recovery.source_choice import (
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import EtcdDrError, Failure
+from etcd_dr.errors import EtcdDrError, Failure, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock, Context, Pause
 from etcd_dr.ports.control_plane import InspectableControlPlane
@@ -78,6 +81,7 @@ from etcd_dr.workflows.recovery.talos_machines import with_stored_configs, witho
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 ValueT = TypeVar("ValueT")
+CompareMembers = Callable[[AssessmentInput, Sequence[MemberAssessment]], DataComparison]
 _GRACE_SECONDS = 1.0
 _POLL_INTERVAL_SECONDS = 0.5
 _ELECTION_WAIT_SECONDS = 10.0
@@ -98,7 +102,7 @@ class AssessPorts:
     """The data sources for a cluster assessment. A source is None if it is not configured.
 
     `observer` and `connector` must use the same endpoints. If `pause` is None, the assessment does not wait for a
-    leader election to finish.
+    leader election to finish. If `compare_members` is None, it does not copy the members' databases.
     """
 
     context: Context
@@ -113,6 +117,7 @@ class AssessPorts:
     new_nodes: Collection[str] = ()
     given_names: Mapping[str, str] = field(default_factory=dict)
     read_talos_configs: Callable[[Catalog | None], Sequence[StoredConfig]] = lambda _: ()
+    compare_members: CompareMembers | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +190,9 @@ def assess_cluster(
     in_progress = wait_for_lock()
     catalog = wait_for_catalog()
     log = wait_for_log()
-    if archive is not None and any(store.availability.is_foreign for store in archive.copies):
+    foreign_stores = [store for store in archive.copies if store.availability.is_foreign] if archive else []
+    foreign_catalogs = {store.name: _read_foreign_catalog(store) for store in foreign_stores}
+    if foreign_stores:
         # Only the catalog reveals some stores of other clusters, so the first result may include their change logs.
         log = query_store(read_change_log)()
     past_recoveries = wait_for_recoveries().value or ()
@@ -223,13 +230,32 @@ def assess_cluster(
         server=ports.server,
         is_observed_last=must_observe_again,
         member_faults=find_member_faults(past_recoveries),
+        foreign_catalogs=foreign_catalogs,
     )
+    gathered, assessment = _assess_with_member_data(ports, gathered)
+    return AssessmentResult(assessment, gathered, past_recoveries)
+
+
+def _assess_with_member_data(ports: AssessPorts, gathered: AssessmentInput) -> tuple[AssessmentInput, Assessment]:
+    """Assess the cluster repeatedly, because each result determines which parts of the members' data are needed."""
+    control_plane = ports.control_plane
     assessment = assess(gathered)
     inspections = read_member_data(control_plane, gathered, assessment) if control_plane is not None else ()
     if inspections != gathered.inspections:
         gathered = replace(gathered, inspections=inspections)
         assessment = assess(gathered)
-    return AssessmentResult(assessment, gathered, past_recoveries)
+    if assessment.uncompared_members and ports.compare_members is not None:
+        members = [assessment.member(name) for name in assessment.uncompared_members]
+        gathered = replace(gathered, comparison=ports.compare_members(gathered, members))
+        assessment = assess(gathered)
+    return gathered, assessment
+
+
+def _read_foreign_catalog(store: Archive) -> Catalog:
+    try:
+        return read_catalog(store, with_hidden=False)
+    except StoreError:
+        return Catalog(store.cluster, ())
 
 
 def _start_query(
@@ -359,7 +385,14 @@ def propose_recovery(
     database_usage = quota_usage_by_member(result.gathered.observation)
     return propose_candidates(
         RecoverySituation(
-            result.assessment, result.catalog, options, tools, database_usage, log_reading, result.past_recoveries
+            result.assessment,
+            result.catalog,
+            options,
+            tools,
+            database_usage,
+            log_reading,
+            result.past_recoveries,
+            result.gathered.log.value,
         )
     )
 
@@ -399,7 +432,7 @@ def plan_recovery(
 
 def snapshot_with_companions(result: AssessmentResult, candidate: Candidate) -> Snapshot | None:
     catalog = result.catalog.value
-    for snapshot in reversed(catalog.snapshots if catalog else ()):
+    for snapshot in catalog.timeline.by_preference if catalog else ():
         is_eligible = candidate.way is not RecoveryMethod.RESTORE or str(snapshot.id) == candidate.target
         if is_eligible and snapshot.manifest.companions is not None:
             return snapshot

@@ -78,7 +78,9 @@ def check_prerequisites(
         if (hidden := evaluate_hidden(result.catalog.value)) is not None:
             yield warning_check("hidden snapshots", hidden.summary, hidden.next_step)
         yield from _check_newer_data(result.catalog.value, ports.archive)
-        yield _check_write_access(ports.archive, is_locked=is_locked or bool(result.gathered.in_progress))
+        yield _check_write_access(
+            ports.archive, result.assessment, is_locked=is_locked or bool(result.gathered.in_progress)
+        )
     if snapshot is not None and store_check.severity is Severity.OK:
         yield from _check_key(snapshot, ports)
     if node_error is not None:
@@ -108,9 +110,9 @@ def check_ownership(
 
 
 def check_snapshot_data(
-    snapshot: Snapshot, dry_run: PassedDryRun | None, ports: RestoreCheckPorts
+    snapshot: Snapshot, dry_run: PassedDryRun | None, ports: RestoreCheckPorts, *, record: bool
 ) -> tuple[Finding, Snapshot | None]:
-    """Download and verify the snapshot, and record the result together with `dry_run` for `etcd-dr status readiness`.
+    """Download and verify the snapshot. If `record` is set, store the result and `dry_run` for the readiness check.
 
     The returned snapshot includes the new results, such as the check of its control-plane files against its data. It is
     None if the snapshot could not be verified.
@@ -122,7 +124,7 @@ def check_snapshot_data(
         dependencies = ports.dependencies_for(store)
         try:
             outcome = verify_snapshot(
-                snapshot, up_to=VerificationLevel.INTACT, dependencies=dependencies, dry_run=dry_run
+                snapshot, up_to=VerificationLevel.INTACT, dependencies=dependencies, dry_run=dry_run, record=record
             )
         except LocalStorageFull as error:  # A restore uses the state directory, not the scratch directory.
             return warning_check("snapshot", f"the snapshot was not verified: {error}", error.next_step), None
@@ -171,7 +173,10 @@ def check_plan(
     plan = make_plan(candidate)
     preflights = [step for step in plan.steps if isinstance(step, Preflight | TalosPreflight)]
     yield _check_local_disk(sum(step.local_bytes_needed for step in preflights), ports)
-    if candidate.needs:
+    if candidate.ambiguity is not None:
+        checked = candidate.ambiguity.planned.description
+        yield warning_check("plan", candidate.because[0], f"This dry run checks {checked}.")
+    elif candidate.needs:
         reasons = combine_problems(candidate.because)
         flags = " ".join(candidate.needs)
         yield warning_check(
@@ -253,13 +258,15 @@ def _check_newer_data(catalog: Catalog, archive: Archive) -> Iterator[Finding]:
         yield warning_check("change log", f"a restore would use only the snapshot: {error}", error.next_step)
 
 
-def _check_write_access(archive: Archive, *, is_locked: bool) -> Finding:
+def _check_write_access(archive: Archive, assessment: Assessment, *, is_locked: bool) -> Finding:
     if is_locked:
         return failed_check(
             "journal",
             "another recovery has not finished",
             hint("Check its progress:", ShellCommand("etcd-dr recover status")),
         )
+    if assessment.store_ownership.is_foreign:
+        return skipped_check("journal", "the store may belong to another cluster, so a restore does not write to it")
     if problem := find_write_problem(archive):
         next_step = "Use credentials with write access, or run the restore with --no-store-writes."
         return warning_check("journal", f"cannot write to the store: {problem}", next_step)

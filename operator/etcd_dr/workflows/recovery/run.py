@@ -278,7 +278,7 @@ def _open_run(
                 plan_digest=str(plan.digest),
             )
             with _explain_store_errors():
-                mark_foreign_copies(ports.tools.archive)
+                mark_foreign_copies(ports.shared_archive)
                 lock = acquire_lock(ports.shared_archive, requested_lock, take_over=take_over, is_abort=is_abort)
             conflict = "is recovering this cluster" if is_new else "is running this recovery or has finished it"
             for store, error in lock.skipped:

@@ -321,7 +321,8 @@ class RecoverySession:
         if target.etcd is None and target.talos is None and self.control_plane is None:
             return None
         try:
-            return CurrentClusterState.of(self._assess_cluster({}).assessment)
+            ports = replace(self.dependencies.for_assessment(self), compare_members=None)
+            return CurrentClusterState.of(assess_cluster(ports, self.cluster).assessment)
         except (ConfigError, FileUnreadable) as error:
             reason = f"cannot check the cluster from this machine: {error}"
             now = self.context.clock.now()
@@ -466,13 +467,17 @@ class RecoverySession:
 
     def for_plan(self, plan: Plan) -> Self:
         """Return the session with which to run or resume a plan."""
-        session = self._with_recipients_for(plan)
+        session = self._with_recipients_for(plan).with_store_access_of(plan)
         if session.target.encryption.enabled and self._inherits_kubeadm_files(plan):
             companions = self.target.control_plane_files.model_copy(update={"kubeadm": True})
             session = replace(session, target=session.target.replace(control_plane_files=companions))
         return (
             replace(session, target=self.dependencies.with_new_members(session, plan)) if plan.new_machines else session
         )
+
+    def with_store_access_of(self, plan: Plan | None) -> Self:
+        """Return a session that does not write to the store if the plan says that it may be another cluster's."""
+        return replace(self, without_store=True) if plan is not None and plan.is_store_foreign else self
 
     def _with_recipients_for(self, plan: Plan) -> Self:
         encryption = self.target.encryption

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cached_property
 from pathlib import Path
 
 from etcd_dr import boltdb
@@ -160,7 +161,7 @@ def _claim_and_log(
     return marker
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class PrefixClaim:
     """A provisional claim on a store prefix, based only on the cluster ID.
 
@@ -220,6 +221,28 @@ class PrefixClaim:
         )
         return (f"{message}. It is treated as the same cluster",)
 
+    def find_divergence(self, plain: Path, content: ClusterFingerprint | None) -> str | None:
+        """Return the ID of the newest stored snapshot if the database has other writes at the same revisions.
+
+        Revisions do not reveal that after the cluster has overtaken the data that it lost.
+        """
+        newest, _ = self._newest_stored
+        if newest is None or newest.content is None or content is None:
+            return None
+        with boltdb.open_versions(plain, in_place=False) as versions:
+            cluster = newest.summary.cluster
+            is_forked = newest.content.is_forked_by(content, cluster=cluster, records_at=versions.records_at)
+        return newest.summary.id if is_forked else None
+
+    @cached_property
+    def _newest_stored(self) -> tuple[Snapshot | None, StoreError | None]:
+        """The newest snapshot in the store, or the error that prevented reading it."""
+        try:
+            catalog = read_catalog(self.dependencies.archive, newest=1, with_verifications=False, with_hidden=False)
+        except StoreError as error:
+            return None, error
+        return catalog.newest, None
+
     def _compare(self, content: ClusterFingerprint, records_at: RecordLookup) -> tuple[ClusterMatch, str]:
         """Compare a database's fingerprint with the stored snapshots, and return (result, snapshot ID).
 
@@ -250,7 +273,11 @@ class PrefixClaim:
         """
         dependencies = self.dependencies
         archive = self.dependencies.archive
-        yield from read_catalog(archive, newest=1, with_verifications=False, with_hidden=False).snapshots
+        newest, error = self._newest_stored
+        if error is not None:
+            raise error
+        if newest is not None:
+            yield newest
         snapshots = read_catalog(archive, with_hidden=False).snapshots
         yield from reversed(snapshots)
         if snapshots and all(snapshot.content is None for snapshot in snapshots):

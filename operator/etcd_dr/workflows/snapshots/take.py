@@ -34,7 +34,7 @@ from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.key_files import find_key_file_problem
-from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, CompanionsFacts, KeyFileTrial, Manifest, SourceFacts
+from etcd_dr.domain.snapshots.manifest import CompanionsFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate_error
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationResult
@@ -106,7 +106,8 @@ class TakeSnapshotRequest:
 
     `reason` is recorded in the manifest. `endpoint` selects the source member, which is chosen automatically by
     default. If the endpoints belong to different clusters, `cluster_id` selects which one to back up. It defaults to
-    the cluster recorded in the store.
+    the cluster recorded in the store. `accept_new_cluster_id` also accepts the cluster's data as its wanted history,
+    unless `is_data_chosen` is false.
     """
 
     reason: str
@@ -117,6 +118,11 @@ class TakeSnapshotRequest:
     fencing: int | None = None
     accept_new_cluster_id: bool = False
     platform: str = "etcd"
+    is_data_chosen: bool = True
+
+    @property
+    def confirms_data(self) -> bool:
+        return self.accept_new_cluster_id and self.is_data_chosen
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +184,7 @@ class _SnapshotRun:
     misrecorded: tuple[MisrecordedMember, ...] = ()
     expects: Expectations | None = None
     claim: PrefixClaim | None = None
+    diverges_from: str | None = None
 
     def run(self) -> SnapshotOutcome:
         ensure_configured(self.dependencies.connector, self.dependencies.encoder)
@@ -187,7 +194,7 @@ class _SnapshotRun:
         self.companion_files = self._gather_companions()  # 2
         choice, member_list, received = self._receive()  # 3 to 5
         self.warnings += received.source.warnings
-        snapshot = self._commit(received, member_list)  # 6
+        snapshot = self._commit(received, member_list, quorum_revision=choice.quorum_revision)  # 6
         return SnapshotOutcome(
             snapshot=snapshot,
             choice=choice,
@@ -323,6 +330,8 @@ class _SnapshotRun:
         self.expects = find_expectations(plain, cluster=cluster, login=None, context=self.dependencies.context)
         if self.claim is not None:
             self.warnings += self.claim.confirm(plain, self.expects.content)
+            if not self.request.confirms_data:
+                self.diverges_from = self.claim.find_divergence(plain, self.expects.content)
         if self.hooks.inspect is not None:
             self.hooks.inspect(plain)
         if self.dependencies.key_files is not None:
@@ -417,7 +426,9 @@ class _SnapshotRun:
             context={attempt.member: f"{attempt.reason} ({attempt.code})" for attempt in self.failed_attempts},
         )
 
-    def _commit(self, received: ReceivedSnapshot, member_list: MemberList | None) -> Snapshot:
+    def _commit(
+        self, received: ReceivedSnapshot, member_list: MemberList | None, *, quorum_revision: int | None
+    ) -> Snapshot:
         dependencies = self.dependencies
         gathered = self.companion_files
         started = dependencies.context.clock.monotonic()
@@ -434,9 +445,10 @@ class _SnapshotRun:
         if not guarantees.put_if_absent:
             self.warnings.append(f"the store does not support conditional writes: {guarantees.detail}")
             self.dependencies.archive.emit("store.unconditional_commit", level="warning", reason=guarantees.detail)
+        may_lag = quorum_revision is None or received.status.current_revision < quorum_revision
         snapshot = commit_snapshot(
             dependencies.archive,
-            self._manifest(received, member_list, companions),
+            self._manifest(received, member_list, companions, may_lag=may_lag),
             received.verifications,
             confirm=self.hooks.confirm,
         )
@@ -482,7 +494,12 @@ class _SnapshotRun:
                 )
 
     def _manifest(
-        self, received: ReceivedSnapshot, member_list: MemberList | None, companions: CompanionsFacts | None
+        self,
+        received: ReceivedSnapshot,
+        member_list: MemberList | None,
+        companions: CompanionsFacts | None,
+        *,
+        may_lag: bool,
     ) -> Manifest:
         request = self.request
         status = received.source.status
@@ -524,7 +541,9 @@ class _SnapshotRun:
             stages=self.dependencies.encoder.stages,
             commit="conditional" if self.dependencies.archive.store.guarantees().put_if_absent else "unconditional",
             fencing=request.fencing,
-            is_confirmed=request.accept_new_cluster_id and SAFETY_LABEL not in request.labels,
+            is_confirmed=request.confirms_data,
+            diverges_from=self.diverges_from,
+            may_lag=may_lag,
             labels=dict(request.labels),
             companions=companions,
             key_files=self.key_files,

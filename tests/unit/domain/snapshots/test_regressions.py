@@ -90,9 +90,9 @@ def test_reports_a_lasting_drop_below_three_voters(voter_counts: list[int], code
     assert regression_codes(*snapshots) == codes
 
 
-def test_reports_a_new_cluster_id_with_few_keys() -> None:
+def test_reports_a_new_cluster_id_with_a_lower_revision() -> None:
     last_good = snapshot(TIMES[1], keys=3000)
-    recreated = snapshot(TIMES[2], keys=40, cluster_id="aa")
+    recreated = snapshot(TIMES[2], keys=4000, revision=5000, cluster_id="aa")
 
     [finding] = find_regressions([snapshot(TIMES[0], keys=2000), last_good, recreated])
 

@@ -25,7 +25,7 @@ from etcd_dr.domain.retention.policy import (
 from etcd_dr.domain.retention.policy import RetentionReasonCode as Reason
 from etcd_dr.domain.signatures import UNSIGNED
 from etcd_dr.domain.snapshots.catalog import TIME_LABEL, Catalog, UnreadableEntry
-from etcd_dr.domain.snapshots.manifest import StageFacts
+from etcd_dr.domain.snapshots.manifest import SourceFacts, StageFacts
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import DrillRecord, VerificationLevel, VerificationOrigin, VerificationResult
 from fakes.catalog import (
@@ -346,6 +346,14 @@ def test_keeps_a_snapshot_with_an_older_date_but_a_higher_revision() -> None:
     plan = decide(KEEP_ONE, backdated, snapshot("2026-08-20", revision=8))
 
     assert not plan.removed
+    assert Reason.HISTORY_BREAK in reasons(plan, backdated)
+
+
+def test_keeps_a_higher_revision_after_the_user_has_accepted_a_lower_one() -> None:
+    backdated = snapshot("2026-08-01", revision=9)
+
+    plan = decide(KEEP_ONE, backdated, with_manifest(snapshot("2026-08-20", revision=8), is_confirmed=True))
+
     assert reasons(plan, backdated) == {Reason.CLOCK_BEHIND}
 
 
@@ -357,13 +365,15 @@ def test_keeps_a_snapshot_with_an_older_date_but_a_higher_revision() -> None:
     ],
 )
 def test_removes_an_older_snapshot_whose_revision_does_not_contradict_its_date(older: Snapshot) -> None:
-    plan = decide(KEEP_ONE, older, snapshot("2026-08-20", revision=8))
+    plan = decide(KEEP_ONE, older, with_manifest(snapshot("2026-08-20", revision=8), is_confirmed=True))
 
     assert ids(plan.removed) == [older.id]
 
 
 # An import of an old state, dated by the modification time of its file.
-MISDATED_IMPORT = with_manifest(snapshot("2026-08-20", revision=3), labels={TIME_LABEL: "file"})
+MISDATED_IMPORT = with_manifest(
+    snapshot("2026-08-20", revision=3), labels={TIME_LABEL: "file"}, source=SourceFacts(kind="import")
+)
 
 
 def test_misdated_import_is_kept_but_not_counted() -> None:

@@ -617,8 +617,9 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
     FindingCode(
         "cluster.began_anew",
         "warning",
-        "The cluster was bootstrapped again without its data, so the newest snapshot does not contain that data.",
-        "Restore the last snapshot from before the loss, or pin the first new snapshot to confirm the loss.",
+        "The newest snapshots lack data that an earlier snapshot has. The cluster was bootstrapped again, continues "
+        "from an old copy of its data, or was restored to an older state outside etcd-dr.",
+        "Restore the last snapshot from before the loss, or pin the first new snapshot to accept the new history.",
     ),
     FindingCode(
         "companions.fewer",

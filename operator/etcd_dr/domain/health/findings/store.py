@@ -27,7 +27,6 @@ from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.readiness.objectives import RECORD_CHANGES, ObjectiveStatus
 from etcd_dr.domain.retention import lifecycle
-from etcd_dr.domain.snapshots.cluster_reset import is_from_reset_cluster
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.evaluation import (
     evaluate_access,
@@ -40,6 +39,7 @@ from etcd_dr.domain.snapshots.evaluation import (
 )
 from etcd_dr.domain.snapshots.key_files import newest_key_file_problem
 from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
+from etcd_dr.domain.snapshots.timeline import is_from_reset_cluster
 from etcd_dr.domain.text import format_duration
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint
@@ -268,7 +268,7 @@ def stale_snapshot(facts: SnapshotFacts, now: datetime) -> Iterator[Finding]:
 def evaluate_stale_snapshot(facts: SnapshotFacts | None, now: datetime) -> Finding | None:
     if facts is None or facts.failure is not None or facts.newest_verified_taken_at is None:
         return None
-    if facts.catalog.unresolved_reset is not None:
+    if facts.catalog.timeline.loss is not None:
         # The cluster was bootstrapped again with empty data, so a newer snapshot would not help.
         return None
     finding = evaluate_age(
@@ -404,7 +404,7 @@ def older_than_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     cluster_id = leading.cluster_id
     applied_index = leading.raft_applied_index
     last_good = facts.baseline
-    rebootstrap = facts.catalog.unresolved_reset
+    rebootstrap = facts.catalog.timeline.loss
     was_rebootstrapped = is_from_reset_cluster(
         last_good, rebootstrap, cluster_id=cluster_id, revision=revision, entries=applied_index
     )

@@ -23,12 +23,19 @@ from etcd_dr.domain.keys.wal_history import (
     LiveKeyState,
     StoredRevisions,
     WalReplayResult,
-    flatten_operations,
     replay_wal,
     request_keys,
 )
 from etcd_dr.domain.protobuf import encode_field, parse_protobuf, to_int64
-from etcd_dr.domain.wal_requests import WalDelete, WalLeaseRevoke, WalOperation, WalPut, WalTxn, parse_wal_request
+from etcd_dr.domain.wal_requests import (
+    WalDelete,
+    WalLeaseRevoke,
+    WalOperation,
+    WalPut,
+    WalTxn,
+    flatten_operations,
+    parse_wal_request,
+)
 from etcd_dr.domain.write_ahead_log import ParsedWalFile, parse_wal_file
 from etcd_dr.errors import RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint

@@ -504,11 +504,12 @@ def test_no_data_loss_is_reported_for_a_new_snapshot_after_lease_grants() -> Non
     assert_no_finding(report.findings, "data.older_than_snapshot")
 
 
-def test_no_data_loss_is_reported_for_an_older_snapshot_of_another_cluster() -> None:
+def test_no_data_loss_is_reported_after_a_new_cluster_id_was_accepted() -> None:
     health = HealthCheckBuilder()
     store = health.add_store()
     store.add_snapshot(days_ago=0.04, revision=1001, cluster_id="beef")
     store.add_snapshot()
+    store.confirm_snapshot()
 
     report = health.report()
 

@@ -1,0 +1,120 @@
+"""Decide whether the stores belong to the cluster that is being recovered.
+
+A store is linked to the nodes if their data has one of its cluster IDs, or if they have a peer URL of its newest regular
+snapshot. A common history is not a link, because a clone also has one. Member names are no link either, because
+installers use the same names for every cluster.
+
+- If nothing links the nodes to the store, they may have new addresses, or the store may be another cluster's. A
+  recovery can read such a store, but does not write to it.
+- If the stores belong to different clusters, the main store is used only if the nodes show that it is the right one.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection, Sequence
+
+from etcd_dr.domain.cluster import parse_etcd_id
+from etcd_dr.domain.cluster_fingerprint import ClusterMatch
+from etcd_dr.domain.members.urls import same_host_port
+from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, StoreOwnership
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import format_count, format_timestamp
+from etcd_dr.hints import ShellCommand, hint
+
+
+def evaluate_store_ownership(inputs: AssessmentInput, members: Sequence[MemberAssessment]) -> StoreOwnership:
+    catalog = inputs.catalog.value
+    if catalog is None:
+        return StoreOwnership()
+    is_linked = _is_linked(inputs, catalog, first_ids=inputs.marker_cluster_ids[:1])
+    is_foreign = is_linked is False
+    links = {name: _is_linked(inputs, other) for name, other in inputs.foreign_catalogs.items()}
+    main = catalog.stores[0].name if catalog.stores else ""
+
+    matching = [name for name, link in links.items() if link]
+    if matching and not is_linked:
+        problem = hint(
+            f"the main store, {main}, holds the backups of another cluster, and store {matching[0]} matches the nodes",
+            "Correct the location of the main store in the configuration. To recover the cluster now, run:",
+            _restore_command(matching[0]),
+        )
+        return StoreOwnership(is_foreign=True, problem=problem, is_main_store_wrong=True)
+    has_main_data = any(member.snapshot_match is ClusterMatch.SAME for member in members)
+    if links and not has_main_data and (matching or not is_linked):
+        choices = (_describe_choice(name, entry) for name, entry in {main: catalog, **inputs.foreign_catalogs}.items())
+        problem = hint("the stores belong to different clusters, and the nodes do not show which is right", *choices)
+        return StoreOwnership(is_foreign=is_foreign, problem=problem)
+    unreadable = [store.name for store in catalog.stores if store.failure is not None and store.name not in links]
+    if is_foreign and unreadable:
+        problem = hint(
+            f"no readable store matches the nodes, and store {unreadable[0]} may have the right backups",
+            "Make that store readable. If the nodes have new addresses, add --allow-cluster-mismatch instead.",
+        )
+        return StoreOwnership(is_foreign=True, problem=problem)
+    return StoreOwnership(is_foreign=is_foreign)
+
+
+def find_unrelated_cluster_ids(inputs: AssessmentInput) -> tuple[int, ...]:
+    """Return the IDs of the clusters on the nodes if nothing links them to the store, or else an empty tuple.
+
+    Members without any writes are ignored, because a restore cannot discard their data.
+    """
+    catalog = inputs.catalog.value
+    if catalog is None or not inputs.marker_cluster_ids:
+        return ()
+    is_linked = _is_linked(inputs, catalog, first_ids=inputs.marker_cluster_ids[:1])
+    return _observed_cluster_ids(inputs) if is_linked is False else ()
+
+
+def _is_linked(inputs: AssessmentInput, catalog: Catalog, *, first_ids: Collection[int] = ()) -> bool | None:
+    """Return None if there is nothing to compare. `first_ids` has the ID of the cluster that created the store."""
+    snapshots = _regular_snapshots(catalog)
+    stored_ids = [parse_etcd_id(snapshot.summary.cluster_id) for snapshot in snapshots]
+    if not snapshots or stored_ids[-1] is None:
+        return None
+    cluster_ids = _observed_cluster_ids(inputs)
+    if not set(cluster_ids).isdisjoint((*first_ids, *stored_ids)):
+        return True
+    stored_urls = [url for member in snapshots[-1].manifest.topology for url in member.peer_urls]
+    if any(same_host_port(stored, observed) for stored in stored_urls for observed in _observed_peer_urls(inputs)):
+        return True
+    has_old_node = any(node.launch and node.launch.peer_urls and not node.is_new_machine for node in inputs.inspections)
+    return False if cluster_ids or (stored_urls and has_old_node) else None
+
+
+def _regular_snapshots(catalog: Catalog) -> list[Snapshot]:
+    return [s for s in catalog.snapshots if not s.summary.is_safety_snapshot and not s.summary.is_imported]
+
+
+def _observed_cluster_ids(inputs: AssessmentInput) -> tuple[int, ...]:
+    statuses = (endpoint.latest_status for endpoint in inputs.observation.endpoints)
+    cluster_ids = [status.cluster_id for status in statuses if status and status.revision > INITIAL_REVISION]
+    for inspection in inputs.inspections:
+        data = inspection.data
+        if data is not None and data.cluster_id and (data.peek is None or data.peek.revision > INITIAL_REVISION):
+            cluster_ids.append(data.cluster_id)
+    return tuple(dict.fromkeys(cluster_ids))
+
+
+def _observed_peer_urls(inputs: AssessmentInput) -> Collection[str]:
+    urls = {url for node in inputs.inspections if node.launch is not None for url in node.launch.peer_urls}
+    for endpoint in inputs.observation.endpoints:
+        if endpoint.members.value is not None:
+            urls.update(url for member in endpoint.members.value.members for url in member.peer_urls)
+    return urls
+
+
+def _describe_choice(store: str, catalog: Catalog) -> str:
+    snapshot = catalog.newest_verified
+    content = "no verified snapshot"
+    if snapshot is not None:
+        keys = format_count(snapshot.summary.live_keys, "key")
+        content = f"snapshot {snapshot.id}, taken at {format_timestamp(snapshot.taken_at)}, with {keys}"
+    return hint(f"Store {store} has {content}. To use that store, run:", _restore_command(store))
+
+
+def _restore_command(store: str) -> ShellCommand:
+    return ShellCommand(f"etcd-dr restore --store {shlex.quote(store)}")
