@@ -17,7 +17,7 @@ from etcd_dr.errors import EtcdDrError, SnapshotDamaged, VerificationFailed
 from etcd_dr.workflows.recovery.promises import ReportedHash, check_members_agree
 from model.observation import Journal, ModelHarness, data_hash
 from model.outcomes import Outcome, run
-from model.truth import OTHER_CLUSTER, Damage, Process, World, Write
+from model.truth import ORIGINAL, OTHER_CLUSTER, Damage, Data, Process, World, Write
 
 _MAX_RECOVERIES = 10
 
@@ -47,8 +47,9 @@ def _check_offers(world: World, lost: frozenset[str]) -> tuple[ModelHarness, Pla
         outcome = run(plan, world, harness.backups)
         _check_one_cluster(world, outcome, lost, context)
         _check_loss(world, outcome, plan, context)
-        _check_foreign_snapshot(world, outcome, options, context)
+        _check_foreign_snapshot(world, outcome, plan, options, context)
         if plan.chosen.is_recommended and not options.member:
+            _check_source_is_intact(world, plan, context)
             _check_recommendation(world, outcome, plan, context)
     return harness, result
 
@@ -112,9 +113,23 @@ def _duration(writes: Collection[Write]) -> int:
     return max(times) - min(times) + 1 if times else 0
 
 
-def _check_foreign_snapshot(world: World, outcome: Outcome, options: PlanOptions, context: str) -> None:
+def _check_foreign_snapshot(world: World, outcome: Outcome, plan: Plan, options: PlanOptions, context: str) -> None:
+    if world.has_foreign_store and not world.blank_machines and plan.required_nodes:
+        assert plan.is_store_foreign, f"the recovery writes to another cluster's store: {context}"
     if outcome.backup is not None and outcome.backup.data.branch is OTHER_CLUSTER and world.visible_writes:
         assert options.foreign_snapshot, f"another cluster's snapshot replaces the data: {context}"
+
+
+def _check_source_is_intact(world: World, plan: Plan, context: str) -> None:
+    """Check that a damaged value is not copied to a new cluster while another member has the correct value."""
+    if plan.method is RecoveryMethod.REBUILD and world.machines[plan.chosen.target].damage is Damage.VALUE:
+        assert not _intact_survivors(world), f"a damaged value is copied to all members: {context}"
+
+
+def _intact_survivors(world: World) -> list[Data]:
+    machines = (machine for machine in world.machines.values() if machine.is_accessible)
+    databases = (machine.database for machine in machines if machine.damage is not Damage.VALUE)
+    return [data for data in databases if data is not None and data.branch is ORIGINAL]
 
 
 def _check_recommendation(world: World, outcome: Outcome, plan: Plan, context: str) -> None:
@@ -152,12 +167,20 @@ def _follow_advice(world: World, harness: ModelHarness, result: PlanningResult) 
         if failure is not None:
             failed.append(attempt)
         elif outcome.new_members:
+            _check_survivors_are_preferred(world, outcome, plan)
             return  # The model does not describe a second generation of members.
         else:
             world = _after_replication(outcome)
         harness = ModelHarness(world, lost=destroyed, journals=journals)
         result = harness.assess()
     raise AssertionError(f"the advice does not end: {[plan.chosen.summary for plan, _ in journals]}")
+
+
+def _check_survivors_are_preferred(world: World, outcome: Outcome, plan: Plan) -> None:
+    """Check that the advice does not end with a snapshot that is older than the data of an intact survivor."""
+    if outcome.backup is not None and not any(machine.has_forgotten_writes for machine in world.machines.values()):
+        newer = [data for data in _intact_survivors(world) if outcome.backup.data.writes < data.writes]
+        assert not newer, f"{plan.chosen.summary!r} is advised although a survivor has {newer[0]}"
 
 
 def _choose(result: PlanningResult) -> Candidate | None:

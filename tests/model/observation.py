@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
 from builders.planning import CLUSTER_ID, LogLine, PlanningHarness
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
+from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.recovery.assessment import AssessmentInput, DataComparison, MemberAssessment
 from etcd_dr.domain.recovery.journal import JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.record_differences import RecordDifference, RecordEvidence, judge_differences
 from fakes.control_plane import FakeData
 from model.truth import END_OF_TIME, ORIGINAL, OTHER_CLUSTER, Backup, Damage, Data, Machine, Process, World
 
@@ -23,6 +27,7 @@ class ModelHarness(PlanningHarness):
 
     def __init__(self, world: World, *, lost: Collection[str] = (), journals: Sequence[Journal] = ()) -> None:
         super().__init__()
+        self.compare_members = partial(_compare_databases, world)
         self.set_members(*world.machines)
         for name, machine in world.machines.items():
             self.member(name).is_learner = machine.is_learner
@@ -89,6 +94,16 @@ class ModelHarness(PlanningHarness):
         if machine.log is not None:
             member.revision = member.raft_index = member.raft_applied_index = machine.log.revision
             member.hash_flaw = data_hash(name, machine)
+
+
+def _compare_databases(world: World, _: AssessmentInput, members: Sequence[MemberAssessment]) -> DataComparison:
+    """Compare the one old value that `Damage.VALUE` changes. Each readable WAL has the request that wrote it."""
+    machines = {member.name: world.machines[member.name] for member in members}
+    values = {name: name.encode() if m.damage is Damage.VALUE else b"correct" for name, m in machines.items()}
+    records = {name: KeyVersion(b"key", 2, value, 2, 1).to_record() for name, value in values.items()}
+    differences = [RecordDifference((2).to_bytes(8), records)] if len(set(records.values())) > 1 else []
+    has_wal = any(machine.is_accessible and machine.damage is not Damage.WAL for machine in machines.values())
+    return judge_differences(members, differences, RecordEvidence(logged_puts=[(b"key", hash(b"correct"))] * has_wal))
 
 
 def data_hash(name: str, machine: Machine) -> int:

@@ -7,10 +7,11 @@ import random
 from collections.abc import Sequence
 from itertools import combinations_with_replacement
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
-from model import truth
+from model import lifetime, truth
 from model.checks import check_world
 from model.truth import MEMBER_STATES, STORE_STATES, World
 
@@ -51,8 +52,9 @@ def test_five_members(members: tuple[str, ...], store: str) -> None:
     check_world(World.of(members, store))
 
 
-def test_the_model_does_not_import_the_product() -> None:
-    nodes = list(ast.walk(ast.parse(Path(truth.__file__).read_text("utf-8"))))
+@pytest.mark.parametrize("model", [truth, lifetime], ids=lambda module: module.__name__)
+def test_the_model_does_not_import_the_product(model: ModuleType) -> None:
+    nodes = list(ast.walk(ast.parse(Path(model.__file__).read_text("utf-8"))))
     modules = {node.module for node in nodes if isinstance(node, ast.ImportFrom)}
     modules |= {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
 
