@@ -11,8 +11,10 @@ from random import Random
 from robustness.cluster import ELECTION_SECONDS, Cluster, bootstrap
 from robustness.disk_faults import DISK_FAULTS, save_disk
 from robustness.environment import Environment, create_config
+from robustness.evidence import collect_evidence
 from robustness.ledger import describe
 from robustness.program import Program
+from robustness.properties import check_wanted_data_is_kept
 from robustness.scenario import Disaster
 from robustness.stores import Store
 from robustness.transcript import HarnessError, poll, wait_for
@@ -26,6 +28,8 @@ def inject(env: Environment, disaster: Disaster, random: Random) -> None:
             env.transcript.count("member faults", fault, name)
     workload = Workload(env.ledger, list(env.cluster.members), random)
     workload.write(random.randint(5, 15))
+    if disaster.rewrites_all_keys:
+        workload.rewrite_all_keys()
     operator = env.program.start("operator") if env.has_change_log else None
     if operator:
         _wait_until_recorded(env, workload, keep_writing=True)
@@ -37,12 +41,28 @@ def inject(env: Environment, disaster: Disaster, random: Random) -> None:
     if operator:
         operator.send_signal(signal.SIGKILL)
         operator.finish(env.program.timeout)
+    env.ledger.wanted = workload.head
     env.transcript.note(f"the last acknowledged write is {describe(workload.head)}, at revision {workload.revision}")
     _damage_members(env, disaster, random)
-    if disaster.members_with("bootstrap"):
+    if disaster.members_with("bootstrap", "reuse"):
         _bootstrap_again(env, disaster, workload.revision, random)
     for name, fault in disaster.stores:
         _damage_store(env, next(store for store in env.stores if store.name == name), fault, random)
+    if not disaster.asks_for_rollback:
+        run_scheduled_jobs(env, disaster.aftermath)
+
+
+def run_scheduled_jobs(env: Environment, jobs: list[str]) -> None:
+    """Take snapshots and prune, as the operator would. The store may reject a snapshot."""
+    for job in jobs:
+        if job == "snapshot":
+            outcome = "saved" if env.program.run("snapshot", "save").status == 0 else "rejected"
+            env.transcript.count("scheduled jobs", f"snapshot {outcome}")
+            continue
+        before = collect_evidence(env)
+        env.program.run("snapshot", "prune", "--keep-last", "1", "--yes")
+        env.transcript.count("scheduled jobs", "prune")
+        check_wanted_data_is_kept(env, before, collect_evidence(env))
 
 
 def _save_snapshot(program: Program) -> None:
@@ -72,7 +92,13 @@ def _run_normally(env: Environment, disaster: Disaster, workload: Workload, rand
     """Alternate between writes and the events before the crash, so that each copy of the data has a different age."""
     events = [("snapshot", "")] * (disaster.snapshots - env.has_change_log)
     events += [("fall-behind", name) for name in disaster.members_with("fall-behind")]
-    events += [("save-disk", name) for name in disaster.members_with("roll-back")]
+    if reused := disaster.members_with("reuse"):
+        # The copies must have the same age to form a cluster, and be older than a snapshot for the store to show a loss.
+        workload.wait_until_flushed()
+        for name in reused:
+            save_disk(env.cluster[name])
+        workload.write(random.randint(3, 12))
+    events += [("save-disk", name) for name in disaster.members_with("roll-back") if name not in reused]
     if disaster.compacts:
         events.append(("compact", ""))
     random.shuffle(events)
@@ -121,7 +147,8 @@ def _damage_members(env: Environment, disaster: Disaster, random: Random) -> Non
 
 
 def _bootstrap_again(env: Environment, disaster: Disaster, old_revision: int, random: Random) -> None:
-    members = [env.cluster[name] for name in disaster.members_with("bootstrap")]
+    """Start the members without the cluster's data, on empty disks or on old copies, and write to them."""
+    members = [env.cluster[name] for name in disaster.members_with("bootstrap", "reuse")]
     bootstrap(members)
     workload = Workload(env.ledger, members, random)
     # After an earlier recovery, the bumped revision is out of reach.
@@ -141,6 +168,7 @@ def _damage_store(env: Environment, store: Store, fault: str, random: Random) ->
     elif fault == "foreign-store":
         store.lose(keep_directory=True)
         _save_foreign_snapshot(env, store, random)
+        store.mark_foreign()
     else:
         detail = store.inject(fault, random)
     if detail is not None:

@@ -68,6 +68,20 @@ class Evidence:
         is_comparable = all(copy.compaction == newest.compaction for copy in self.copies if copy.kind == "member")
         return newest if is_comparable and expected_data(newest.head).get(key) == expected_data(head).get(key) else None
 
+    def find_other_survivor(self, key: bytes, head: Write | None) -> Copy | None:
+        """Return a member that shares the history of `head`, and has the correct value of `key`."""
+        for copy in self.usable_copies:
+            is_related = copy.head in history(head) or head in history(copy.head)
+            if copy.kind == "member" and is_related and expected_data(copy.head).get(key) == expected_data(head)[key]:
+                return copy
+        return None
+
+    def best_snapshot(self, wanted: Write | None) -> Copy | None:
+        """Return the usable snapshot that has the most writes of the history of `wanted`, and no other writes."""
+        writes = history(wanted)
+        snapshots = (copy for copy in self.usable_copies if copy.kind == "snapshot" and copy.head in writes)
+        return max(snapshots, key=lambda copy: writes.index(copy.head), default=None)
+
     def is_unknowable(self, write: Write) -> bool:
         """Return whether the situation looks exactly as if this acknowledged write had never been made.
 

@@ -63,16 +63,21 @@ def describe(head: Write | None) -> str:
 
 
 class Ledger:
+    """`wanted` is the last write before the disaster. The user wants that history back."""
+
     def __init__(self) -> None:
+        self.wanted: Write | None = None
         self._writes: list[Write] = []
         self._accounted_for: set[Write] = set()
 
-    def create_write(self, parent: Write | None, random: Random, *, is_foreign: bool) -> Write:
-        """Record a put of a new key, an overwrite or a deletion."""
+    def create_write(
+        self, parent: Write | None, random: Random, *, is_foreign: bool, key: bytes | None = None
+    ) -> Write:
+        """Record a put of a new key, an overwrite or a deletion. If `key` is specified, it is overwritten."""
         number = len(self._writes)
         keys = sorted(set(expected_data(parent)) - {HEAD_KEY})
-        kind = random.choices(["put", "overwrite", "delete"], [6, 3, 1])[0] if len(keys) > 2 else "put"
-        key = PREFIX + b"key-%05d" % number if kind == "put" else random.choice(keys)
+        kind = random.choices(["put", "overwrite", "delete"], [6, 3, 1])[0] if len(keys) > 2 and not key else "put"
+        key = key or (PREFIX + b"key-%05d" % number if kind == "put" else random.choice(keys))
         value = None if kind == "delete" else b"value-%05d-" % number + b"x" * random.randint(20, 200)
         self._writes.append(Write(number, parent, key, value, is_foreign))
         return self._writes[-1]

@@ -62,10 +62,12 @@ class Result:
 
     def find_advice(self, subcommand: str) -> list[str] | None:
         """Return the arguments of the `recover` subcommand that the error suggests."""
-        for line in (self.error.get("next_step") or "").splitlines():
-            if line.strip().startswith(f"etcd-dr recover {subcommand}"):
-                return shlex.split(line)[1:]
-        return None
+        return next(iter(self.find_commands("recover", subcommand)), None)
+
+    def find_commands(self, *name: str) -> list[list[str]]:
+        """Return the arguments of each etcd-dr command with this name that the error suggests."""
+        lines = (line.strip() for line in (self.error.get("next_step") or "").splitlines())
+        return [shlex.split(line)[1:] for line in lines if line.startswith(shlex.join(["etcd-dr", *name]))]
 
 
 def _run_entry_point(args: Sequence[str], config: Path, output: Path) -> None:
@@ -151,6 +153,7 @@ class Program:
 
     def __init__(self, directory: Path, config: dict[str, Any], transcript: Transcript, *, timeout: float) -> None:
         self.timeout = timeout
+        self.global_options: list[str] = []
         self._transcript = transcript
         self._config = directory / "etcd-dr.yaml"
         self._config.write_text(json.dumps(config))
@@ -168,7 +171,7 @@ class Program:
     def run(self, *args: str, interruption: Interruption | None = None, on_wait: OnWait = None) -> Result:
         if not {"-o", "--output"}.intersection(args):
             args = (*args, "-o", "json")
-        return self.start(*args).finish(self.timeout, interruption, on_wait)
+        return self.start(*args, *self.global_options).finish(self.timeout, interruption, on_wait)
 
     def kill(self) -> None:
         for command in self._commands:

@@ -59,7 +59,9 @@ def planned_members(env: Environment, plan: Document) -> list[Member]:
     return members
 
 
-def check_values(env: Environment, served: Response, before: Evidence, *, was_verified: bool) -> Write | None:
+def check_values(
+    env: Environment, served: Response, before: Evidence, *, was_verified: bool, was_rebuilt: bool = False
+) -> Write | None:
     """Check that the data is exactly the result of one history, and return the last write of that history.
 
     `was_verified` is true if the data is the result of a recommended recovery.
@@ -70,6 +72,8 @@ def check_values(env: Environment, served: Response, before: Evidence, *, was_ve
     for key in sorted(wrong):
         is_flipped = key in expected and served.data.get(key) == expected[key][:-1] + b"y"
         witness = before.find_witness(key, head) if was_verified else None
+        if was_verified and was_rebuilt and is_flipped:
+            witness = witness or before.find_other_survivor(key, head)
         if witness or not is_flipped:
             proof = f", although {witness} has the correct value" if witness else ""
             raise Violation("3-damaged-value", f"the value of {key.decode()} is wrong at {describe(head)}{proof}")
@@ -135,6 +139,33 @@ def check_source(env: Environment, plan: Document, args: list[str], head: Write 
     for write in env.ledger.missing_from(head):
         if chosen.get("moment") and write.parent is head and write.revision <= promised:
             raise Violation("3-below-promise", f"write {write.number} is missing, but revision {promised} was promised")
+
+
+def check_wanted_data(env: Environment, plan: Document, head: Write | None, before: Evidence) -> None:
+    """Check that a restore brought back the history that the user wants, as far as any store had it."""
+    best = before.best_snapshot(env.ledger.wanted)
+    is_rollback = any(step["kind"] == "take-snapshot" and step.get("cluster_id") for step in plan["steps"])
+    if best is not None and best.head not in history(head) and not (is_rollback and head in history(best.head)):
+        raise Violation("7-unwanted-data", f"the cluster is at {describe(head)}, but the user wants {best}")
+
+
+def check_survivors_are_preferred(head: Write | None, before: Evidence) -> None:
+    """Check that the advice did not lead to a snapshot although an intact member has the same data and more."""
+    for copy in before.usable_copies:
+        if copy.kind == "member" and head in history(copy.head)[:-1]:
+            raise Violation("7-older-snapshot", f"the advice led to {describe(head)}, although there is {copy}")
+
+
+def check_wanted_data_is_kept(env: Environment, before: Evidence, after: Evidence) -> None:
+    best = before.best_snapshot(env.ledger.wanted)
+    if best is not None and not any(c.kind == "snapshot" and best.head in history(c.head) for c in after.usable_copies):
+        raise Violation("7-pruned", f"pruning deleted {best}, and no other snapshot has its data")
+
+
+def check_foreign_stores(env: Environment) -> None:
+    for store in env.stores:
+        if changes := store.find_foreign_changes():
+            raise Violation("8-foreign-store", f"another cluster's store {store.name} was changed: {changes[:3]}")
 
 
 def check_revision(plan: Document, served: Response, head: Write | None, before: Evidence) -> None:

@@ -36,9 +36,12 @@ class Recovery:
         self._random = random
         self._id = plan["recovery_id"]
         self._failure: Result | None = None
+        self._must_abort = False
 
-    def run(self, *, may_interrupt: bool) -> Attempt:
+    def run(self, *, may_interrupt: bool, must_abort: bool = False) -> Attempt:
+        """Run the plan. If `must_abort` is set, interrupt it after it has stopped etcd, and abort it."""
         env = self._env
+        self._must_abort = must_abort
         env.transcript.count("methods", self._plan["chosen"]["way"], self._plan["chosen"]["summary"])
         properties.check_loss_is_attainable(env, self._plan["chosen"], self._before)
         served_before = env.cluster.read_all()
@@ -50,6 +53,7 @@ class Recovery:
             if state == "aborted":
                 old_directories.check_aborted(self._plan, served_before)
         properties.check_one_cluster(env)
+        properties.check_foreign_stores(env)
         if outcome and state == "finished":
             self._check_success(outcome["report"])
         return Attempt(state == "finished", self._failure)
@@ -63,13 +67,15 @@ class Recovery:
         for number in range(_MAX_COMMANDS):
             is_interrupted = may_interrupt and number < 2 and self._random.random() < 0.45
             interruption = self._choose_interruption() if is_interrupted else None
+            if self._must_abort and number == 0:
+                interruption = Interruption(signal.SIGKILL, self._has_stopped_etcd)
             result = env.program.run(*args, interruption=interruption, on_wait=self._restart_hung_members)
             if result.status == 0:
                 return result.document
             properties.check_one_cluster(env)
             may_interrupt = result.was_interrupted
             if result.was_interrupted:
-                args = self._continue_after_interruption(result, is_aborting=args[1] == "abort")
+                args = self._continue_after_interruption(result, is_aborting=self._must_abort or args[1] == "abort")
             elif result.error.get("code") == "recovery.hands_needed":
                 args = self._perform_manual_step(result)
             elif number == 0 and not env.count_journal_entries(self._id) and not result.find_advice("abort"):
@@ -92,6 +98,11 @@ class Recovery:
                     env.transcript.count("user", "restarts a hung member", member.name)
                     member.kill()
                     member.start()
+
+    def _has_stopped_etcd(self) -> bool:
+        return any(
+            "stop-etcd" in entry["step"] and entry["kind"] == "done" for entry in self._env.read_journal(self._id)
+        )
 
     def _choose_interruption(self) -> Interruption:
         """Choose a journal entry at which to interrupt. Each step has an entry for its start and one for its end."""
@@ -165,7 +176,11 @@ class Recovery:
         plan = self._plan
         chosen = plan["chosen"]
         served = properties.read_agreed_data(env, properties.planned_members(env, plan))
-        head = properties.check_values(env, served, self._before, was_verified=chosen["is_recommended"])
+        head = properties.check_values(
+            env, served, self._before, was_verified=chosen["is_recommended"], was_rebuilt=chosen["way"] == "rebuild"
+        )
+        if chosen["way"] == "restore":
+            properties.check_wanted_data(env, plan, head, self._before)
         if chosen["way"] in NEW_CLUSTER_METHODS:
             properties.check_source(env, plan, self._args, head, self._before)
         claims = {
@@ -178,3 +193,4 @@ class Recovery:
         if chosen["is_recommended"] and "--allow-data-loss" not in self._args:
             properties.check_best_copy(env, plan, head, self._before)
         env.ledger.accept_loss(head)
+        env.ledger.wanted = head

@@ -14,9 +14,12 @@ from robustness.cluster import bootstrap
 from robustness.disaster import inject
 from robustness.environment import Environment, Settings, open_environment
 from robustness.properties import UndetectableDamage
-from robustness.scenario import Scenario, choose_scenario
+from robustness.scenario import Scenario, choose_scenario, choose_sequence
 from robustness.transcript import Transcript, Violation
 from robustness.user import User
+
+_SEQUENCE_DIGITS = (2, 3, 5, 7)
+"""The last digits of the rounds that play a sequence instead of a combination of faults."""
 
 
 @dataclass(frozen=True)
@@ -33,7 +36,8 @@ class RoundResult:
 
 
 def scenario_of(seed: int, number: int) -> Scenario:
-    return choose_scenario(Random(f"{seed}/{number}"))
+    choose = choose_sequence if number % 10 in _SEQUENCE_DIGITS else choose_scenario
+    return choose(Random(f"{seed}/{number}"))
 
 
 def run_round(seed: int, number: int, parent: Path, settings: Settings) -> RoundResult:
@@ -73,7 +77,7 @@ def _play(env: Environment, scenario: Scenario, seed: str) -> None:
         if index:
             env.transcript.count("setups", "second disaster")
         inject(env, disaster, Random(f"{seed}/{index}/faults"))
-        outcome = User(env, Random(f"{seed}/{index}/user")).recover(asks_for_rollback=disaster.asks_for_rollback)
+        outcome = User(env, disaster, Random(f"{seed}/{index}/user")).recover()
         env.transcript.count("outcomes", outcome)
         # The next disaster starts with backups, which need the complete cluster and its own stores.
         if outcome != "healthy" or any(fault in ("foreign-store", "lose-store") for _, fault in disaster.stores):

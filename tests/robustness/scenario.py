@@ -23,10 +23,14 @@ class Disaster:
     stores: list[tuple[str, str]] = field(default_factory=list)
     snapshots: int = 1
     compacts: bool = False
+    rewrites_all_keys: bool = False
     writes_until_crash: bool = False
     new_cluster_size_ratio: float = 0.0
     """The revision that the members with the fault `bootstrap` reach, relative to the old cluster's revision."""
     asks_for_rollback: bool = False
+    aborts_first_attempt: bool = False
+    aftermath: list[str] = field(default_factory=list)
+    """The scheduled jobs (`snapshot` and `prune`) that run after the disaster, and again after an aborted attempt."""
 
     def members_with(self, *faults: str) -> list[str]:
         return [name for name, own in self.members.items() if set(own).intersection(faults)]
@@ -115,6 +119,39 @@ def _mistaken_rollback(disaster: Disaster, names: list[str], random: Random) -> 
         disaster.stores.append(("main", "foreign-store"))
 
 
+def _continues_without_its_data(disaster: Disaster, names: list[str], random: Random) -> None:
+    faults = random.choice(
+        [["kill", "wipe", "bootstrap"], ["kill", "wipe", "bootstrap"], ["kill", "roll-back", "reuse"]]
+    )
+    for name in names:
+        disaster.members[name] = list(faults)
+    disaster.new_cluster_size_ratio = random.choice([0.1, 0.2, 0.2, 1.4])
+    disaster.snapshots = 2  # The change log alone does not reveal a fork.
+    disaster.rewrites_all_keys = True  # Otherwise, the store usually rejects the snapshots of the new history.
+    disaster.aborts_first_attempt = random.random() < 0.4
+    disaster.aftermath = ["snapshot", *random.choices(["snapshot", "prune"], k=random.randint(0, 2))]
+
+
+def _repeated_rollback(disaster: Disaster, names: list[str], random: Random) -> None:
+    disaster.asks_for_rollback = True
+    disaster.aborts_first_attempt = True
+    disaster.aftermath = random.choices(["snapshot", "prune"], k=random.randint(0, 3))
+
+
+def _swapped_stores(disaster: Disaster, names: list[str], random: Random) -> None:
+    for name in random.choice([names, names, _majority(names), []]):
+        disaster.members[name] = ["kill", "wipe"]
+    disaster.stores.append((random.choice(["main", "main", "second"]), "foreign-store"))
+
+
+def _survivors_differ(disaster: Disaster, names: list[str], random: Random) -> None:
+    restart = random.choice([[], ["restart"]])
+    for name in names:
+        disaster.members[name] = ["kill", "wipe"]
+    disaster.members[names[0]] = ["kill", "flip-value", *restart]
+    disaster.members[names[1]] = ["kill", *restart]
+
+
 def _majority(names: list[str]) -> list[str]:
     return names[: len(names) // 2 + 1]
 
@@ -130,11 +167,30 @@ _SHAPES: dict[Callable[[Disaster, list[str], Random], None], int] = {
     _mistaken_rollback: 7,
 }
 
+_SEQUENCES = (_continues_without_its_data, _repeated_rollback, _swapped_stores, _survivors_differ)
+
+
+def choose_sequence(random: Random) -> Scenario:
+    """Return a round whose disasters include scheduled jobs, aborted attempts, another cluster or damaged survivors."""
+    shapes = random.choices(_SEQUENCES, [4, 3, 2, 3], k=random.choice([1, 1, 2]))
+    size = random.choice([3, 5] if _survivors_differ in shapes else [1, 1, 3])
+    names = [f"m{number}" for number in range(1, size + 1)]
+    stores = ["main", "second"] if _swapped_stores in shapes or random.random() < 0.3 else ["main"]
+    disasters = []
+    for shape in shapes:
+        disasters.append(Disaster(_name_of(shape), {name: [] for name in names}, snapshots=random.choice([1, 2])))
+        shape(disasters[-1], random.sample(names, len(names)), random)
+    return Scenario(names, stores, has_change_log=random.random() < 0.25, disasters=disasters)
+
+
+def _name_of(shape: Callable[..., None]) -> str:
+    return shape.__name__.strip("_").replace("_", "-")
+
 
 def _choose_disaster(names: list[str], stores: list[str], has_change_log: bool, random: Random) -> Disaster:
     [shape] = random.choices(list(_SHAPES), list(_SHAPES.values()))
     disaster = Disaster(
-        shape=shape.__name__.strip("_").replace("_", "-"),
+        shape=_name_of(shape),
         members={name: [] for name in names},
         snapshots=random.choice([1, 1, 2]),
         compacts=random.random() < 0.25,

@@ -23,7 +23,26 @@ class Store:
         self.directory = directory
         self._root = directory / "v1" / CLUSTER_NAME
         self._originals: dict[Path, bytes] = {}
+        self._foreign_files: dict[Path, bytes] | None = None
         directory.mkdir(parents=True)
+
+    def mark_foreign(self) -> None:
+        """Record that the store belongs to another cluster from now on."""
+        self._foreign_files = self._read_files()
+
+    @property
+    def is_foreign(self) -> bool:
+        return self._foreign_files is not None
+
+    def find_foreign_changes(self) -> list[str]:
+        """Return the files that have changed since the store has belonged to another cluster."""
+        if self._foreign_files is None:
+            return []
+        changed = dict(self._read_files().items() ^ self._foreign_files.items())
+        return sorted(str(path.relative_to(self.directory)) for path in changed)
+
+    def _read_files(self) -> dict[Path, bytes]:
+        return {path: path.read_bytes() for path in self.directory.rglob("*") if path.is_file()}
 
     def snapshots(self) -> list[Path]:
         """Return the data files of the committed snapshots, oldest first. A file may have been deleted."""
@@ -65,9 +84,12 @@ class Store:
         elif fault == "damage-segment":
             content[-5] ^= 8
             path.write_bytes(content)
+        if self.is_foreign:
+            self.mark_foreign()
         return str(path.relative_to(self._root))
 
     def lose(self, *, keep_directory: bool) -> None:
+        self._foreign_files = None
         shutil.rmtree(self.directory, ignore_errors=not self.directory.exists())
         if keep_directory:
             self.directory.mkdir()

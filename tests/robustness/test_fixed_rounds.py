@@ -22,6 +22,10 @@ ROUNDS = {
     18: {"wipe", "flip-snapshot"},  # The newest snapshot is damaged, and an older snapshot is intact.
     26: {"flip-value"},  # All members are stopped, and one has diverged.
     49: {"change-log", "second-disaster"},  # Only the change log has the newest writes.
+    3: {"bootstrap", "snapshot", "abort"},  # The newest snapshot is of the cluster that lost its data.
+    23: {"rollback", "abort", "prune"},  # The newest snapshot is the safety snapshot of the first attempt.
+    73: {"wipe", "foreign-store", "second-store"},  # Only the second store is the cluster's own.
+    15: {"flip-value", "restart", "change-log"},  # Two survivors differ.
 }
 
 
@@ -32,12 +36,13 @@ def test_a_fixed_round_has_the_faults_for_which_it_was_chosen(number: int, expec
 
     features = {
         "rollback": disaster.asks_for_rollback,
+        "abort": disaster.aborts_first_attempt,
         "change-log": scenario.has_change_log,
         "second-store": len(scenario.stores) > 1,
         "second-disaster": len(scenario.disasters) > 1,
     }
     faults = {name for name, is_present in features.items() if is_present}
-    faults.update(*disaster.members.values(), (fault for _, fault in disaster.stores))
+    faults.update(*disaster.members.values(), disaster.aftermath, (fault for _, fault in disaster.stores))
     assert expected <= faults
 
 

@@ -10,11 +10,14 @@ from random import Random
 
 from robustness import properties
 from robustness.cluster import ELECTION_SECONDS
+from robustness.disaster import run_scheduled_jobs
 from robustness.environment import Environment
 from robustness.evidence import Evidence, collect_evidence
+from robustness.ledger import history
 from robustness.program import Result
 from robustness.properties import NEW_CLUSTER_METHODS, Document
 from robustness.recovery import Recovery
+from robustness.scenario import Disaster
 from robustness.transcript import Violation, poll
 
 _PLAN = ["recover", "plan"]
@@ -31,8 +34,9 @@ def _identity(candidate: Document) -> tuple[object, ...]:
 
 
 class User:
-    def __init__(self, env: Environment, random: Random) -> None:
+    def __init__(self, env: Environment, disaster: Disaster, random: Random) -> None:
         self._env = env
+        self._disaster = disaster
         self._random = random
         self._failures: dict[tuple[object, ...], Result] = {}
         self._assessment: Document = {}
@@ -40,10 +44,10 @@ class User:
         self._has_aborted = False
         self._has_finished = False
 
-    def recover(self, *, asks_for_rollback: bool) -> str:
+    def recover(self) -> str:
         """Follow the advice, and return the outcome. Nodes that are only inaccessible come back in the end."""
         env = self._env
-        if asks_for_rollback:
+        if self._disaster.asks_for_rollback:
             self._roll_back()
         outcome = self._follow_advice()
         if self._has_created_cluster:
@@ -56,19 +60,46 @@ class User:
             self._failures.clear()
             outcome = self._follow_advice()
         properties.check_one_cluster(env, always_write=True)
+        properties.check_foreign_stores(env)
         return outcome
 
-    def _roll_back(self) -> None:
+    def _roll_back(self, first_plan: Document | None = None) -> None:
+        """Roll the cluster back. After an abort, repeat the command, which must lead to the data of `first_plan`."""
         before = collect_evidence(self._env)
         args = [*_PLAN, "--method", "restore", "--allow-data-loss"]
         result = self._run_with_lost(args)
+        if result.status != 0 and (choice := self._choose_history(result, before, first_plan)):
+            args, result = choice
         self._env.transcript.count("user", f"rollback {'planned' if result.status == 0 else 'refused'}")
         if result.status != 0:
             return
+        if first_plan is not None and first_plan["chosen"]["target"] != result.document["chosen"]["target"]:
+            summaries = [plan["chosen"]["summary"] for plan in (first_plan, result.document)]
+            raise Violation("7-other-data", f"the first attempt was to {summaries[0]}, the second is to {summaries[1]}")
         was_aborted_before = self._has_aborted
         self._execute(Choice(args, result.document), before)
         if not (self._has_finished or self._failures or was_aborted_before):
-            self._roll_back()  # The user aborted after an interruption, and still wants the rollback.
+            self._roll_back(result.document)
+
+    def _choose_history(
+        self, refusal: Result, before: Evidence, first_plan: Document | None = None
+    ) -> tuple[list[str], Result] | None:
+        """If a refusal offers several restore points, plan the one with the wanted data."""
+        offers = [args[1:] for args in refusal.find_commands("restore") if args[1:2] and args[1] != "--store"]
+        best = before.best_snapshot(self._env.ledger.wanted)
+        if len(offers) < 2 or best is None:
+            return None
+        self._env.transcript.count("user", "chooses between histories")
+        heads = {copy.name: copy.head for copy in before.copies}
+        for offer in offers:
+            args = [*_PLAN, *([] if offer[0].startswith("-") else ["--snapshot"]), *offer]
+            result = self._run_with_lost(args)
+            if result.status != 0:
+                raise Violation("5-advice-fails", f"the offered `restore {shlex.join(offer)}` fails: {result.summary}")
+            target = result.document["chosen"]["target"]
+            if target == first_plan["chosen"]["target"] if first_plan else heads[target] in history(best.head):
+                return args, result
+        raise Violation("7-not-offered", f"no offered command restores the wanted data: {refusal.summary}")
 
     def _follow_advice(self) -> str:
         limit = len(self._env.cluster.members) + 6
@@ -84,7 +115,12 @@ class User:
         chosen = choice.plan["chosen"]
         self._has_created_cluster |= chosen["way"] in NEW_CLUSTER_METHODS
         recovery = Recovery(self._env, choice.plan, choice.args, before, Random(self._random.random()))
-        attempt = recovery.run(may_interrupt=not self._has_aborted)
+        must_abort = self._disaster.aborts_first_attempt and not self._has_aborted
+        attempt = recovery.run(may_interrupt=not self._has_aborted, must_abort=must_abort)
+        if not attempt.is_finished and not self._has_aborted:
+            run_scheduled_jobs(self._env, self._disaster.aftermath)
+        if attempt.is_finished and chosen["way"] == "restore" and self._disaster.shape == "survivors-differ":
+            properties.check_survivors_are_preferred(self._env.ledger.wanted, before)
         self._has_aborted |= not attempt.is_finished
         self._has_finished |= attempt.is_finished
         if attempt.is_finished:
@@ -100,7 +136,15 @@ class User:
             if name not in _values_of("--assume-lost", args)
             for word in ("--assume-lost", name)
         ]
-        return self._env.program.run(*args, *flags)
+        program = self._env.program
+        result = program.run(*args, *flags)
+        stores = [command[2] for command in result.find_commands("restore", "--store")]
+        own = [store.name for store in self._env.stores if store.name in stores and not store.is_foreign]
+        if own and not program.global_options:
+            self._env.transcript.count("user", "selects the cluster's own store")
+            program.global_options = ["--store", own[0]]
+            return program.run(*args, *flags)
+        return result
 
     def _choose_plan(self, before: Evidence) -> Choice | None:
         """Return the recommended plan, or else the plan of the first offered command that the user can accept."""
@@ -109,6 +153,8 @@ class User:
             if result.status == 0 and result.document["chosen"]["way"] != "nothing":
                 self._check_is_new(result.document["chosen"])
                 return Choice(_PLAN, result.document)
+            if result.status != 0 and not self._failures and (choice := self._choose_history(result, before)):
+                return Choice(choice[0], choice[1].document)
         for _ in range(3):  # An election between two commands can change the advice.
             result = self._run_with_lost(["recover", "assess"])
             if result.status != 0:

@@ -7,10 +7,11 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from random import Random
 
 from robustness.cluster import Member, encode
-from robustness.ledger import HEAD_KEY, Ledger, Write
+from robustness.ledger import HEAD_KEY, Ledger, Write, expected_data
 from robustness.transcript import wait_for
 
 _MAX_BACKGROUND_WRITES = 200
@@ -32,6 +33,10 @@ class Workload:
             wait_for(self._try_write, "a write to be acknowledged")
         for member in self.members:
             wait_for(member.read, f"{member.name} to catch up")
+
+    def rewrite_all_keys(self) -> None:
+        for key in sorted(set(expected_data(self.head)) - {HEAD_KEY}):
+            wait_for(partial(self._try_write, key), "a write to be acknowledged")
 
     def compact(self) -> None:
         # The compaction is optional, and repeating it after a timeout would fail.
@@ -66,14 +71,14 @@ class Workload:
                 should_stop.set()
                 writer.result()
 
-    def _try_write(self) -> bool:
+    def _try_write(self, key: bytes | None = None) -> bool:
         member = self._random.choice(self.members)
         if not self._is_head_known:
             current = member.read()
             if current is None:
                 return False
             self.head = self._ledger.head_of(current.data)
-        write = self._ledger.create_write(self.head, self._random, is_foreign=self._is_foreign)
+        write = self._ledger.create_write(self.head, self._random, is_foreign=self._is_foreign, key=key)
         condition = {"target": "VERSION", "version": 0}
         if self.head is not None:
             condition = {"target": "VALUE", "value": encode(self.head.head_value)}
