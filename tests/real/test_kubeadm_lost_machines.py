@@ -61,6 +61,8 @@ def test_rebuilds_from_the_survivor_after_two_of_three_machines_are_destroyed(
     root.allow_ssh_to(lost, site.network)
     configure(root, {f"machine{machine.number}": machine for machine in site.machines})
     cluster.kubectl("create", "configmap", "survived", "--from-literal=word=last")
+    # A node that has just joined may not have reported its status yet, and the report identifies nodes by their Leases.
+    wait_for("cp3's Lease", lambda: bool(cluster.get_json("lease", "cp3", "--namespace=kube-node-lease")), seconds=120)
     cluster.destroy("cp2", "cp3")
 
     report = recover(root, "--assume-lost cp2 --assume-lost cp3")
