@@ -47,7 +47,7 @@ def inject(env: Environment, disaster: Disaster, random: Random) -> None:
     if disaster.members_with("bootstrap", "reuse"):
         _bootstrap_again(env, disaster, workload.revision, random)
     for name, fault in disaster.stores:
-        _damage_store(env, next(store for store in env.stores if store.name == name), fault, random)
+        _damage_store(env, next(store for store in env.stores if store.name == name), fault, disaster, random)
     if not disaster.asks_for_rollback:
         run_scheduled_jobs(env, disaster.aftermath)
 
@@ -159,7 +159,7 @@ def _bootstrap_again(env: Environment, disaster: Disaster, old_revision: int, ra
         env.cluster[name].kill()
 
 
-def _damage_store(env: Environment, store: Store, fault: str, random: Random) -> None:
+def _damage_store(env: Environment, store: Store, fault: str, disaster: Disaster, random: Random) -> None:
     detail: str | None = ""
     if fault == "lose-store":
         # A recovery needs one writable store for its journal, so the user replaces the last store with an empty one.
@@ -167,7 +167,7 @@ def _damage_store(env: Environment, store: Store, fault: str, random: Random) ->
         store.lose(keep_directory=random.random() < 0.5 or not others_exist)
     elif fault == "foreign-store":
         store.lose(keep_directory=True)
-        _save_foreign_snapshot(env, store, random)
+        _save_foreign_snapshot(env, store, disaster.foreign_members, random)
         store.mark_foreign()
     else:
         detail = store.inject(fault, random)
@@ -175,10 +175,10 @@ def _damage_store(env: Environment, store: Store, fault: str, random: Random) ->
         env.transcript.count("store faults", fault, f"{store.name} {detail}")
 
 
-def _save_foreign_snapshot(env: Environment, store: Store, random: Random) -> None:
+def _save_foreign_snapshot(env: Environment, store: Store, names: list[str], random: Random) -> None:
     directory = Path(tempfile.mkdtemp(prefix="foreign-", dir=env.directory))
     address = env.cluster.members[0].address
-    cluster = Cluster(["other"], directory / "nodes", etcd=env.settings.etcd, address=address, first_port=4050)
+    cluster = Cluster(names, directory / "nodes", etcd=env.settings.etcd, address=address, first_port=4050)
     try:
         bootstrap(cluster.members)
         Workload(env.ledger, cluster.members, random, is_foreign=True).write(random.choice([5, 70]))

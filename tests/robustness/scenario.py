@@ -29,6 +29,8 @@ class Disaster:
     """The revision that the members with the fault `bootstrap` reach, relative to the old cluster's revision."""
     asks_for_rollback: bool = False
     aborts_first_attempt: bool = False
+    foreign_members: list[str] = field(default_factory=lambda: ["other"])
+    """The names of the members of the cluster whose snapshots the fault `foreign-store` saves."""
     aftermath: list[str] = field(default_factory=list)
     """The scheduled jobs (`snapshot` and `prune`) that run after the disaster, and again after an aborted attempt."""
 
@@ -142,6 +144,7 @@ def _swapped_stores(disaster: Disaster, names: list[str], random: Random) -> Non
     for name in random.choice([names, names, _majority(names), []]):
         disaster.members[name] = ["kill", "wipe"]
     disaster.stores.append((random.choice(["main", "main", "second"]), "foreign-store"))
+    disaster.foreign_members = sorted(names)  # Installers use the same names for every cluster.
 
 
 def _survivors_differ(disaster: Disaster, names: list[str], random: Random) -> None:
