@@ -1,4 +1,4 @@
-"""What the user sees if a restore could bring back different data. tests/model/test_sequences.py has the sequences."""
+"""Tests the choice between several plausible restore points. tests/model/test_sequences.py has the sequences."""
 
 from __future__ import annotations
 

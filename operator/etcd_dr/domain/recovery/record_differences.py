@@ -31,7 +31,7 @@ LoggedPut = tuple[bytes, int]
 
 @dataclass(frozen=True, slots=True)
 class RecordDifference:
-    """The versions of the record at a revision key, by member. A member that lacks the record has None."""
+    """Maps each member's name to its record at a revision key, or to None if the record is missing."""
 
     position: bytes
     records: Mapping[str, bytes | None] = field(repr=False)  # Records can contain secrets.

@@ -1,7 +1,7 @@
 """Decide whether the stores belong to the cluster that is being recovered.
 
 A store is linked to the nodes if their data has one of its cluster IDs, or if they have a peer URL of its newest regular
-snapshot. A common history is not a link, because a clone also has one. Member names are no link either, because
+snapshot. A common history is not a link, because a clone also has one. Member names are not a link either, because
 installers use the same names for every cluster.
 
 - If nothing links the nodes to the store, they may have new addresses, or the store may be another cluster's. A

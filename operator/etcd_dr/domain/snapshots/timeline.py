@@ -239,7 +239,7 @@ def build_timeline(snapshots: Iterable[Snapshot]) -> Timeline:
 
 @dataclass(slots=True)
 class _TimelineReader:
-    """Follows the snapshots from oldest to newest. `current` has the snapshots since the data last changed course."""
+    """Follows the snapshots from oldest to newest. `current` has the snapshots since the last break or recovery."""
 
     breaks: list[HistoryBreak] = field(default_factory=list)
     start: Snapshot | None = None
