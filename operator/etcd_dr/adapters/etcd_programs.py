@@ -89,6 +89,27 @@ def tool_directories_from_environment(environ: Mapping[str, str]) -> list[Path]:
     return [Path(name) for name in names if name]
 
 
+def find_runnable_etcds(environ: Mapping[str, str]) -> tuple[EtcdProgram, ...]:
+    """Return the etcd servers for the demo and the tests, oldest first. Each has an etcdctl in the same directory."""
+    tools = {"ETCD_DR_TOOLS_DIR": environ.get("ETCD_DR_TOOLS_DIR") or ".tools"}
+    directories = [path.absolute() for path in tool_directories_from_environment({**environ, **tools})]
+    servers = InstalledPrograms(directories, search_path=environ.get("PATH", "")).find("etcd")
+    return tuple(server for server in servers if server.path.with_name("etcdctl").is_file())
+
+
+def supports_every_recovery(etcd: EtcdProgram) -> bool:
+    return etcd.version.can_bump and etcd.path.with_name("etcdutl").is_file()
+
+
+def preferred_etcd(servers: Sequence[EtcdProgram]) -> EtcdProgram | None:
+    """Return the newest 3.5, which most clusters run, or else the newest version. Limited versions come last."""
+    return max(
+        servers,
+        key=lambda etcd: (supports_every_recovery(etcd), etcd.version.major_minor == (3, 5), etcd.version),
+        default=None,
+    )
+
+
 def choose_program(
     candidates: Sequence[EtcdProgram],
     server: EtcdVersion | None,

@@ -23,13 +23,14 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from etcd_dr.adapters.etcd_programs import InstalledPrograms, tool_directories_from_environment
+from etcd_dr.adapters.etcd_programs import find_runnable_etcds, preferred_etcd
 from etcd_dr.adapters.local_cluster import cluster as local_cluster
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.local_cluster.cluster import LocalMemberSettings
 from etcd_dr.adapters.member_probe import translate_http_errors
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable, ToolMissing
+from etcd_dr.ports.programs import EtcdProgram
 from fakes.loopback import client_tls
 
 
@@ -51,31 +52,26 @@ class EtcdBinaries:
 
 def find_etcd_binaries(environ: Mapping[str, str]) -> tuple[EtcdBinaries, ...]:
     """Return the etcd versions in the configured tool directories, `.tools` and PATH, oldest first."""
-    tools = environ.get("ETCD_DR_TOOLS_DIR") or ".tools"
-    directories = tool_directories_from_environment({**environ, "ETCD_DR_TOOLS_DIR": tools})
-    programs = InstalledPrograms([path.absolute() for path in directories], search_path=environ.get("PATH", ""))
-    installed = []
-    for etcd in programs.find("etcd"):
-        etcdctl = etcd.path.with_name("etcdctl")
-        etcdutl = etcd.path.with_name("etcdutl")
-        if etcdctl.exists():
-            installed.append(EtcdBinaries(str(etcd.version), etcd.path, etcdctl, etcdutl if etcdutl.exists() else None))
-    return tuple(installed)
+    return tuple(map(_with_clients, find_runnable_etcds(environ)))
+
+
+def _with_clients(etcd: EtcdProgram) -> EtcdBinaries:
+    etcdutl = etcd.path.with_name("etcdutl")
+    return EtcdBinaries(
+        str(etcd.version), etcd.path, etcd.path.with_name("etcdctl"), etcdutl if etcdutl.exists() else None
+    )
 
 
 def preferred_etcd_binaries(environ: Mapping[str, str]) -> EtcdBinaries:
-    """Return the default version for tests: the newest 3.5, which most clusters run, or else the newest version.
-
-    Raises ToolMissing if etcd is not installed.
-    """
-    installed = find_etcd_binaries(environ)
-    if not installed:
+    """Return the default version for tests. Raises ToolMissing if etcd is not installed."""
+    etcd = preferred_etcd(find_runnable_etcds(environ))
+    if etcd is None:
         raise ToolMissing(
             "etcd is not installed",
             subject="etcd",
             next_step="Run `make tools`, or add etcd and etcdctl to PATH.",
         )
-    return max(installed, key=lambda binaries: (binaries.release[:2] == (3, 5), binaries.release))
+    return _with_clients(etcd)
 
 
 _TRANSIENT_STATUSES = (503, 504)

@@ -21,6 +21,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion, choose_version, without_etc
 from etcd_dr.errors import FileUnreadable, ToolFailed, UsageError
 from etcd_dr.ports.programs import find_restore_tools
 from fakes.etcd_programs import FakePrograms
+from tools.install_directory import ETCD_PROGRAMS
 
 
 def install_program(directory: Path, version: str = "3.5.30", *, name: str = "etcdutl", mode: int = 0o755) -> Path:
@@ -143,6 +144,22 @@ def test_demo_prefers_3_5_then_the_newest_version_then_configured_directories(tm
     assert install_and_select({"path": "3.4.23", "etcd-a": "3.7.0"}) == "etcd-a"
     assert install_and_select({"named": "3.7.0"}) == "named"
     assert install_and_select({"etcd-b": "3.5.9", "etcd-c": "3.5.16+k3s1"}) == "etcd-c"
+
+
+def test_demo_rejects_an_old_etcd_unless_a_newer_one_is_installed(tmp_path: Path) -> None:
+    environment = {"PATH": "", "ETCD_DR_TOOLS_DIR": str(tmp_path)}
+    for name in ETCD_PROGRAMS:
+        install_program(tmp_path / "etcd-old", "3.5.1", name=name)
+
+    result = CommandLine(tmp_path, environment)("demo")
+
+    assert result.status == 69
+    assert "etcd 3.5.1 is too old" in result.err
+
+    for name in ETCD_PROGRAMS:
+        install_program(tmp_path / "etcd-new", "3.6.5", name=name)
+
+    assert str(find_etcd(None, environment).version) == "3.6.5"
 
 
 ARCHIVE_NAME = f"etcd-dr-{__version__}-linux-{local_architecture()}"
