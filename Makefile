@@ -8,6 +8,19 @@
 #   ETCD_DR_TEST_ENVTEST_DIR  a directory with those two programs from Kubernetes 1.20, compressed with xz
 #   JOBS, PYTEST_ARGS         pytest options, for example: make test JOBS=0 PYTEST_ARGS='-k pages --maxfail=1'
 
+define NOT_LINUX
+The demo and the tests require Linux. To run them in a container, use this command:
+
+  docker run --rm -it -v "$$PWD:/src:ro" python:3.13 sh -c 'cp -r /src /etcd-dr && make -C /etcd-dr $(MAKECMDGOALS)'
+
+No files were changed
+endef
+ifneq ($(filter demo test% tools%,$(MAKECMDGOALS)),)
+ifneq ($(shell uname -s),Linux)
+$(error $(NOT_LINUX))
+endif
+endif
+
 VENV ?= .venv
 BIN := $(VENV)/bin
 LOCK := tests/requirements.lock
@@ -48,7 +61,7 @@ test-unit: JOBS = $(shell nproc 2>/dev/null || echo 1)
 test-unit: $(VENV_STAMP) tools ## Run the unit tests of everything except the adapters (about a minute)
 	$(PYTEST) -q $(pytest-args-quick) tests/unit --ignore tests/unit/adapters $(PYTEST_ARGS)
 
-test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests against real etcd and S3 (about 10 minutes)
+test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests against real etcd and S3 (about 5 minutes)
 	$(PYTEST) $(pytest-args-$(SUITE)) $(PYTEST_ARGS)
 
 test-all: ## Run all tests against every available etcd version (over two hours)
@@ -85,12 +98,12 @@ format: $(VENV_STAMP) ## Format the code and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-tools: $(VENV_STAMP) ## Download etcd 3.4 and 3.5, Prometheus, age and zstd for the demo and the tests
+tools: $(VENV_STAMP) ## Install etcd, Helm, kubectl and other programs for the tests in .tools
 	@$(TOOLS) --tests
 
 tools-quick: tools
 
-tools-all: $(VENV_STAMP) envtest ## Also install Kubernetes, a browser, MinIO, CoreDNS, cloud emulators, and etcd 3.6 and 3.7 (requires micromamba, npm and Go)
+tools-all: $(VENV_STAMP) envtest ## Also install Kubernetes, a browser, MinIO, CoreDNS, cloud emulators, and etcd 3.4 to 3.7 (requires Debian, npm and Go)
 	@$(TOOLS) --ci
 	@$(BIN)/python -m tools.kubeadm --if-supported
 

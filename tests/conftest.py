@@ -20,6 +20,7 @@ pytest_plugins = [
     "cpu_time",
     "excluded_modules",
     "scheduling",
+    "skips",
     "real.peers.fixtures",
     "real.peers.cloud_fixtures",
     "real.peers.talos_fixtures",

@@ -50,7 +50,7 @@ _FONTS = """\
 """
 
 
-def fetch(install_dir: InstallDirectory) -> list[Path]:
+def fetch(install_dir: InstallDirectory) -> Path:
     suite = debian_suites.PROGRAM_SUITE
     with install_dir.staging_directory() as scratch:
         apt_env = debian_suites.set_up_private_apt(scratch, debian_suites.find_mirror(), suite=suite)
@@ -67,7 +67,7 @@ def fetch(install_dir: InstallDirectory) -> list[Path]:
     except ToolError:
         program.unlink()
         raise
-    return [program]
+    return program
 
 
 def _resolve_packages(apt_env: dict[str, str]) -> list[str]:

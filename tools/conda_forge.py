@@ -1,26 +1,24 @@
-"""Installs self-contained programs from conda-forge with micromamba."""
+"""Download self-contained programs from conda-forge with micromamba."""
 
 from __future__ import annotations
 
 import shutil
+import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
-from .install_directory import InstallDirectory
 from .process import run
 
-PACKAGES = {"minio": "minio-server", "coredns": "coredns"}
-"""The package that provides each program."""
+
+def is_micromamba_installed() -> bool:
+    return shutil.which("micromamba") is not None
 
 
-def source_name(program: str) -> str:
-    return f"conda-{program}"
-
-
-def fetch(install_dir: InstallDirectory, program: str) -> list[Path]:
-    package = PACKAGES[program]
-    with install_dir.staging_directory() as scratch:
-        prefix = scratch / "conda"
-        run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", package)
-        # The installed file is a hard link into micromamba's cache.
-        copy = shutil.copy(prefix / "bin" / program, scratch / program)
-        return [install_dir.put_program(source_name(program), Path(copy))]
+def download(packages: Sequence[str], directory: Path, *, programs: Sequence[str]) -> None:
+    """Put these programs of the packages in `directory`."""
+    with tempfile.TemporaryDirectory(dir=directory) as scratch:
+        prefix = Path(scratch) / "conda"
+        run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", *packages)
+        for program in programs:
+            # The installed file is a hard link into micromamba's cache, so it must not be moved or changed.
+            shutil.copy(prefix / "bin" / program, directory)

@@ -3,8 +3,6 @@
 The mirror, proxies, certificates and keyring come from the host's apt configuration. apt runs with a private state
 directory, so it does not need root privileges and does not use the host's package lists. Signatures are checked. The
 expiry dates of the package lists are ignored, because frozen mirrors are common and the programs are used for testing.
-
-Each Debian suite is fetched separately, so the other downloads still succeed if one suite has been archived.
 """
 
 from __future__ import annotations
@@ -15,10 +13,8 @@ from pathlib import Path
 from .install_directory import InstallDirectory
 from .process import ToolError, run
 
-# These suites provide etcd 3.4, 3.5.16 and a current 3.5. The actual version is read from the binary.
-ETCD_SUITES = ("bookworm", "trixie", "sid")
-# The oldest suite requires the oldest C library, so its programs run on all current systems.
-PROGRAM_SUITE = ETCD_SUITES[0]
+# The oldest suite requires the oldest C library, so its programs run on all current systems. It has etcd 3.4.
+PROGRAM_SUITE = "bookworm"
 # Maps each program in bin/ to its Debian package.
 PROGRAMS = {
     "age": "age",
@@ -27,18 +23,16 @@ PROGRAMS = {
     "sshd": "openssh-server",
     "busybox": "busybox-static",
     "sk-dummy.so": "openssh-tests",  # OpenSSH's software emulation of a hardware security key
-}
-# The alert tests need these programs, but the demo does not.
-MONITORING_PROGRAMS = {
     "prometheus": "prometheus",
     "promtool": "prometheus",
     "prometheus-alertmanager": "prometheus-alertmanager",
     "amtool": "prometheus-alertmanager",
 }
-# Maps a program to the package and file name of a library that the host may lack. The library is copied to lib/.
-LIBRARIES = {"sshd": ("libwrap0", "libwrap.so.0")}
+# The package and the file name of each library that the host may lack. sshd needs libwrap.
+LIBRARIES = (("libwrap0", "libwrap.so.0"),)
 
 _PROGRAM_DIRS = ("usr/bin", "usr/sbin", "bin", "usr/lib/openssh/regress/misc/sk-dummy")
+_LIBRARY_DIRS = ("usr/lib/*", "lib/*")
 _KEYRINGS = (
     Path("/usr/share/keyrings/debian-archive-keyring.pgp"),
     Path("/usr/share/keyrings/debian-archive-keyring.gpg"),
@@ -58,8 +52,8 @@ APT::Sandbox::User "";
 Acquire::Languages "none";
 Acquire::Check-Valid-Until "false";
 Acquire::Retries "1";
-Acquire::http::Timeout "20";
-Acquire::https::Timeout "20";
+Acquire::http::Timeout "10";
+Acquire::https::Timeout "10";
 Acquire::IndexTargets::deb::DEP-11::DefaultEnabled "false";
 Acquire::IndexTargets::deb::DEP-11-icons-small::DefaultEnabled "false";
 Acquire::IndexTargets::deb::DEP-11-icons::DefaultEnabled "false";
@@ -82,44 +76,37 @@ def find_mirror() -> str:
     raise ToolError("apt is not configured with a Debian repository on this machine")
 
 
-def fetch(
-    install_dir: InstallDirectory, suite: str, *, archive: str, with_etcd: bool, programs: tuple[str, ...]
-) -> list[Path]:
-    package_by_program = PROGRAMS | MONITORING_PROGRAMS
-    program_packages = {package_by_program[name] for name in programs} | {
-        LIBRARIES[name][0] for name in programs if name in LIBRARIES
-    }
-    packages = [*(["etcd-server", "etcd-client"] if with_etcd else []), *sorted(program_packages)]
+def fetch_etcd(install_dir: InstallDirectory, suite: str) -> Path:
     with install_dir.staging_directory() as scratch:
-        unpacked = _download(scratch, archive, suite=suite, packages=packages)
-        for name in programs:
-            if name in LIBRARIES and (library := _find_library(unpacked, LIBRARIES[name][1])) is not None:
-                install_dir.put_library(library)
-        entries = [
-            install_dir.put_program(f"debian-{name}", program)
-            for name in programs
-            if (program := _find_program(unpacked, name)) is not None
-        ]
-        if with_etcd:
-            entries.append(
-                install_dir.put_etcd(
-                    f"debian-{suite}", scratch=scratch, find=lambda name: _find_program(unpacked, name)
-                )
-            )
-        return entries
+        unpacked = _download(scratch, suite=suite, packages=["etcd-server", "etcd-client"])
+        return install_dir.put_etcd(f"debian-{suite}", unpacked / "usr/bin")
 
 
-def _find_program(unpacked: Path, name: str) -> Path | None:
-    candidates = (unpacked / directory / name for directory in _PROGRAM_DIRS)
-    return next((path for path in candidates if path.is_file()), None)
+def fetch_programs(install_dir: InstallDirectory) -> None:
+    packages = {*PROGRAMS.values(), *(package for package, _ in LIBRARIES)}
+    with install_dir.staging_directory() as scratch:
+        unpacked = _download(scratch, suite=PROGRAM_SUITE, packages=sorted(packages))
+        for _, name in LIBRARIES:
+            install_dir.put_library(_find_file(unpacked, name, _LIBRARY_DIRS))
+        for name in PROGRAMS:
+            install_dir.put_program(f"debian-{name}", _find_file(unpacked, name, _PROGRAM_DIRS))
 
 
-def _find_library(unpacked: Path, name: str) -> Path | None:
-    return next(unpacked.glob(f"usr/lib/*/{name}"), None) or next(unpacked.glob(f"lib/*/{name}"), None)
+def download_program(name: str, directory: Path, *, suite: str) -> None:
+    """Put the program from the package of the same name in `directory`."""
+    unpacked = _download(directory, suite=suite, packages=[name])
+    _find_file(unpacked, name, _PROGRAM_DIRS).rename(directory / name)
 
 
-def _download(scratch: Path, archive: str, *, suite: str, packages: list[str]) -> Path:
-    return download(scratch, set_up_private_apt(scratch, archive, suite=suite), packages=packages)
+def _find_file(unpacked: Path, name: str, directories: tuple[str, ...]) -> Path:
+    for directory in directories:
+        if path := next(unpacked.glob(f"{directory}/{name}"), None):
+            return path
+    raise ToolError(f"the packages do not contain {name}")
+
+
+def _download(scratch: Path, *, suite: str, packages: list[str]) -> Path:
+    return download(scratch, set_up_private_apt(scratch, find_mirror(), suite=suite), packages=packages)
 
 
 def set_up_private_apt(scratch: Path, archive: str, *, suite: str) -> dict[str, str]:

@@ -1,6 +1,6 @@
-"""Build etcd, age and the Kubernetes programs from their Go modules.
+"""Build etcd, Helm and the Kubernetes programs from their Go modules.
 
-The builds use the host's Go module proxy and caches, and select the latest patch release of each minor version. etcd is
+The builds use the host's Go module proxy and caches, and Go verifies each module against its checksum database. etcd is
 built once in a shared cache and is linked into the tools directory of each repository clone.
 
 `go install module@version` rejects etcd's modules because they contain `replace` directives. The programs are therefore
@@ -14,59 +14,65 @@ import re
 import shutil
 from pathlib import Path
 
-from .install_directory import InstallDirectory
+from .install_directory import InstallDirectory, shared_cache
 from .process import ToolError, log, run
 
-ETCD_MINORS = ("3.6", "3.7")
 _SERVER = "go.etcd.io/etcd/server/v3"
 _CTL = "go.etcd.io/etcd/etcdctl/v3"
 _UTL = "go.etcd.io/etcd/etcdutl/v3"
-_AGE = "filippo.io/age"
+_HELM = "helm.sh/helm/v4"
 _KUBERNETES = "k8s.io/kubernetes"
-_BUILD_TIMEOUT_SECONDS = 1800
-_KUBERNETES_TIMEOUT_SECONDS = 3600
+_BUILD_TIMEOUT_SECONDS = 3600
 
 
 def is_go_installed() -> bool:
     return shutil.which("go") is not None
 
 
-def fetch_etcd(install_dir: InstallDirectory, minor: str, *, cache: InstallDirectory) -> Path:
-    """Build and install the latest etcd patch release of the given minor version.
+def fetch_etcd(install_dir: InstallDirectory, version: str) -> Path:
+    """Install an etcd release such as 3.5.33, and build it first if it is not in the cache."""
+    cache = _etcd_cache()
+    with cache.lock():
+        built = cache.installed_from(version) or _build_etcd(cache, version, source=version)
+    return install_dir.link_directory(f"go-{version}", built)
 
-    If the Go module proxy is unavailable, the latest cached build is installed instead.
-    """
+
+def fetch_latest_etcd(install_dir: InstallDirectory, minor: str) -> Path:
+    """Install the latest patch release of a minor version, or the cached build if the Go proxy is unavailable."""
+    cache = _etcd_cache()
     with cache.lock(), cache.staging_directory() as scratch:
         built = cache.installed_from(minor)
         try:
-            version = newest_release(_SERVER, minor, cwd=scratch)
+            version = newest_release(_SERVER, minor, cwd=scratch).removeprefix("v")
         except ToolError:
             if built is None:
                 raise
         else:
-            if built is None or built.name != f"etcd-{version.removeprefix('v')}":
-                log(f"building etcd {version} (1 to 3 minutes; the result is cached for all clones)")
-                built = _build_etcd(cache, minor, version=version, scratch=scratch)
+            if built is None or built.name != f"etcd-{version}":
+                built = _build_etcd(cache, version, source=minor)
     return install_dir.link_directory(f"go-{minor}", built)
 
 
-def _build_etcd(cache: InstallDirectory, minor: str, *, version: str, scratch: Path) -> Path:
-    _init_module(scratch, *(f"{module}@{version}" for module in (_SERVER, _CTL, _UTL)))
-    # By default, Go would name the etcd binary `server`, after its module path.
-    _build(scratch, "-o", "etcd", _SERVER)
-    _build(scratch, "-o", "etcdctl", _CTL)
-    _build(scratch, "-o", "etcdutl", _UTL)
-    return cache.put_etcd(minor, scratch=scratch, find=lambda name: scratch / name)
+def _etcd_cache() -> InstallDirectory:
+    return InstallDirectory(shared_cache(os.environ) / "etcd")
 
 
-def build_age(install_dir: InstallDirectory) -> list[Path]:
-    with install_dir.staging_directory() as scratch:
-        _init_module(scratch, f"{_AGE}@latest")
-        entries = []
-        for name in ("age", "age-keygen"):
-            _build(scratch, "-o", name, f"{_AGE}/cmd/{name}")
-            entries.append(install_dir.put_program(f"go-{name}", scratch / name))
-        return entries
+def _build_etcd(cache: InstallDirectory, version: str, *, source: str) -> Path:
+    with cache.staging_directory() as scratch:
+        _init_module(scratch)
+        log(f"building etcd {version} with Go (1 to 3 minutes; the result is cached for all clones)")
+        _require(scratch, *(f"{module}@v{version}" for module in (_SERVER, _CTL, _UTL)))
+        for name, module in (("etcd", _SERVER), ("etcdctl", _CTL), ("etcdutl", _UTL)):
+            build_static(scratch, module, to=scratch / name)
+        return cache.put_etcd(source, scratch)
+
+
+def build_helm(directory: Path, *, version: str) -> None:
+    _init_module(directory)
+    log(f"building Helm {version} with Go (about 5 minutes)")
+    _require(directory, f"{_HELM}@v{version}")
+    ldflags = f"-s -w -X {_HELM}/internal/version.version=v{version}"
+    build_static(directory, f"{_HELM}/cmd/helm", to=directory / "helm", ldflags=ldflags)
 
 
 def init_kubernetes_module(scratch: Path, minor: str) -> str:
@@ -76,7 +82,7 @@ def init_kubernetes_module(scratch: Path, minor: str) -> str:
     `replace` directives, which Go applies only in the main module. The new module therefore copies the requirements,
     and replaces each staging directory with the published module of the same release.
     """
-    run("go", "mod", "init", "tools.invalid/scratch", cwd=scratch)
+    _init_module(scratch)
     version = newest_release(_KUBERNETES, minor, cwd=scratch)
     module = fetch_source(scratch, _KUBERNETES, version)
     staging_version = f"v0{version.removeprefix('v1')}"  # k8s.io/api v0.37.2 belongs to Kubernetes v1.37.2
@@ -109,7 +115,7 @@ def build_kubernetes(scratch: Path, program: str, *, version: str) -> Path:
 def build_static(module: Path, package: str, *, to: Path, ldflags: str = "-s -w") -> None:
     environ = {**os.environ, "CGO_ENABLED": "0", "GOFLAGS": "-mod=mod -buildvcs=false"}
     build = ("go", "build", "-trimpath", "-ldflags", ldflags, "-o", to, package)
-    run(*build, cwd=module, env=environ, timeout_seconds=_KUBERNETES_TIMEOUT_SECONDS)
+    run(*build, cwd=module, env=environ, timeout_seconds=_BUILD_TIMEOUT_SECONDS)
 
 
 def fetch_source(scratch: Path, module: str, version: str) -> Path:
@@ -131,10 +137,9 @@ def newest_release(module: str, minor: str, *, cwd: Path) -> str:
     return f"v{minor}.{max(patches)}"
 
 
-def _init_module(scratch: Path, *requirements: str) -> None:
+def _init_module(scratch: Path) -> None:
     run("go", "mod", "init", "tools.invalid/scratch", cwd=scratch)
+
+
+def _require(scratch: Path, *requirements: str) -> None:
     run("go", "get", *requirements, cwd=scratch, timeout_seconds=_BUILD_TIMEOUT_SECONDS)
-
-
-def _build(scratch: Path, *arguments: str) -> None:
-    run("go", "build", "-trimpath", *arguments, cwd=scratch, timeout_seconds=_BUILD_TIMEOUT_SECONDS)

@@ -14,10 +14,10 @@ import contextlib
 import fcntl
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from .process import ToolError, log, run
+from .process import log, run
 
 ETCD_PROGRAMS = ("etcd", "etcdctl", "etcdutl")
 
@@ -39,9 +39,6 @@ class InstallDirectory:
         entry = self.root / stamp.read_text().strip()
         return entry if entry.exists() else None
 
-    def has_etcd(self) -> bool:
-        return any(self.root.glob("etcd-*/etcd"))
-
     @contextlib.contextmanager
     def lock(self) -> Iterator[None]:
         """Lock the directory exclusively, waiting if necessary, and remove the leftovers of interrupted runs."""
@@ -62,24 +59,21 @@ class InstallDirectory:
         with tempfile.TemporaryDirectory(prefix=".partial-", dir=self.root) as scratch:
             yield Path(scratch)
 
-    def put_etcd(self, source: str, *, scratch: Path, find: Callable[[str], Path | None]) -> Path:
-        """Install the etcd binaries returned by `find` in `etcd-<version>`, and return that directory.
+    def put_etcd(self, source: str, programs: Path) -> Path:
+        """Move the etcd binaries from the directory `programs` to `etcd-<version>`, and return that directory.
 
-        The version is read from the etcd binary. Missing client binaries are skipped, because etcdutl was added in etcd
-        3.5. An existing directory is not replaced.
+        The version is read from the etcd binary, which also shows that it runs on this machine. etcdutl is optional,
+        because it was added in etcd 3.5. An existing directory is not replaced.
         """
-        programs = {name: path for name in ETCD_PROGRAMS if (path := find(name)) is not None}
-        if "etcd" not in programs:
-            raise ToolError(f"{source} does not contain an etcd binary")
-        programs["etcd"].chmod(0o755)
-        entry = self.root / f"etcd-{reported_version(programs['etcd'])}"
-        if not entry.exists():
-            directory = scratch / "whole"
+        with self.staging_directory() as scratch:
+            directory = scratch / "etcd"
             directory.mkdir()
-            for name, path in programs.items():
-                path.chmod(0o755)
-                path.rename(directory / name)
-            directory.rename(entry)
+            for name in ETCD_PROGRAMS:
+                if (programs / name).exists():
+                    (programs / name).rename(directory / name).chmod(0o755)
+            entry = self.root / f"etcd-{reported_version(directory / 'etcd')}"
+            if not entry.exists():
+                directory.rename(entry)
         self._write_stamp(source, entry)
         return entry
 

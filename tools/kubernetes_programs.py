@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
+from . import conda_forge
 from .go_modules import build_kubernetes, build_static, fetch_source, init_kubernetes_module, newest_release
 from .install_directory import InstallDirectory
 from .process import ToolError, log, run
@@ -69,18 +70,14 @@ def fetch_kubernetes(scratch: Path, programs: Sequence[str]) -> Path:
 
 
 def _install_kubernetes(scratch: Path, programs: Sequence[str]) -> Path | None:
-    prefix = scratch / "conda"
-    packages = [f"{name}={MINOR}" for name in _CONDA_PACKAGES]
+    directory = _make_directory(scratch / "conda-forge")
     try:
-        run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", *packages)
+        conda_forge.download([f"{name}={MINOR}" for name in _CONDA_PACKAGES], directory, programs=programs)
     except ToolError as error:
         log(f"cannot install Kubernetes from conda-forge ({error}); building it takes about 15 minutes")
         return None
-    version = run(prefix / "bin" / "kubeadm", "version", "-o", "short").strip()
-    directory = _make_directory(scratch / f"kubernetes-{version.removeprefix('v')}")
-    for program in programs:
-        shutil.copy(prefix / "bin" / program, directory)
-    return directory
+    version = run(directory / "kube-apiserver", "--version").split()[-1]
+    return directory.rename(scratch / f"kubernetes-{version.removeprefix('v')}")
 
 
 def _build_kubernetes(scratch: Path, programs: Sequence[str]) -> Path:

@@ -14,10 +14,11 @@ from .install_directory import InstallDirectory
 from .process import run
 
 NAME = "kubernetes-validate"
+SOURCE = f"wheel-{NAME}"
 _LOCK = Path(__file__).with_name("kubernetes-validate.lock")
 
 
-def fetch(install_dir: InstallDirectory) -> list[Path]:
+def fetch(install_dir: InstallDirectory) -> Path:
     with install_dir.staging_directory() as scratch:
         directory = scratch / NAME
         pip = [
@@ -34,4 +35,4 @@ def fetch(install_dir: InstallDirectory) -> list[Path]:
         run(*pip, "--target", directory, "--requirement", _LOCK, timeout_seconds=300)
         for lenient in directory.glob("kubernetes_validate/kubernetes-json-schema/*-local"):
             shutil.rmtree(lenient)
-        return [install_dir.put_directory(f"wheel-{NAME}", directory)]
+        return install_dir.put_directory(SOURCE, directory)

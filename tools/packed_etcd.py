@@ -51,14 +51,11 @@ def _find_in_directory(directory: Path) -> dict[str, Path]:
 
 def _fetch_pinned_releases(cache: InstallDirectory) -> dict[str, Path]:
     with cache.lock():
-        debian = f"debian-{debian_suites.ETCD_SUITES[0]}"
-        if cache.installed_from(debian) is None:
-            mirror = debian_suites.find_mirror()
-            debian_suites.fetch(cache, debian_suites.ETCD_SUITES[0], archive=mirror, with_etcd=True, programs=())
-        directories = {"3.4": cache.installed_from(debian)}
+        suite = debian_suites.PROGRAM_SUITE
+        directories = {"3.4": cache.installed_from(f"debian-{suite}") or debian_suites.fetch_etcd(cache, suite)}
         for module in sorted((_IMAGE / "etcd").iterdir()):
             directories[module.name] = _build_cached(cache, module)
-    return {minor: directory for minor, directory in directories.items() if directory is not None}
+    return directories
 
 
 def _build_cached(cache: InstallDirectory, module: Path) -> Path:

@@ -38,6 +38,8 @@ def run(
         )
     except FileNotFoundError as error:
         raise ToolError(f"{command[0]} is not installed") from error
+    except OSError as error:
+        raise ToolError(f"cannot run {command[0]}: {error.strerror}") from error
     except subprocess.TimeoutExpired as error:
         raise ToolError(f"{command[0]} timed out after {timeout_seconds} s") from error
     if result.returncode != 0:

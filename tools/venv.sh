@@ -18,7 +18,7 @@ fi
 if ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
   if ! "$python" -c 'import venv, ensurepip' 2>/dev/null; then
     echo "make: $python cannot create a virtual environment: the venv or ensurepip module is missing." >&2
-    echo "      Install the module first (Debian: apt-get install python3-venv)." >&2
+    echo "      Install the module first (Debian and Ubuntu: apt-get install python3-venv)." >&2
     exit 1
   fi
   echo "make: building $venv with $("$python" --version)" >&2

@@ -409,7 +409,7 @@ def test_snapshot_from_another_minor_version_requires_a_flag(single_node: LocalN
         (binaries for binaries in find_etcd_binaries(os.environ) if binaries.release[:2] < current.release[:2]), None
     )
     if older is None:
-        pytest.skip("no older minor version of etcd is installed: run `make tools`")
+        pytest.skip("no older minor version of etcd is installed: run `make tools-all`")
     single_node.wipe("m1")
     single_node.change_command("m1", lambda args: [str(older.etcd), *args[1:]])
     single_node.document["tools"]["directories"].append(str(older.etcd.parent))

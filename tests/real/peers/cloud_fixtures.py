@@ -5,7 +5,6 @@ Tests that use them must be in tests/real or be marked `slow`, because `make tes
 
 from __future__ import annotations
 
-import os
 import tempfile
 import uuid
 from collections.abc import Callable, Iterator
@@ -23,20 +22,11 @@ if TYPE_CHECKING:
     from real.peers.gcs_server import GcsServer
 
 
-def _find_emulator(name: str, stock_program: Callable[[str], Path]) -> Path:
-    try:
-        return stock_program(name)
-    except pytest.skip.Exception:
-        if os.environ.get("ETCD_DR_TEST_REQUIRE_TOOLS") == "1":
-            pytest.fail(f"{name} is required but is not installed. Run `make tools-all`.", pytrace=False)
-        raise
-
-
 @pytest.fixture(scope="session")
 def azurite(stock_program: Callable[[str], Path]) -> Iterator[Azurite]:
     from real.peers.azurite import run_azurite  # noqa: PLC0415 - loads the SDK
 
-    program = _find_emulator("azurite-blob", stock_program)
+    program = stock_program("azurite-blob")
     with tempfile.TemporaryDirectory(prefix="etcd-dr-test-") as path, run_azurite(program, Path(path)) as server:
         yield server
 
@@ -45,7 +35,7 @@ def azurite(stock_program: Callable[[str], Path]) -> Iterator[Azurite]:
 def gcs_server(stock_program: Callable[[str], Path]) -> Iterator[GcsServer]:
     from real.peers.gcs_server import run_gcs_server  # noqa: PLC0415 - loads the SDK
 
-    program = _find_emulator("fake-gcs-server", stock_program)
+    program = stock_program("fake-gcs-server")
     with tempfile.TemporaryDirectory(prefix="etcd-dr-test-") as path, run_gcs_server(program, Path(path)) as server:
         yield server
 

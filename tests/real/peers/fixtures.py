@@ -41,6 +41,9 @@ from real.peers.sshd import SshdProgram, find_sshd
 from real.peers.sshd import sshd_skip_reason as why_no_sshd
 from real.peers.tcp_proxy import TcpProxy
 from real.peers.weed import WeedS3
+from skips import skip_for_missing_program
+from tools.conda_forge import is_micromamba_installed
+from tools.requirements import CONDA_FORGE_ONLY
 
 _NO_ETCD = "etcd is not installed: run `make tools`, or list its directories in ETCD_DR_TEST_ETCD_DIRS"
 
@@ -112,7 +115,9 @@ def stock_program() -> Callable[[str], Path]:
         tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
         path = shutil.which(name, path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
         if path is None:
-            pytest.skip(f"{name} is not installed: run `make tools-all`, or install it manually")
+            if name in CONDA_FORGE_ONLY and not is_micromamba_installed():
+                pytest.skip(f"{name} is not installed: add it to PATH, or install micromamba")
+            skip_for_missing_program(f"{name} is not installed: add it to PATH, or run `make tools-all`")
         return Path(path)
 
     return find
@@ -185,14 +190,7 @@ def s3_bucket(s3_server: WeedS3) -> str:
 
 @pytest.fixture(scope="module")
 def minio_server(stock_program: Callable[[str], Path]) -> Iterator[MinioS3]:
-    """A real MinIO. `make tools-all` installs it if micromamba is available, in which case CI requires it."""
-    try:
-        program = stock_program("minio")
-    except pytest.skip.Exception:
-        if os.environ.get("ETCD_DR_TEST_REQUIRE_TOOLS") == "1" and shutil.which("micromamba"):
-            pytest.fail("minio is required but is not installed. Run `make tools-all`.", pytrace=False)
-        raise
-    with _scratch_directory() as directory, MinioS3(directory, program) as server:
+    with _scratch_directory() as directory, MinioS3(directory, stock_program("minio")) as server:
         yield server
 
 

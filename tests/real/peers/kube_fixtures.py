@@ -11,7 +11,7 @@ import tempfile
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import pytest
 
@@ -19,6 +19,7 @@ from etcd_dr.errors import ToolMissing
 from real.peers.kube_apiserver import KubeApiserver, find_kube_apiserver, release_of
 from real.peers.kube_controllers import KubeControllers
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
+from skips import skip_for_missing_program
 from tools import envtest
 
 _NOT_INSTALLED = "Kubernetes is not installed. Run `make envtest`, or set KUBEBUILDER_ASSETS"
@@ -29,7 +30,7 @@ _OLD_RELEASE = (1, 20)
 
 @pytest.fixture(scope="session")
 def kube_apiserver_program() -> Path:
-    return find_kube_apiserver() or _skip_or_fail(_NOT_INSTALLED)
+    return find_kube_apiserver() or skip_for_missing_program(_NOT_INSTALLED)
 
 
 @pytest.fixture(scope="session")
@@ -69,7 +70,7 @@ def kube_namespace(kube_apiserver: KubeApiserver) -> str:
 @pytest.fixture(scope="session")
 def kube_programs() -> Path:
     """A directory with a kube-apiserver and its kube-controller-manager."""
-    return next(envtest.find_control_plane_dirs(os.environ), None) or _skip_or_fail(_NOT_INSTALLED)
+    return next(envtest.find_control_plane_dirs(os.environ), None) or skip_for_missing_program(_NOT_INSTALLED)
 
 
 @pytest.fixture(scope="session")
@@ -127,9 +128,3 @@ def _run_server(program: Path, etcd_binaries: EtcdBinaries, **options: Any) -> I
         KubeApiserver(Path(directory), program=program, etcd_binaries=etcd_binaries, **options) as server,
     ):
         yield server
-
-
-def _skip_or_fail(reason: str) -> NoReturn:
-    if os.environ.get("ETCD_DR_TEST_REQUIRE_TOOLS") == "1":
-        pytest.fail(reason)
-    pytest.skip(reason)
