@@ -4,7 +4,8 @@
     ~/.cache/etcd-dr/kubeadm/node-<version>-<n>/      the initial disk of every node (see tools/node_disk.py)
 
 The build requires root, Go, a Go module proxy and a Debian mirror, but no third-party Python packages. The tests
-download nothing, and are skipped if these files are missing.
+download nothing, and are skipped if these files are missing or the machine cannot run nodes. With
+`ETCD_DR_TEST_REQUIRE_NODES=1`, both cases are errors.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import argparse
 import os
 import shutil
 import sys
+import tempfile
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -22,6 +24,11 @@ from . import kubernetes_programs, node_disk
 from .go_modules import is_go_installed
 from .install_directory import InstallDirectory, shared_cache
 from .process import ToolError, log, run
+
+REQUIRE_NODES_VARIABLE = "ETCD_DR_TEST_REQUIRE_NODES"
+CGROUP_ROOT = Path("/sys/fs/cgroup")
+# The kubelet uses these controllers, and also hugetlb if it is available (pkg/kubelet/cm in Kubernetes).
+CGROUP_V2_CONTROLLERS = ("cpu", "cpuset", "memory", "pids")
 
 _HOST_PROGRAMS = ("unshare", "nsenter", "ip", "ssh", "ssh-keygen", "openssl")
 
@@ -48,14 +55,22 @@ def find(environ: Mapping[str, str]) -> KubeadmAssets | None:
     return KubeadmAssets(programs, node) if programs and node else None
 
 
+def are_nodes_required(environ: Mapping[str, str]) -> bool:
+    """Return whether the tests on nodes must fail instead of being skipped."""
+    return environ.get(REQUIRE_NODES_VARIABLE) == "1"
+
+
 def missing_requirement(environ: Mapping[str, str]) -> str:
     """Return the reason why this machine cannot build or run nodes, or an empty string if it can."""
     if os.geteuid() != 0:
         return "kubeadm nodes require root"
     if missing := [name for name in _HOST_PROGRAMS if shutil.which(name) is None]:
         return f"kubeadm nodes require {', '.join(missing)}. Install util-linux, iproute2, openssh-client and openssl"
-    if not os.access("/sys/fs/cgroup/memory", os.W_OK):
-        return "kubeadm nodes require writable cgroup v1 controllers in /sys/fs/cgroup"
+    if reason := missing_cgroup_requirement(CGROUP_ROOT):
+        return reason
+    # The nodes' disks are temporary directories, and containerd cannot store the layers of an overlay on overlayfs.
+    if _file_system_type(tempfile.gettempdir()) == "overlayfs":
+        return "kubeadm nodes require a temporary directory that is not on overlayfs. Mount a volume at /tmp"
     try:
         run("unshare", "--mount", "--net", "--pid", "--fork", "true")
     except ToolError as error:
@@ -63,6 +78,22 @@ def missing_requirement(environ: Mapping[str, str]) -> str:
     if find(environ) is None and not (is_go_installed() and shutil.which("apt-get")):
         return "building the kubeadm node image requires Go and apt-get"
     return ""
+
+
+def missing_cgroup_requirement(root: Path) -> str:
+    """Return the reason why nodes cannot use the cgroups that are mounted at `root`, or an empty string if they can."""
+    if not os.access(root if is_cgroup_v2(root) else root / "memory", os.W_OK):
+        return f"kubeadm nodes require writable cgroups in {root}. In a container, use --privileged"
+    if is_cgroup_v2(root):
+        available = (root / "cgroup.controllers").read_text().split()
+        if missing := [name for name in CGROUP_V2_CONTROLLERS if name not in available]:
+            return f"kubeadm nodes require cgroup controllers that are unavailable in {root}: {', '.join(missing)}"
+    return ""
+
+
+def is_cgroup_v2(root: Path) -> bool:
+    """Return whether the host uses only cgroup v2. On a hybrid host, the controllers belong to v1."""
+    return (root / "cgroup.controllers").exists()
 
 
 def build(environ: Mapping[str, str]) -> KubeadmAssets:
@@ -89,6 +120,10 @@ def build(environ: Mapping[str, str]) -> KubeadmAssets:
     return KubeadmAssets(programs, node)
 
 
+def _file_system_type(path: str) -> str:
+    return run("stat", "--file-system", "--format=%T", path).strip()
+
+
 def _cache(environ: Mapping[str, str]) -> InstallDirectory:
     return InstallDirectory(shared_cache(environ) / "kubeadm")
 
@@ -99,8 +134,15 @@ def _disk_name(programs: Path) -> str:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="tools.kubeadm", description="Build the files for the kubeadm test nodes.")
-    parser.add_argument("--if-supported", action="store_true", help="do nothing if this machine cannot run nodes")
+    parser.add_argument(
+        "--if-supported",
+        action="store_true",
+        help=f"do nothing if this machine cannot run nodes, or fail if {REQUIRE_NODES_VARIABLE}=1 is set",
+    )
     if parser.parse_args().if_supported and (reason := missing_requirement(os.environ)):
+        if are_nodes_required(os.environ):
+            log(f"{REQUIRE_NODES_VARIABLE}=1 is set, but {reason}")
+            return 1
         log(f"the tests on kubeadm nodes will be skipped: {reason}")
         return 0
     try:

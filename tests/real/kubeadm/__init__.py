@@ -1,6 +1,7 @@
 """Real control planes for tests: machines that run systemd, a kubeadm cluster on them, and the etcd-dr chart.
 
 machines.py    the network, the nodes and the test host, all in Linux namespaces
+cgroups.py     the cgroups of the machines, with cgroup v1 or v2
 cluster.py     `kubeadm init`, `kubeadm join`, kubectl and readiness checks
 store.py       an S3 server outside the cluster
 emulators.py   Azure and Cloud Storage emulators outside the cluster

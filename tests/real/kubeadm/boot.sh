@@ -33,16 +33,22 @@ for stream in stdin:0 stdout:1 stderr:2; do ln -s "fd/${stream#*:}" "$root/dev/$
 : > "$root/dev/console"
 : > "$root/dev/kmsg" # Hide the host's kernel log.
 mount -t tmpfs -o mode=755 run "$root/run"
-mount -t tmpfs -o mode=755 cgroup "$root/sys/fs/cgroup"
-for hierarchy in /sys/fs/cgroup/*/; do
-  kind=$(basename "$hierarchy")
-  mkdir "$root/sys/fs/cgroup/$kind"
-  case $kind in
-    unified) mount -t cgroup2 cgroup2 "$root/sys/fs/cgroup/$kind" ;;
-    systemd) mount -t cgroup -o none,name=systemd cgroup "$root/sys/fs/cgroup/$kind" ;;
-    *) mount -t cgroup -o "$kind" cgroup "$root/sys/fs/cgroup/$kind" ;;
-  esac
-done
+
+# In the machine's cgroup namespace, these mounts show only the machine's own cgroup.
+if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
+  mount -t cgroup2 cgroup2 "$root/sys/fs/cgroup"
+else
+  mount -t tmpfs -o mode=755 cgroup "$root/sys/fs/cgroup"
+  for hierarchy in /sys/fs/cgroup/*/; do
+    kind=$(basename "$hierarchy")
+    mkdir "$root/sys/fs/cgroup/$kind"
+    case $kind in
+      unified) mount -t cgroup2 cgroup2 "$root/sys/fs/cgroup/$kind" ;;
+      systemd) mount -t cgroup -o none,name=systemd cgroup "$root/sys/fs/cgroup/$kind" ;;
+      *) mount -t cgroup -o "$kind" cgroup "$root/sys/fs/cgroup/$kind" ;;
+    esac
+  done
+fi
 
 mount --bind "$root/proc/sys" "$root/proc/sys"
 mount --bind "$root/proc/sys/net" "$root/proc/sys/net"

@@ -1,4 +1,7 @@
-"""Fixtures for real kubeadm nodes. If this computer cannot run nodes, tests are skipped with the reason."""
+"""Fixtures for real kubeadm nodes.
+
+If this computer cannot run nodes, tests are skipped with the reason. With `ETCD_DR_TEST_REQUIRE_NODES=1`, they fail.
+"""
 
 from __future__ import annotations
 
@@ -31,14 +34,21 @@ def kubeadm_skip_reason() -> str:
     return ""
 
 
-@pytest.fixture(scope="session")
-def kubeadm_assets() -> kubeadm.KubeadmAssets:
-    """The Kubernetes programs and the node image."""
+def require_kubeadm_assets() -> kubeadm.KubeadmAssets:
+    """Return the files for the nodes. If nodes cannot be started, skip the test, or fail it if they are required."""
     reason = kubeadm_skip_reason()
     kit = kubeadm.find(os.environ)
     if reason or kit is None:
+        if kubeadm.are_nodes_required(os.environ):
+            pytest.fail(f"{kubeadm.REQUIRE_NODES_VARIABLE}=1 is set, but {reason}", pytrace=False)
         pytest.skip(reason)
     return kit
+
+
+@pytest.fixture(scope="session")
+def kubeadm_assets() -> kubeadm.KubeadmAssets:
+    """The Kubernetes programs and the node image."""
+    return require_kubeadm_assets()
 
 
 @contextlib.contextmanager

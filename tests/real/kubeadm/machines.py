@@ -30,12 +30,11 @@ from typing import IO, Self, TypeVar
 import psutil
 
 from etcd_dr.adapters.programs import log_tail, start_child
+from real.kubeadm import cgroups
 from tools.kubeadm import KubeadmAssets
 
 TEST_HOST_ADDRESS = "10.0.0.100"
 _BOOT = Path(__file__).with_name("boot.sh")
-_CGROUP_ROOT = Path("/sys/fs/cgroup")
-_CGROUP_PREFIX = "etcd-dr-test-"
 _MAX_MACHINES = 9
 _CLONE_NEWNET = 0x40000000  # sched.h
 _PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -48,24 +47,14 @@ ip address add {TEST_HOST_ADDRESS}/24 dev br0
 ip link set br0 up
 for number in $(seq {_MAX_MACHINES}); do ip route add 10.244.$number.0/24 via 10.0.0.$number; done
 """
-# $1 is the cgroup, followed by boot.sh and its arguments. A new cpuset has no CPUs or memory nodes until they are set.
-#
-# A cluster of any size gets 2048 CPU shares. Linux (autogroup scheduling) gives all pytest workers together 1024 shares,
-# so a third of the CPU time is always left for the other tests.
+# The arguments are the machine's cgroup directories, then `--`, then boot.sh and its arguments.
 _START_SCRIPT = """\
 set -eu
-group=$1
-shift
-for hierarchy in /sys/fs/cgroup/*/; do
-  mkdir -p "$hierarchy$group"
-  for directory in "$hierarchy${group%/*}" "$hierarchy$group"; do
-    for file in cpuset.cpus cpuset.mems; do
-      [ ! -e "$directory/$file" ] || cat "${directory%/*}/$file" > "$directory/$file"
-    done
-  done
-  echo $$ > "$hierarchy$group/cgroup.procs"
+while [ "$1" != -- ]; do
+  echo $$ > "$1/cgroup.procs"
+  shift
 done
-echo 2048 > "/sys/fs/cgroup/cpu/${group%/*}/cpu.shares"
+shift
 exec unshare --mount --net --pid --fork --uts --ipc --cgroup --kill-child sh "$@"
 """
 # Runs in the machine's network namespace. $1 is the machine's number.
@@ -95,13 +84,13 @@ class Network:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.group = f"{_CGROUP_PREFIX}{os.getpid()}-{secrets.token_hex(3)}"
+        self.group = cgroups.new_group_name()
         self.identity = directory / "ssh_key"
         self._namespace_process: subprocess.Popen[bytes] | None = None
         self.machines: list[Machine] = []
 
     def __enter__(self) -> Self:
-        _remove_stale_cgroups()
+        cgroups.remove_stale()
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.identity], check=True)
         self._namespace_process = start_child(
             ["unshare", "--net", "sleep", "infinity"], log=self.directory / "network.log"
@@ -119,7 +108,7 @@ class Network:
         if self._namespace_process is not None:
             self._namespace_process.kill()
             self._namespace_process.wait()
-        _remove_cgroups(self.group)
+        cgroups.remove(self.group)
 
     @property
     def namespace(self) -> str:
@@ -179,7 +168,8 @@ class Machine:
         """Power on the machine if it is off, and wait until systemd has finished booting."""
         if self.is_on:
             return
-        args = (self._cgroup, _BOOT, self.name, self.disk, self._kit.node / "usr")
+        cgroup_directories = cgroups.create(self._network.group, self.name)
+        args = (*cgroup_directories, "--", _BOOT, self.name, self.disk, self._kit.node / "usr")
         self._launcher = start_child(["sh", "-c", _START_SCRIPT, "sh", *args], log=self.console)
         self._init = self._find_init(self._launcher)
         self._connect_network(self._init.pid)
@@ -202,7 +192,7 @@ class Machine:
         self._launcher = self._init = None
         with contextlib.suppress(CommandFailed):  # the kernel may already have deleted it with the namespace
             self._network.run("ip", "link", "delete", self.name)
-        _remove_cgroups(self._cgroup)
+        cgroups.remove(f"{self._network.group}/{self.name}")
 
     def process_id(self, command: str) -> int:
         """Return the host's ID for the oldest process on this machine whose command line contains this text."""
@@ -227,10 +217,6 @@ class Machine:
             wait_for(f"{self.name}: {description}", condition, seconds=seconds)
         except TimeoutError as error:
             raise TimeoutError(f"{error}\n{log_tail(self.console)}") from None
-
-    @property
-    def _cgroup(self) -> str:
-        return f"{self._network.group}/{self.name}"
 
     def enter(self) -> list[str]:
         """Return the prefix that runs a command on this machine as root."""
@@ -321,23 +307,3 @@ def wait_for(description: str, condition: Callable[[], bool], *, seconds: float,
 def _set_network(descriptor: int) -> None:
     if ctypes.CDLL(None, use_errno=True).setns(descriptor, _CLONE_NEWNET):
         raise OSError(ctypes.get_errno(), "setns")
-
-
-def _remove_cgroups(group: str) -> None:
-    """Remove cgroups. The kernel can report a cgroup as busy for a short time after its processes have exited."""
-
-    def try_remove() -> bool:
-        for cgroup in _CGROUP_ROOT.glob(f"*/{group}"):
-            for directory, _, _ in os.walk(cgroup, topdown=False):
-                with contextlib.suppress(OSError):
-                    os.rmdir(directory)  # noqa: PTH106 - os.walk yields strings
-        return not any(_CGROUP_ROOT.glob(f"*/{group}"))
-
-    with contextlib.suppress(TimeoutError):
-        wait_for(f"the removal of cgroup {group}", try_remove, seconds=10)
-
-
-def _remove_stale_cgroups() -> None:
-    for group in {path.name for path in _CGROUP_ROOT.glob(f"*/{_CGROUP_PREFIX}*")}:
-        if not psutil.pid_exists(int(group.removeprefix(_CGROUP_PREFIX).partition("-")[0])):
-            _remove_cgroups(group)
