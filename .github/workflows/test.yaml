@@ -1,7 +1,4 @@
 # These jobs call the same make targets as a local run (see tests/README.md).
-#
-# GitHub's hosted runners use cgroup v2, so they skip the tests on kubeadm nodes and report that in the test summary.
-# To include those tests, set the repository variable TEST_RUNNER to the label of a runner with cgroup v1.
 name: Test
 
 on:
@@ -20,20 +17,44 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
+  # The README's two commands, as a new user runs them. Nothing is cached, so this job also tests the downloads.
+  quick:
+    name: Quick start on ${{ matrix.runner }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - run: make demo
+      - run: make test
+
   test:
     name: Python ${{ matrix.python }}
-    runs-on: ${{ vars.TEST_RUNNER || 'ubuntu-24.04' }}
+    runs-on: ubuntu-24.04
     timeout-minutes: 240
     strategy:
       fail-fast: false
       matrix:
         python: ["3.11", "3.13"]
-    # The make targets download programs from Debian, and the tests create namespaces as root.
+    # The node image is built from Debian packages, and the tests create namespaces and cgroups as root.
     container:
       image: python:${{ matrix.python }}-bookworm
       options: --privileged --init
+      # The nodes and their image use overlayfs, which cannot store its layers on the container's own overlayfs.
+      volumes:
+        - /tmp
+        - /var/cache/tests
     env:
       PYTHON: python${{ matrix.python }}
+      ETCD_DR_TEST_REQUIRE_NODES: "1"
       ETCD_DR_TEST_REQUIRE_TOOLS: "1"
       XDG_CACHE_HOME: /var/cache/tests
     steps:
