@@ -31,6 +31,10 @@ class ShellCommand:
         self.text = text
 
 
+ROOT_SHELL = ShellCommand("sudo su -")
+"""The command that opens a root shell in which etcd-dr is on PATH (see docs/how-to/run-commands.md)."""
+
+
 def format_flags(values: Mapping[str, object]) -> str:
     """Format options for a `ShellCommand`, each preceded by a space.
 

@@ -197,7 +197,7 @@ def control_plane_node(etcd: EtcdBinaries, *, zstd: Path) -> Iterator[Sandbox]:
     etcd, its certificates and the S3 server are real. The kubelet, crictl and systemctl are fakes.
     """
     programs = {
-        "sudo": '[ "$1" != -E ] || shift\nexec "$@"',
+        "sudo": 'exec "$@"',
         "zstd": f'exec {zstd} "$@"',
         "etcdctl": _ETCDCTL.format(etcdctl=etcd.etcdctl),
         "crictl": f'exec {sys.executable} -I -S {crictl.__file__} {_KUBELET} "$@"',

@@ -313,7 +313,7 @@ def release_notes(chart: Chart, values: Path) -> str:
 
 def restore_commands(text: str) -> list[list[str]]:
     """Return the arguments of each restore command in the notes."""
-    return [shlex.split(line) for line in re.findall(r"^  (?:sudo -E )?etcd-dr (restore .*)$", text, re.MULTILINE)]
+    return [shlex.split(line) for line in re.findall(r"^  etcd-dr (restore .*)$", text, re.MULTILINE)]
 
 
 @pytest.mark.quick
@@ -323,6 +323,7 @@ def test_notes_are_short_and_list_what_to_keep(chart: Chart) -> None:
     assert len(text.splitlines()) <= 22
     assert all(part in text for part in ("helm test", "s3://company-backups/etcd", "etcd-dr-store", "private key"))
     assert "-- etcd-dr status\n" in text
+    assert "in a root shell (sudo su -)" in text
     assert repeated_statements(text) == []
 
 

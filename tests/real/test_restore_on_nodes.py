@@ -16,21 +16,19 @@ from builders.restore_output import assert_concise
 from etcd_dr.adapters.kubernetes.control_plane import open_api_server
 from etcd_dr.ports.kubernetes import ApiAccess
 from real.kubeadm.machines import wait_for
-from real.kubeadm.sites import CREDENTIALS, RESTORE_ON_NODE, KubeadmSite, Site, SystemdSite
+from real.kubeadm.sites import CREDENTIALS, KubeadmSite, Site, SystemdSite
 from real.kubeadm.user import User
 from real.readme_sandbox import RESTORE, TEST_RECOVERY
 from real.tutorials import KUBEADM, SYSTEMD
 
 pytestmark = pytest.mark.timeout(1800)
 
-RESTORE_ELSEWHERE = RESTORE.replace("sudo -E ", "")
-
 
 def restoring_user(site: Site, *, on_node: bool) -> tuple[User, str]:
-    """Return a user on a node or a workstation who has only the key, and the README's command for that machine."""
+    """Return a user on a node or a workstation who has only the key, and the README's restore command."""
     user = site.node_user() if on_node else site.workstation_user()
     site.take_key(user)
-    return user, (RESTORE if on_node else RESTORE_ELSEWHERE).rstrip()
+    return user, RESTORE.rstrip()
 
 
 def run_restricted_test_pod(site: KubeadmSite) -> str:
@@ -72,7 +70,7 @@ def test_kubeadm_cluster_is_restored_with_one_command(
     site.cluster.kubectl("create", "configmap", "kept", "--from-literal=word=before")
     site.install_by_the_readme(stock_program("helm"))
     user, restore = restoring_user(site, on_node=on_node)
-    tested = user.run_in_terminal("set -e\n" + (TEST_RECOVERY if on_node else TEST_RECOVERY.replace("sudo -E ", "")))
+    tested = user.run_in_terminal(TEST_RECOVERY)
     assert tested.status == 0, tested.output
     assert "recoverable now: yes\n" in tested.output
     assert tested.output.count("survives the loss of all machines: yes") == 3  # the drill, the dry run and readiness
@@ -161,13 +159,13 @@ def test_commands_on_a_kubeadm_node_need_no_flags(
         "snapshot save etcd.db",
         "objects restore -n shop --before-deletion -y",
     ):
-        result = user.run(f"sudo etcd-dr {command}")
+        result = user.run(f"etcd-dr {command}")
 
         assert result.returncode in ((0, 1) if command in ("health", "doctor") else (0,)), result.stdout + result.stderr
         assert result.stderr.count("detected etcd as a static pod") == 1
     assert site.cluster.get_json("configmap", "prices", "-n", "shop")["data"] == {"tea": "3"}
 
-    with_values = user.succeed("sudo etcd-dr members --config /root/values.yaml -o json")
+    with_values = user.succeed("etcd-dr members --config /root/values.yaml -o json")
     assert [member["label"] for member in json.loads(with_values.stdout)["members"]] == ["cp1"]
 
 
@@ -263,12 +261,12 @@ def test_failed_restore_is_resumed_from_another_machine(systemd_site: SystemdSit
     systemd_site.destroy_etcd_data()
     broken = systemd_site.machines[2]
     broken.run("mount", "--bind", "-o", "ro", "/var/lib", "/var/lib")
-    failed = node_user.run_in_terminal(f"{CREDENTIALS}\n{RESTORE_ON_NODE}")
+    failed = node_user.run_in_terminal(RESTORE)
     assert failed.status == 74, failed.output
     broken.run("umount", "/var/lib")
     systemd_site.machines[0].run("systemctl", "start", "ssh")
 
-    resume = RESTORE_ELSEWHERE.replace("etcd-dr restore", "etcd-dr recover resume --force-unlock")
+    resume = RESTORE.replace("etcd-dr restore", "etcd-dr recover resume --force-unlock")
     result = workstation_user.run_in_terminal(resume)
 
     assert result.status == 0, result.output

@@ -109,6 +109,20 @@ def test_changed_or_unknown_host_key_is_rejected(host: Sshd, login: Login, tmp_p
         login(options=(f"UserKnownHostsFile={known}",)).run("true\n", deadline=TIMEOUT_SECONDS)
 
 
+@pytest.mark.parametrize(
+    "message",
+    [
+        pytest.param("sudo: interactive authentication is required", id="0.2.15"),
+        pytest.param("sudo-rs: interactive authentication is required", id="0.2.5"),
+    ],
+)
+def test_denial_by_sudo_rs_is_recognized(host: Sshd, login: Login, message: str) -> None:
+    install(host, "sudo", f"echo '{message}' >&2; exit 1")
+
+    with pytest.raises(NodeDenied):
+        login(sudo="always").run("true\n", deadline=TIMEOUT_SECONDS)
+
+
 def test_non_root_user_requires_passwordless_sudo(host: Sshd, login: Login) -> None:
     with pytest.raises(NodeDenied, match="sudo"):
         login(sudo="always").run("true\n", deadline=TIMEOUT_SECONDS)

@@ -26,6 +26,7 @@ from etcd_dr.config.model import Config
 from etcd_dr.domain.health.findings.evaluation import finding_codes
 from etcd_dr.domain.validation_messages import describe_validation_errors
 from etcd_dr.errors import UsageError
+from etcd_dr.hints import ROOT_SHELL
 from scenarios.documented_json import examples
 from tools import alerts_page, chart_files, chart_schema, commands_page, errors_page, json_output_page, renamed_page
 from tools.chart_values_page import README, render_readme
@@ -222,6 +223,17 @@ def test_every_mentioned_command_and_option_exists() -> None:
         "snapshot verify-external has no --so",
     ]
     assert find_problems(USER_FACING_FILES, command_problems) == []
+
+
+def test_root_shell_is_the_only_documented_way_to_run_as_root() -> None:
+    """sudo-rs ignores -E, and only a login through su has /usr/local/bin on its PATH on RHEL."""
+    unportable = re.compile(r"sudo (?:-E|--preserve-env|(?:-\w+ |env |\w+=\S+ )*(?:etcd-dr|etcdctl|kubectl|helm)\b)")
+    packaging = [file for name in ("charts", "deploy") for file in (ROOT / name).rglob("*") if file.is_file()]
+    examples = ["sudo -E", "sudo etcd-dr status", "sudo -i etcd-dr status", "sudo KEY=secret etcd-dr status"]
+
+    assert all(unportable.search(example) for example in examples)
+    assert find_problems([*USER_FACING_FILES, *packaging], unportable.findall) == []
+    assert f"    {ROOT_SHELL.text}\n" in (ROOT / "docs" / "outage.md").read_text()
 
 
 def test_every_page_in_a_docs_command_exists() -> None:

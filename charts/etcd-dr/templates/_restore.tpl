@@ -23,7 +23,7 @@
 {{- if not (or (hasKey . "talos") (include "etcd-dr.valueAt" (list . "control_plane.pods.statefulset"))) }}{{ $usesSsh = true }}{{ end }}
 {{- end }}
 {{- if $usesSsh -}}
-on a control-plane node, or on a machine with ssh access to the nodes (omit sudo -E there)
+in a root shell (sudo su -) on a control-plane node, or on a machine with ssh access to the nodes
 {{- else -}}
 on any machine that can reach the cluster
 {{- end }}
@@ -54,8 +54,6 @@ on any machine that can reach the cluster
 {{- with (default dict $cluster.talos).nodes }}{{ $words = append $words (printf "--talos-nodes %s" (join "," .)) }}{{ end }}
 {{- else if $statefulSet }}
 {{- $words = append $words (printf "--statefulset %s" $statefulSet) }}
-{{- else }}
-{{- $words = prepend $words "sudo -E" }}
 {{- end }}
 {{- $words = append $words (ternary "--identity etcd-dr.key" "--no-encryption" (dig "encryption" "enabled" true $config)) }}
 {{- join " " $words }}

@@ -9,7 +9,7 @@ from etcd_dr.config.stores.bucket import BucketSection
 from etcd_dr.config.stores.directory import exists
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.errors import StoreMisconfigured
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ROOT_SHELL, ShellCommand, hint
 
 _CREDENTIAL_VARIABLES = {
     "s3": (
@@ -58,7 +58,7 @@ def missing_credentials_error(
     return StoreMisconfigured(
         f"the credentials of store {store.name} are in the Secret {secret.name}, not in this file",
         subject=secrets.file,
-        next_step=hint(*steps, "If you use sudo, add -E to preserve the environment."),
+        next_step=hint(*steps, f"sudo drops variables, so on a node, set them in a root shell (`{ROOT_SHELL.text}`)."),
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shlex
 import shutil
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
@@ -12,6 +13,7 @@ from pathlib import Path
 
 from etcd_dr import __version__
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
+from etcd_dr.hints import ROOT_SHELL
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import Machine, Network, wait_for
 from real.kubeadm.store import ExternalS3Server
@@ -24,9 +26,19 @@ from tools.kubeadm import KubeadmAssets
 from tools.release import Release, make_chart
 
 RELEASE = Release(__version__, commit="", committed_at=0, registry="ghcr.io/etcd-dr")
-CREDENTIALS, RESTORE_ON_NODE = RESTORE.splitlines()
+CREDENTIALS = RESTORE.splitlines()[0]
 STORE_FLAG = "--store 's3://company-backups?region=eu-central-1'"
 _WORKSTATION_NUMBER = 5
+
+
+class UserInRootShell(User):
+    """A user who opens the manual's root shell, returns to the home directory, and runs the commands there."""
+
+    def _shell(self, script: str) -> list[str]:
+        variables = f"AWS_ENDPOINT_URL={self._store_endpoint} AWS_EC2_METADATA_DISABLED=true"
+        typed = f"set -euo pipefail\nexport {variables}\ncd ~{self.name}\n{script}"
+        # Unlike -c, --session-command keeps the controlling terminal, as an interactive shell does.
+        return super()._shell(f"{ROOT_SHELL.text} --session-command {shlex.quote(typed)}")
 
 
 class Site:
@@ -83,11 +95,11 @@ class Site:
         return user
 
     def node_user(self) -> User:
-        """Return a user with sudo on the first node. Root there can ssh to the other nodes, but not to its own."""
+        """Return a user in a root shell on the first node. Root can ssh to the other nodes, but not to its own."""
         first, *others = self.machines
         self.user(first, "root").allow_ssh_to(others, self.network)
         first.run("systemctl", "stop", "ssh")
-        return self.user(first, "admin")
+        return UserInRootShell(first, "admin", store_endpoint=self.store.endpoint)
 
 
 def _wait_for_snapshot(user: User):

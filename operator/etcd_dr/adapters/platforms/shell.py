@@ -54,7 +54,8 @@ _AS_ROOT = {
     "always": 'exec sudo -n -- sh -c "$@"',
     "never": 'exec sh -c "$@"',
 }
-_SUDO_DENIED = re.compile(r"(^|\n)sudo: |is not in the sudoers file|is not allowed to (execute|run)")
+# sudo-rs 0.2.5, which Debian 13 ships, starts its messages with "sudo-rs:".
+_SUDO_DENIED = re.compile(r"(^|\n)sudo(-rs)?: |is not in the sudoers file|is not allowed to (execute|run)")
 _LOGIN_DENIED = re.compile(
     r"permission denied \(|too many authentication failures|this account is currently not available|account has expired"
     r"|no supported authentication methods",

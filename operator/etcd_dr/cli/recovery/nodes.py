@@ -17,7 +17,7 @@ from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.errors import EtcdDrError, NodeDenied, NothingPossible, StoreError
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ROOT_SHELL, ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.nodes.discover import ssh_node_flags
@@ -105,7 +105,9 @@ def _confirm_addresses(
     if os.geteuid() != 0 and not is_container() and any(is_own_address(node.address) for node in from_store):
         raise NodeDenied(
             "this host is one of the etcd nodes, and reading its etcd configuration requires root privileges",
-            next_step="Run the command again with sudo -E.",
+            next_step=hint(
+                "Open a root shell, export the store's credentials there, and run the command again:", ROOT_SHELL
+            ),
         )
     addresses = {node.address for node in from_store}
     rows = []

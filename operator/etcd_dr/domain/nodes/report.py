@@ -22,10 +22,12 @@ from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport, mapping_or_e
 from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
 from etcd_dr.domain.stored_membership import StoredMembers, raft_members_in_log
 from etcd_dr.errors import Failure
-from etcd_dr.hints import hint
+from etcd_dr.hints import ROOT_SHELL, hint
 
 _IMAGE_TAG = re.compile(r":v?(\d+\.\d+\.\d+[^@]*)")
 _SHELL_METACHARACTERS = frozenset(";|&<>$*^")
+# These programs are often installed in /usr/local/bin, which sudo's secure_path lacks on RHEL.
+_LOCALLY_INSTALLED_PROGRAM = re.compile(r"(?<![\w/.-])(crictl|etcdctl|etcdutl|kubeadm|kubectl) ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -293,10 +295,16 @@ class NodeReport:
     def command(self, command: str) -> str:
         """Wrap a shell command so that it runs as root on this node."""
         if self.needs_sudo:
-            command = (
-                f"sudo sh -c {shlex.quote(command)}" if _SHELL_METACHARACTERS & set(command) else f"sudo {command}"
-            )
+            command = _with_sudo(command)
         return f"{self.login} {shlex.quote(command)}" if self.login else command
+
+
+def _with_sudo(command: str) -> str:
+    if _LOCALLY_INSTALLED_PROGRAM.search(command):
+        return f"{ROOT_SHELL.text} -c {shlex.quote(command)}"
+    if _SHELL_METACHARACTERS & set(command):
+        return f"sudo sh -c {shlex.quote(command)}"
+    return f"sudo {command}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from etcd_dr.errors import FileUnreadable, UnsupportedFormat
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ROOT_SHELL, ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchSpace
 
@@ -141,7 +141,10 @@ def translate_os_errors(path: Path) -> Iterator[None]:
         raise FileUnreadable(
             "cannot read the path: permission denied",
             subject=str(path),
-            next_step="The data directory is owned by the etcd user or by root. Run the same command with sudo.",
+            next_step=hint(
+                "The data directory is owned by the etcd user or by root. Run the same command in a root shell:",
+                ROOT_SHELL,
+            ),
         ) from error
     except OSError as error:
         raise FileUnreadable(

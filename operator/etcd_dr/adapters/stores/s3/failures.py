@@ -39,7 +39,7 @@ from etcd_dr.errors import (
     StoreMisconfigured,
     StoreUnreachable,
 )
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ROOT_SHELL, ShellCommand, hint
 
 LIBRARY_ERRORS = (ClientError, BotoCoreError, ResponseParserError, HTTPError, HTTPException, OSError, ValueError)
 """Exceptions that a boto3 call can raise. botocore raises ValueError for an invalid endpoint URL."""
@@ -115,8 +115,9 @@ ERROR_MAPPINGS = (
         StoreDenied,
         "missing or invalid S3 credentials ({reason})",
         hint(
-            "Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (sudo drops them unless you add -E). Alternatively, "
-            "set credentials_file, or access_key_file and secret_key_file, in the configuration or the store URL.",
+            "Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. sudo drops them, so on a node, set them in a root shell "
+            f"(`{ROOT_SHELL.text}`). Alternatively, set credentials_file, or access_key_file and secret_key_file, in "
+            "the configuration or the store URL.",
             "The credentials must be valid for {endpoint}. The secret key must not end with whitespace. In "
             "~/.aws/credentials, a comment after a value becomes part of the value.",
             "To see which credentials are in use, run:",

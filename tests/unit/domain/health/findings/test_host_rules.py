@@ -192,7 +192,22 @@ def test_commands_use_sudo_if_required() -> None:
 
     next_step = finding_for(observation, "etcd.down").next_step
 
-    assert "ssh admin@10.0.0.3 'sudo sh -c " in next_step
+    assert "ssh admin@10.0.0.3 'sudo " in next_step
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("cat /etc/kubeadm config", "sudo cat /etc/kubeadm config"),
+        ("dmesg | tail", "sudo sh -c 'dmesg | tail'"),
+        ("kubeadm certs renew all", "sudo su - -c 'kubeadm certs renew all'"),
+        ("cd /; crictl ps", "sudo su - -c 'cd /; crictl ps'"),
+    ],
+)
+def test_programs_outside_the_secure_path_of_sudo_run_in_a_login_shell(command: str, expected: str) -> None:
+    node = NodeReport(name="cp1", needs_sudo=True)
+
+    assert node.command(command) == expected
 
 
 def test_etcd_reloads_a_renewed_server_certificate() -> None:
