@@ -147,16 +147,20 @@ def memory_file(body: bytes) -> Iterator[int]:
 
 
 def write_if_absent(path: Path, body: bytes) -> bool:
-    """Create a file atomically and durably. Returns False if the file already exists."""
+    """Create a file atomically and durably. Returns False if the file already exists.
+
+    The directory is synced in both cases, because an earlier attempt may have failed between the link and the sync.
+    """
     part = _write_temp_file(path, body)
+    is_new = True
     try:
         os.link(part, path)  # unlike rename, link fails if the destination exists
     except FileExistsError:
-        return False
+        is_new = False
     finally:
         part.unlink()
     sync_directory(path.parent)
-    return True
+    return is_new
 
 
 def write_atomically(path: Path, body: bytes) -> None:

@@ -584,9 +584,13 @@ class DirectoryUpload:
         """Move the uploaded file to its final path, unless a file already exists there.
 
         If the file system supports hard links, link(2) guarantees that only one of several concurrent writers succeeds.
+
+        The directory is also synced if the file exists. An earlier attempt may have failed before its sync, and callers
+        treat an identical object as a successful write.
         """
         if not self._has_links:
             if name in os.listdir(folder):
+                sync_folder(folder)
                 raise self._already_exists_error()
             self._rename(folder, name)
             return
@@ -598,6 +602,7 @@ class DirectoryUpload:
                 # If an NFS reply is lost, the retransmitted call fails with EEXIST although the link was created.
                 staged_stat = os.stat(staged_name, dir_fd=source, follow_symlinks=False)
                 if not os.path.samestat(staged_stat, os.stat(name, dir_fd=folder, follow_symlinks=False)):
+                    sync_folder(folder)
                     raise self._already_exists_error() from error
         sync_folder(folder)
 
