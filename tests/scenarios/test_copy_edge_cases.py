@@ -165,15 +165,18 @@ def test_data_that_another_copier_has_just_repaired_is_not_deleted(main: MemoryS
     snapshot = main.save()
     offsite.copy_from(main)
     offsite.corrupt(snapshot)
+    other_outcomes = []
 
     def run_other_copier(_operation, _key):
         main.objects.faults.on_chunk = None
-        offsite.repair_from(main, snapshot)
+        other_outcomes.append(offsite.repair_from(main, snapshot))
         offsite.objects.deleted.clear()
 
     main.objects.faults.on_chunk = run_other_copier
     outcome = offsite.repair_from(main, snapshot)
 
+    assert len(other_outcomes) == 1
+    assert not other_outcomes[0].problems
     assert not offsite.objects.deleted
     assert not outcome.problems
 
@@ -198,7 +201,9 @@ def test_second_copier_can_run_between_any_two_requests_of_the_first(
             begin(*request)
 
         monkeypatch.setattr(store.objects, "_begin", begin_after_other_copier)
-        return store.copy_from(main)
+        outcome = store.copy_from(main)
+        assert store.objects._begin == begin, "the other copier did not run"
+        return outcome
 
     for request_number in range(len(reference.objects.calls)):
         store = make_store("offsite")
