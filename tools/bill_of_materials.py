@@ -39,7 +39,8 @@ _SOURCE = "https://github.com/etcd-dr/etcd-dr"
 
 
 def write_sbom(archive: Path, target: Path, *, version: str, commit: str, committed_at: int) -> None:
-    application = _component("github", "etcd-dr/etcd-dr", f"v{version}", kind=ComponentType.APPLICATION)
+    repository = _SOURCE.removeprefix("https://github.com/")
+    application = _component("github", repository, f"v{version}", kind=ComponentType.APPLICATION)
     application.version = version
     source_url = f"{_SOURCE}/tree/{commit}"
     application.external_references.add(ExternalReference(type=ExternalReferenceType.VCS, url=XsUri(source_url)))
