@@ -873,6 +873,7 @@ spec:
             description: The snapshot was taken {{ $value | humanizeDuration }} ago, and a restore
               from it would lose all later writes. For the cause and the next step, run `etcd-dr
               status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/snapshots
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Newest verified snapshot of etcd cluster {{ $labels.cluster }} is too old.
           expr: time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
@@ -889,6 +890,7 @@ spec:
             description: The snapshot was taken {{ $value | humanizeDuration }} ago, and a restore
               from it would lose all later writes. For the cause and the next step, run `etcd-dr
               status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/snapshots
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Newest verified snapshot of etcd cluster {{ $labels.cluster }} is critically
               old.
@@ -903,6 +905,7 @@ spec:
             description: Snapshots are scheduled, but store {{ $labels.store }} has nothing
               to restore. For the next step, run `etcd-dr status --cluster {{ $labels.cluster
               }}`.
+            runbook_command: etcd-dr docs runbooks/snapshots
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: etcd cluster {{ $labels.cluster }} has no verified snapshot.
           expr: max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) == 0 and
@@ -916,6 +919,7 @@ spec:
             description: The last {{ $value }} runs failed. The snapshot.failed events in the
               operator log have the causes. To see how much data is at risk, run `etcd-dr status
               --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/snapshots
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Snapshots of etcd cluster {{ $labels.cluster }} are failing.
           expr: max by (cluster, store) (etcd_dr_snapshot_failures_in_a_row) >= 2
@@ -927,6 +931,7 @@ spec:
             description: Store {{ $labels.store }} has {{ $value }}, and the minimum is 2. To
               see whether you could recover, run `etcd-dr status --cluster {{ $labels.cluster
               }}`.
+            runbook_command: etcd-dr docs runbooks/snapshots
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: etcd cluster {{ $labels.cluster }} has too few verified snapshots.
           expr: max by (cluster, store) (etcd_dr_restorable_points) < 2 and on (cluster, store)
@@ -942,6 +947,7 @@ spec:
               that do not match the uploaded data or the members' data ({{ $value }} in total).
               To see whether you could recover, run `etcd-dr status --cluster {{ $labels.cluster
               }}`.
+            runbook_command: etcd-dr docs runbooks/snapshots
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Stored snapshot of etcd cluster {{ $labels.cluster }} is damaged.
           expr: max by (cluster, store) (etcd_dr_catalog_corrupt_objects) > 0
@@ -954,6 +960,7 @@ spec:
               the process that took the snapshots has no trusted signing key, or another party
               has write access to the store. For the next step, run `etcd-dr status --cluster
               {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/signatures
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/signatures.md
             summary: New snapshots of etcd cluster {{ $labels.cluster }} have no trusted signature.
           expr: sum by (cluster, store) (max by (cluster, store, reason) (etcd_dr_snapshots_unsigned{reason=~"missing|untrusted"}))
@@ -967,6 +974,7 @@ spec:
             description: Signed records in store {{ $labels.store }} list these snapshots ({{
               $value }} in total), and etcd-dr has no record of deleting them. For the next
               step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/signatures
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/signatures.md
             summary: Snapshots of etcd cluster {{ $labels.cluster }} are missing from the store.
           expr: max by (cluster, store) (etcd_dr_snapshots_vanished) > 0
@@ -978,6 +986,7 @@ spec:
             description: The snapshot and a member have different HashKV values at the same
               revision and compact revision. For the next step, run `etcd-dr status --cluster
               {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/divergence
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/divergence.md
             summary: Newest snapshot of etcd cluster {{ $labels.cluster }} does not match the
               live members.
@@ -990,6 +999,7 @@ spec:
             description: The number of live keys differs from the weekly average by {{ $value
               | humanizePercentage }}. To check for a mass deletion, run `etcd-dr status --cluster
               {{ $labels.cluster }}`. The runbook covers other causes.
+            runbook_command: etcd-dr docs runbooks/contents
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/contents.md
             summary: Newest snapshot of etcd cluster {{ $labels.cluster }} has an unusual number
               of keys.
@@ -1006,6 +1016,7 @@ spec:
               data was taken. Do not roll back the cluster until you have read the runbook.
               To see what was deleted and how to restore it, run `etcd-dr status --cluster {{
               $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/mass-deletion
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/mass-deletion.md
             summary: Mass deletion of keys detected in etcd cluster {{ $labels.cluster }}.
           expr: max by (cluster, store) (etcd_dr_mass_deletion) == 1
@@ -1017,6 +1028,7 @@ spec:
             description: A recovery needs the configured certificates, manifests and encryption
               configuration in addition to the database. For the next step, run `etcd-dr status
               --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/snapshots
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Newest snapshot of etcd cluster {{ $labels.cluster }} is missing control-plane
               files.
@@ -1032,6 +1044,7 @@ spec:
               as the CA keys or the encryption configuration, or the files do not match its
               data. For the cause and the next step, run `etcd-dr status --cluster {{ $labels.cluster
               }}`.
+            runbook_command: etcd-dr docs runbooks/snapshots
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Backup of etcd cluster {{ $labels.cluster }} does not survive the loss
               of all machines.
@@ -1045,6 +1058,7 @@ spec:
           annotations:
             description: Store {{ $labels.store }} has no verified snapshot. For the cause and
               the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/snapshots
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: etcd cluster {{ $labels.cluster }} is not currently recoverable.
           expr: min by (cluster, store) (etcd_dr_recoverable{answer="no"}) == 1 unless on (cluster,
@@ -1058,6 +1072,7 @@ spec:
             description: At least one etcd-dr replica cannot upload or verify snapshots in this
               store. For the cause and the next step, run `etcd-dr status --cluster {{ $labels.cluster
               }}`.
+            runbook_command: etcd-dr docs runbooks/store
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Snapshot store {{ $labels.store }} of etcd cluster {{ $labels.cluster }}
               is unreachable.
@@ -1071,6 +1086,7 @@ spec:
             description: Unless the cluster has a working copy, new snapshots cannot be uploaded,
               and existing snapshots cannot be downloaded for a recovery. For the cause and
               the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/store
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Snapshot store {{ $labels.store }} of etcd cluster {{ $labels.cluster }}
               is unreachable from all replicas.
@@ -1084,6 +1100,7 @@ spec:
             description: An object lock lasts longer than the retention policy, so storage usage
               is growing. To check that backups are still current, run `etcd-dr status --cluster
               {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/store
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Expired snapshots of etcd cluster {{ $labels.cluster }} cannot be deleted
               from store {{ $labels.store }}.
@@ -1098,6 +1115,7 @@ spec:
             description: This store is {{ $value | humanizeDuration }} behind the others. A
               recovery from it alone would lose more data than usual. For the next step, run
               `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/copies
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
             summary: Store {{ $labels.store }} lacks recent backups of etcd cluster {{ $labels.cluster
               }}.
@@ -1110,6 +1128,7 @@ spec:
           annotations:
             description: The operator cannot read this store, or cannot write to it. For the
               next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/copies
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
             summary: Backups of etcd cluster {{ $labels.cluster }} cannot be copied to store
               {{ $labels.store }}.
@@ -1123,6 +1142,7 @@ spec:
           annotations:
             description: The objects ({{ $value }} in total) could not be repaired from another
               store. For the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/copies
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
             summary: Store {{ $labels.store }} has damaged backups of etcd cluster {{ $labels.cluster
               }}.
@@ -1138,6 +1158,7 @@ spec:
             description: No replica is writing the change log to store {{ $labels.store }}.
               A restore would lose the writes since the last snapshot. For the next step, run
               `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/changes
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Changes to etcd cluster {{ $labels.cluster }} are not being recorded.
           expr: (max by (cluster, store) (etcd_dr_changes_recording) == 0 or max by (cluster,
@@ -1152,6 +1173,7 @@ spec:
             description: The change log in store {{ $labels.store }} is {{ $value | humanizeDuration
               }} behind. Newer changes are either buffered on the operator's disk or not recorded.
               For the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/changes
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Change log of etcd cluster {{ $labels.cluster }} is lagging.
           expr: (time() - (max by (cluster, store) (etcd_dr_changes_covered_until_timestamp_seconds)
@@ -1166,6 +1188,7 @@ spec:
             description: For a period of {{ $value | humanizeDuration }}, snapshots are the
               only restore points. For details, run `etcd-dr status --cluster {{ $labels.cluster
               }}`.
+            runbook_command: etcd-dr docs runbooks/changes
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Change log of etcd cluster {{ $labels.cluster }} has a gap.
           expr: max by (cluster, store) (etcd_dr_changes_gap_seconds) and on (cluster, store)
@@ -1179,6 +1202,7 @@ spec:
             description: The affected part of the change log in store {{ $labels.store }} will
               not be used for recovery. The snapshot's verification results are not affected.
               For the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/changes
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Change log of etcd cluster {{ $labels.cluster }} does not match the newest
               snapshot.
@@ -1194,6 +1218,7 @@ spec:
               data or remove any member. Run `etcd-dr restore --cluster {{ $labels.cluster }}`,
               which checks the members, offers the least destructive recovery method first,
               and changes nothing until you confirm.
+            runbook_command: etcd-dr docs runbooks/quorum
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/quorum.md
             summary: etcd cluster {{ $labels.cluster }} has lost quorum or is unreachable.
           expr: max by (cluster) (etcd_dr_quorum_verdict{verdict=~"lost-may-return|cannot-tell"})
@@ -1208,6 +1233,7 @@ spec:
             description: A member is down or lagging. Repair or replace it before you make any
               other change. To find the cause, run `etcd-dr doctor --cluster {{ $labels.cluster
               }}`.
+            runbook_command: etcd-dr docs runbooks/quorum
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/quorum.md
             summary: etcd cluster {{ $labels.cluster }} cannot tolerate another member failure.
           expr: max by (cluster) (etcd_dr_quorum_verdict{verdict="held-without-tolerance"})
@@ -1222,6 +1248,7 @@ spec:
             description: The member is down, was never started, is unreachable from etcd-dr,
               or rejects etcd-dr's credentials or certificate. To find the cause, run `etcd-dr
               doctor --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/members
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is not
               responding or denies access.
@@ -1234,6 +1261,7 @@ spec:
           annotations:
             description: Learners do not vote, so this member adds no fault tolerance. For the
               next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/members
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
             summary: Learner {{ $labels.member }} of etcd cluster {{ $labels.cluster }} has
               not been promoted.
@@ -1247,6 +1275,7 @@ spec:
             description: The member is {{ $value }} revisions behind the most up-to-date member,
               so its serializable reads return stale data. To find the cause, run `etcd-dr doctor
               --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/members
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is lagging.
           expr: max by (cluster) (etcd_dr_member_revision) - on (cluster) group_right () max
@@ -1260,6 +1289,7 @@ spec:
             description: The data differs at the same revision, so read results depend on which
               member serves the request. For the next step, run `etcd-dr status --cluster {{
               $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/divergence
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/divergence.md
             summary: Members of etcd cluster {{ $labels.cluster }} have inconsistent data.
           expr: max by (cluster) (etcd_dr_finding{code="members.diverged", severity="critical"})
@@ -1273,6 +1303,7 @@ spec:
               member's data cannot be trusted. Run `etcd-dr restore --cluster {{ $labels.cluster
               }}`, which offers the least destructive recovery method first, and changes nothing
               until you confirm.
+            runbook_command: etcd-dr docs runbooks/space
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/space.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} has an
               active {{ $labels.type }} alarm.
@@ -1285,6 +1316,7 @@ spec:
             description: The database uses {{ $value | humanizePercentage }} of the quota. At
               100%, the entire cluster rejects writes. For the next step, run `etcd-dr status
               --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/space
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/space.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is approaching
               its database quota.
@@ -1299,6 +1331,7 @@ spec:
             description: The certificate {{ $labels.subject }} ({{ $labels.source }}) expires
               in {{ $value | humanizeDuration }}. For the next step, run `etcd-dr status --cluster
               {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/certificates
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/certificates.md
             summary: The {{ $labels.role }} certificate of etcd cluster {{ $labels.cluster }}
               expires soon.
@@ -1314,6 +1347,7 @@ spec:
             description: The certificate {{ $labels.subject }} ({{ $labels.source }}) expires
               in {{ $value | humanizeDuration }}. For the next step, run `etcd-dr status --cluster
               {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/certificates
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/certificates.md
             summary: The {{ $labels.role }} certificate of etcd cluster {{ $labels.cluster }}
               is about to expire.
@@ -1327,6 +1361,7 @@ spec:
           annotations:
             description: The problem is causing a failure now, or will cause one within days.
               For the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/findings
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
             summary: etcd cluster {{ $labels.cluster }} has the critical finding {{ $labels.code
               }}{{ with $labels.member }} on member {{ . }}{{ end }}.
@@ -1340,6 +1375,7 @@ spec:
           annotations:
             description: The problem needs attention soon. For the next step, run `etcd-dr status
               --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/findings
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
             summary: etcd cluster {{ $labels.cluster }} has the warning {{ $labels.code }}{{
               with $labels.member }} on member {{ . }}{{ end }}.
@@ -1356,6 +1392,7 @@ spec:
             description: Either the temporary etcd rejected the restored data, or that data
               did not match the snapshot. To see whether you could recover, run `etcd-dr status
               --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/drills
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
             summary: Restore drill of etcd cluster {{ $labels.cluster }} failed.
           expr: min by (cluster, store) (etcd_dr_drill_last_result) == 0
@@ -1366,6 +1403,7 @@ spec:
           annotations:
             description: The last successful drill was {{ $value | humanizeDuration }} ago.
               For the next step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/drills
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
             summary: Restore drill of etcd cluster {{ $labels.cluster }} is overdue.
           expr: time() - (max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds)
@@ -1381,6 +1419,7 @@ spec:
             description: Drills are configured, but none has restored a snapshot from store
               {{ $labels.store }} yet. For the next step, run `etcd-dr status --cluster {{ $labels.cluster
               }}`.
+            runbook_command: etcd-dr docs runbooks/drills
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
             summary: No restore drill of etcd cluster {{ $labels.cluster }} has ever passed.
           expr: max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) == 0
@@ -1398,6 +1437,7 @@ spec:
               the cluster may be only partially recovered. To decide whether to resume or abort,
               run `etcd-dr recover status {{ $labels.recovery }} --cluster {{ $labels.cluster
               }}`.
+            runbook_command: etcd-dr docs runbooks/recovery
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/recovery.md
             summary: Recovery of etcd cluster {{ $labels.cluster }} has a failed step.
           expr: time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
@@ -1412,6 +1452,7 @@ spec:
             description: The journal has not been written for {{ $value | humanizeDuration }},
               or the recovery did not release its lock. For the next step, run `etcd-dr recover
               status {{ $labels.recovery }} --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/recovery
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/recovery.md
             summary: Recovery of etcd cluster {{ $labels.cluster }} is not making progress.
           expr: time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
@@ -1428,6 +1469,7 @@ spec:
             description: The writes of the last {{ $value | humanizeDuration }} cannot be restored
               from store {{ $labels.store }}. For the cause and the next step, run `etcd-dr
               status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/objectives
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RPO of etcd cluster {{ $labels.cluster }} is exceeded.
           expr: min by (cluster, store) (etcd_dr_rpo_seconds) > on (cluster, store) max by (cluster,
@@ -1441,6 +1483,7 @@ spec:
             description: The next snapshot is scheduled too late, recent snapshots failed, or
               no snapshot is verified. For the cause and the next step, run `etcd-dr status
               --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/objectives
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RPO of etcd cluster {{ $labels.cluster }} is at risk.
           expr: max by (cluster, store) (etcd_dr_objective_status{objective="rpo", status=~"at-risk|broken"})
@@ -1454,6 +1497,7 @@ spec:
             description: The recovery point objective was exceeded for more time than objectives.rpo_target_ratio
               allows. The remaining budget is {{ $value | humanizePercentage }}. For the next
               step, run `etcd-dr status --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/objectives
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RPO error budget of etcd cluster {{ $labels.cluster }} is exhausted.
           expr: max by (cluster, store) (etcd_dr_rpo_budget_left_ratio) < 0
@@ -1467,6 +1511,7 @@ spec:
               estimate is based on the last successful drill and the growth of the database
               since then. For the next step, run `etcd-dr status --cluster {{ $labels.cluster
               }}`.
+            runbook_command: etcd-dr docs runbooks/objectives
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RTO of etcd cluster {{ $labels.cluster }} is at risk.
           expr: max by (cluster, store) (etcd_dr_objective_status{objective="rto", status=~"at-risk|broken"})
@@ -1481,6 +1526,7 @@ spec:
           annotations:
             description: No metrics have arrived for 15 minutes, so no other etcd-dr alert can
               fire. To check etcd and its backups without Prometheus, run `etcd-dr status`.
+            runbook_command: etcd-dr docs runbooks/operator
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
             summary: etcd-dr has disappeared from Prometheus.
           expr: absent_over_time(etcd_dr_build_info[10m])
@@ -1493,6 +1539,7 @@ spec:
             description: The last check started {{ $value | humanizeDuration }} ago, so the
               reported quorum status is out of date. For the current status, run `etcd-dr status
               --cluster {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/operator
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
             summary: Health checks of etcd cluster {{ $labels.cluster }} have stalled.
           expr: time() - max by (cluster) (etcd_dr_health_round_timestamp_seconds) > 10 * 60
@@ -1505,6 +1552,7 @@ spec:
             description: The cluster is still monitored, but no snapshots are being taken or
               verified. To see how much data is at risk, run `etcd-dr status --cluster {{ $labels.cluster
               }}`.
+            runbook_command: etcd-dr docs runbooks/replicas
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
             summary: No etcd-dr replica is the leader for cluster {{ $labels.cluster }}.
           expr: max by (cluster) (etcd_dr_leader) == 0 unless on () max by (mode) (etcd_dr_leadership_mode{mode="survival"})
@@ -1518,6 +1566,7 @@ spec:
             description: '{{ $value }} replicas duplicate each other''s work. They run without
               leases (config.kubernetes is not set) or in different namespaces. To check that
               backups are still current, run `etcd-dr status --cluster {{ $labels.cluster }}`.'
+            runbook_command: etcd-dr docs runbooks/replicas
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
             summary: Multiple etcd-dr replicas are the leader for cluster {{ $labels.cluster
               }}.
@@ -1531,6 +1580,7 @@ spec:
             description: Health checks, metrics and scheduled snapshots continue. Verification,
               drills and requests made with kubectl are paused. To see whether etcd is the cause,
               run `etcd-dr status`.
+            runbook_command: etcd-dr docs runbooks/replicas
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
             summary: etcd-dr cannot reach the Kubernetes API.
           expr: max by (mode) (etcd_dr_leadership_mode{mode="survival"}) == 1
@@ -1543,6 +1593,7 @@ spec:
             description: The {{ $labels.task }}.failed event in the operator log has the cause
               and the next step. To see whether you could recover, run `etcd-dr status --cluster
               {{ $labels.cluster }}`.
+            runbook_command: etcd-dr docs runbooks/operator
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
             summary: The {{ $labels.task }} task for etcd cluster {{ $labels.cluster }} is failing.
           expr: max by (cluster, task) (etcd_dr_job_failing{task!~"snapshot|catalogue|health"}
@@ -1556,6 +1607,7 @@ spec:
             description: The notification.failed events in the operator log have the cause ({{
               $value }} in the last 30 minutes). To see the problems that you may have missed,
               run `etcd-dr status`.
+            runbook_command: etcd-dr docs runbooks/notifications
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/notifications.md
             summary: etcd-dr is failing to send notifications to {{ $labels.receiver }}.
           expr: sum by (receiver) (increase(etcd_dr_notifications_total{result=~"failed|dropped"}[30m]))

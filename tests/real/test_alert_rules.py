@@ -14,6 +14,7 @@ import pytest
 
 from alerts import CASES, cases_for
 from alerts.case import promtool_test_group
+from builders.command_line import CommandLine
 from builders.repetition import repeated_statements
 from real.alert_rules import PROJECT, chart_rules, dashboard_queries, load_dashboards
 from real.programs import run_checked
@@ -94,6 +95,19 @@ def test_alert_names_are_unique_and_prefixed() -> None:
     """The prefix avoids conflicts with the etcd alerts in kube-prometheus-stack."""
     assert len(set(ALERTS)) == len(ALERTS)
     assert all(name.startswith("EtcdDR") for name in ALERTS)
+
+
+def test_runbook_command_of_every_alert_prints_the_linked_runbook(rules: dict[str, Any], tmp_path: Path) -> None:
+    annotations = [rule["annotations"] for rule in rules.values()]
+    runbooks = {(entry["runbook_command"], Path(entry["runbook_url"]).name) for entry in annotations}
+    cli = CommandLine(tmp_path, {})
+
+    for command, file_name in runbooks:
+        program, *arguments = command.split()
+        title = (PROJECT / "docs" / "runbooks" / file_name).read_text().partition("\n")[0]
+
+        assert program == "etcd-dr"
+        assert cli(*arguments).out.startswith(f"{title}\n"), command
 
 
 def test_every_alert_recommends_one_command_and_repeats_nothing(rules: dict[str, Any]) -> None:

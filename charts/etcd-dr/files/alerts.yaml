@@ -40,6 +40,7 @@ groups:
             The snapshot was taken {{ $duration }} ago, and a restore from it would lose all later writes. For the cause
             and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
+          runbook_command: etcd-dr docs runbooks/snapshots
       # When the newest verified snapshot has been older than 3 schedule intervals for 15 minutes
       - alert: EtcdDRSnapshotStaleCritical
         expr: >-
@@ -54,6 +55,7 @@ groups:
             The snapshot was taken {{ $duration }} ago, and a restore from it would lose all later writes. For the cause
             and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
+          runbook_command: etcd-dr docs runbooks/snapshots
       # When snapshots are scheduled, but there has been no verified snapshot for 30 minutes
       - alert: EtcdDRSnapshotNeverSucceeded
         expr: >-
@@ -67,6 +69,7 @@ groups:
             Snapshots are scheduled, but store {{ $store }} has nothing to restore. For the next step, run
             {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
+          runbook_command: etcd-dr docs runbooks/snapshots
       # When two consecutive snapshot runs have failed
       - alert: EtcdDRSnapshotFailing
         expr: max by (cluster, store) (etcd_dr_snapshot_failures_in_a_row) >= 2
@@ -77,6 +80,7 @@ groups:
             The last {{ $value }} runs failed. The snapshot.failed events in the operator log have the causes. To see
             how much data is at risk, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
+          runbook_command: etcd-dr docs runbooks/snapshots
       # When the store has at least two snapshots, but fewer than two are verified
       - alert: EtcdDRTooFewRestorePoints
         # A new store has few snapshots, which is normal. Alert only if enough snapshots exist but are not verified.
@@ -92,6 +96,7 @@ groups:
             Store {{ $store }} has {{ $value }}, and the minimum is {{ $settings.minRestorePoints }}. To see whether you
             could recover, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
+          runbook_command: etcd-dr docs runbooks/snapshots
       # When a stored object differs from the uploaded data or from the members' data, or a record cannot be parsed
       - alert: EtcdDRStoredObjectDamaged
         expr: max by (cluster, store) (etcd_dr_catalog_corrupt_objects) > 0
@@ -102,6 +107,7 @@ groups:
             Store {{ $store }} contains objects that cannot be parsed, or that do not match the uploaded data or the
             members' data ({{ $value }} in total). To see whether you could recover, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
+          runbook_command: etcd-dr docs runbooks/snapshots
       # When a snapshot taken after signing was enabled has had no trusted signature for 5 minutes
       - alert: EtcdDRSnapshotUnsigned
         # Ignore snapshots from before signing was enabled. An invalid signature is reported as a critical finding.
@@ -114,6 +120,7 @@ groups:
             Store {{ $store }} is affected ({{ $value }} in total). Either the process that took the snapshots has no
             trusted signing key, or another party has write access to the store. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/signatures.md
+          runbook_command: etcd-dr docs runbooks/signatures
       # When a snapshot that is listed in a signed record is missing, and its deletion was not recorded
       - alert: EtcdDRSnapshotVanished
         expr: max by (cluster, store) (etcd_dr_snapshots_vanished) > 0
@@ -124,6 +131,7 @@ groups:
             Signed records in store {{ $store }} list these snapshots ({{ $value }} in total), and etcd-dr has no record
             of deleting them. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/signatures.md
+          runbook_command: etcd-dr docs runbooks/signatures
       # When the data in the newest snapshot differs from the data on the live members
       - alert: EtcdDRHashMismatch
         expr: min by (cluster, store) (etcd_dr_hashkv_match) == 0
@@ -134,6 +142,7 @@ groups:
             The snapshot and a member have different HashKV values at the same revision and compact revision. For the
             next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/divergence.md
+          runbook_command: etcd-dr docs runbooks/divergence
       # When the number of live keys differs from the weekly average by more than 50%
       - alert: EtcdDRSnapshotSizeAnomaly
         # This is often the first sign of data loss. The hourly subquery preserves the history when a new pod starts new
@@ -152,6 +161,7 @@ groups:
             The number of live keys differs from the weekly average by {{ $percent }}. To check for a mass deletion, run
             {{ $status }}. The runbook covers other causes.
           runbook_url: {{ $runbooks }}/contents.md
+          runbook_command: etcd-dr docs runbooks/contents
       # When a large share of all keys has been deleted ([mass-deletion detection](how-to/detect-mass-deletion.md))
       - alert: EtcdDRMassDeletion
         expr: max by (cluster, store) (etcd_dr_mass_deletion) == 1
@@ -162,6 +172,7 @@ groups:
             The last good snapshot is pinned, and a new snapshot of the remaining data was taken. Do not roll back the
             cluster until you have read the runbook. To see what was deleted and how to restore it, run {{ $status }}.
           runbook_url: {{ $runbooks }}/mass-deletion.md
+          runbook_command: etcd-dr docs runbooks/mass-deletion
       # When configured control-plane files are missing from the newest snapshot
       - alert: EtcdDRCompanionsMissing
         expr: max by (cluster, store) (etcd_dr_recoverable_reason{code="companions.missing"}) > 0
@@ -173,6 +184,7 @@ groups:
             A recovery needs the configured certificates, manifests and encryption configuration in addition to the
             database. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
+          runbook_command: etcd-dr docs runbooks/snapshots
       # When the newest snapshot has been [insufficient for a rebuild](concepts/recovery-readiness.md#loss-of-all-machines) for
       # 30 minutes
       - alert: EtcdDRNotRebuildable
@@ -188,6 +200,7 @@ groups:
             The newest snapshot lacks files that a new control plane needs, such as the CA keys or the encryption
             configuration, or the files do not match its data. For the cause and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
+          runbook_command: etcd-dr docs runbooks/snapshots
       # When the [readiness verdict](concepts/recovery-readiness.md#results) has been "no" for 30 minutes, and no snapshots are
       # scheduled
       - alert: EtcdDRNotRecoverable
@@ -202,6 +215,7 @@ groups:
           description: >-
             Store {{ $store }} has no verified snapshot. For the cause and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
+          runbook_command: etcd-dr docs runbooks/snapshots
       # When at least one replica has been unable to read the store for 15 minutes
       - alert: EtcdDRStoreUnreachable
         # Use the worst replica, because it may be the one that has to upload snapshots.
@@ -214,6 +228,7 @@ groups:
             At least one etcd-dr replica cannot upload or verify snapshots in this store. For the cause and the next
             step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/store.md
+          runbook_command: etcd-dr docs runbooks/store
       # When no replica has been able to read the store for two hours
       - alert: EtcdDRStoreUnreachableCritical
         # Use the best replica, so the alert fires only if no replica can read the store.
@@ -226,6 +241,7 @@ groups:
             Unless the cluster has a working copy, new snapshots cannot be uploaded, and existing snapshots cannot be
             downloaded for a recovery. For the cause and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/store.md
+          runbook_command: etcd-dr docs runbooks/store
       # When an object lock has blocked deletions for a day
       - alert: EtcdDRRetentionBlocked
         expr: sum by (cluster, store) (increase(etcd_dr_retention_total{result="refused"}[1d])) > 0
@@ -237,6 +253,7 @@ groups:
             An object lock lasts longer than the retention policy, so storage usage is growing. To check that backups
             are still current, run {{ $status }}.
           runbook_url: {{ $runbooks }}/store.md
+          runbook_command: etcd-dr docs runbooks/store
       # When a store has been more than 30 minutes behind another store of the same cluster for 10 minutes
       - alert: EtcdDRCopyLagging
         # Use the best replica, because a standby replica learns about a finished copy later than the leader.
@@ -249,6 +266,7 @@ groups:
             This store is {{ $duration }} behind the others. A recovery from it alone would lose more data than usual.
             For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/copies.md
+          runbook_command: etcd-dr docs runbooks/copies
       # When one of a cluster's stores has been unreadable or has failed to receive backups for 30 minutes
       - alert: EtcdDRCopyFailing
         # Use the worst replica, because only the leader writes. An unusable main store has its own alerts.
@@ -262,6 +280,7 @@ groups:
           description: >-
             The operator cannot read this store, or cannot write to it. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/copies.md
+          runbook_command: etcd-dr docs runbooks/copies
       # When a damaged object in one of a cluster's stores has not been repaired for 30 minutes
       - alert: EtcdDRCopyDamaged
         expr: max by (cluster, store) (etcd_dr_copy_damaged_objects) > 0
@@ -273,6 +292,7 @@ groups:
             The objects ({{ $value }} in total) could not be repaired from another store. For the next step, run
             {{ $status }}.
           runbook_url: {{ $runbooks }}/copies.md
+          runbook_command: etcd-dr docs runbooks/copies
   - name: etcd-dr.changes
     rules:
       # When `change_log.enabled` is set, but no replica has recorded changes for 5 minutes
@@ -289,6 +309,7 @@ groups:
             No replica is writing the change log to store {{ $store }}. A restore would lose the writes since the last
             snapshot. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/changes.md
+          runbook_command: etcd-dr docs runbooks/changes
       # When the change log has lagged for 2 minutes by more than six upload intervals (at least three minutes)
       - alert: EtcdDRChangesBehind
         # Use the newest position that any replica reports. EtcdDRChangesStopped fires if no replica is recording.
@@ -304,6 +325,7 @@ groups:
             The change log in store {{ $store }} is {{ $duration }} behind. Newer changes are either buffered on the
             operator's disk or not recorded. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/changes.md
+          runbook_command: etcd-dr docs runbooks/changes
       # When a gap in the change log ended within the last hour
       - alert: EtcdDRChangesGap
         # A gap can be measured only after it has ended. No action can close it, so the alert resolves after an hour.
@@ -317,6 +339,7 @@ groups:
           description: >-
             For a period of {{ $duration }}, snapshots are the only restore points. For details, run {{ $status }}.
           runbook_url: {{ $runbooks }}/changes.md
+          runbook_command: etcd-dr docs runbooks/changes
       # When the change log differs from the newest snapshot that it was compared with
       - alert: EtcdDRChangesDisagree
         expr: min by (cluster, store) (etcd_dr_changes_agree) == 0
@@ -327,6 +350,7 @@ groups:
             The affected part of the change log in store {{ $store }} will not be used for recovery. The snapshot's
             verification results are not affected. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/changes.md
+          runbook_command: etcd-dr docs runbooks/changes
   - name: etcd-dr.members
     rules:
       # When no replica has been able to confirm quorum for a minute
@@ -344,6 +368,7 @@ groups:
             {{ $restore }}, which checks the members, offers the least destructive recovery method first, and changes
             nothing until you confirm.
           runbook_url: {{ $runbooks }}/quorum.md
+          runbook_command: etcd-dr docs runbooks/quorum
       # When the cluster has been one member failure away from losing quorum for 10 minutes
       - alert: EtcdDRNoFaultTolerance
         expr: >-
@@ -358,6 +383,7 @@ groups:
             A member is down or lagging. Repair or replace it before you make any other change. To find the cause, run
             {{ $doctor }}.
           runbook_url: {{ $runbooks }}/quorum.md
+          runbook_command: etcd-dr docs runbooks/quorum
       # When a member has not responded, or has denied access, for 10 minutes
       - alert: EtcdDRMemberDown
         expr: max by (cluster, member) (etcd_dr_member_up) == 0
@@ -369,6 +395,7 @@ groups:
             The member is down, was never started, is unreachable from etcd-dr, or rejects etcd-dr's credentials or
             certificate. To find the cause, run {{ $doctor }}.
           runbook_url: {{ $runbooks }}/members.md
+          runbook_command: etcd-dr docs runbooks/members
       # When a learner has not been promoted for 15 minutes ([thresholds](health-thresholds.md))
       - alert: EtcdDRLearnerStuck
         expr: max by (cluster, member) (etcd_dr_finding{code="member.learner_stuck"}) > 0
@@ -379,6 +406,7 @@ groups:
           description: >-
             Learners do not vote, so this member adds no fault tolerance. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/members.md
+          runbook_command: etcd-dr docs runbooks/members
       # When a member is more than 10,000 revisions behind
       - alert: EtcdDRRevisionLag
         expr: >-
@@ -393,6 +421,7 @@ groups:
             The member is {{ $value }} revisions behind the most up-to-date member, so its serializable reads return
             stale data. To find the cause, run {{ $doctor }}.
           runbook_url: {{ $runbooks }}/members.md
+          runbook_command: etcd-dr docs runbooks/members
       # When two checks have found that members have different data at the same revision
       - alert: EtcdDRMembersDiverged
         expr: max by (cluster) (etcd_dr_finding{code="members.diverged", severity="critical"}) > 0
@@ -403,6 +432,7 @@ groups:
             The data differs at the same revision, so read results depend on which member serves the request. For the
             next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/divergence.md
+          runbook_command: etcd-dr docs runbooks/divergence
       # When etcd has raised a NOSPACE or CORRUPT alarm
       - alert: EtcdDRAlarmActive
         expr: max by (cluster, member, type) (etcd_dr_alarm) == 1
@@ -414,6 +444,7 @@ groups:
             {{ $restore }}, which offers the least destructive recovery method first, and changes nothing until you
             confirm.
           runbook_url: {{ $runbooks }}/space.md
+          runbook_command: etcd-dr docs runbooks/space
       # When a database uses more than 80% of its quota
       - alert: EtcdDRDatabaseNearQuota
         expr: >-
@@ -428,6 +459,7 @@ groups:
             The database uses {{ $percent }} of the quota. At 100%, the entire cluster rejects writes. For the next
             step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/space.md
+          runbook_command: etcd-dr docs runbooks/space
       # When a certificate of etcd or etcd-dr expires within 30 days
       - alert: EtcdDRCertificateExpiry
         # The threshold is capped at a quarter of the lifetime, so short-lived certificates do not alert constantly.
@@ -444,6 +476,7 @@ groups:
             The certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) expires in {{ $duration }}. For
             the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/certificates.md
+          runbook_command: etcd-dr docs runbooks/certificates
       # When a certificate of etcd or etcd-dr expires within 7 days
       - alert: EtcdDRCertificateExpiryCritical
         expr: >-
@@ -458,6 +491,7 @@ groups:
             The certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) expires in {{ $duration }}. For
             the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/certificates.md
+          runbook_command: etcd-dr docs runbooks/certificates
       # When a [health rule](findings.md) without a dedicated alert has reported a critical finding for 5 minutes
       - alert: EtcdDRFindingCritical
         # Exclude findings that have a dedicated alert.
@@ -471,6 +505,7 @@ groups:
           description: >-
             The problem is causing a failure now, or will cause one within days. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/findings.md
+          runbook_command: etcd-dr docs runbooks/findings
       # When a [health rule](findings.md) without a dedicated alert has reported a warning for 30 minutes
       - alert: EtcdDRFindingWarning
         # Exclude findings that have a dedicated alert, and those that matter only for an etcd upgrade.
@@ -484,6 +519,7 @@ groups:
           description: >-
             The problem needs attention soon. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/findings.md
+          runbook_command: etcd-dr docs runbooks/findings
   - name: etcd-dr.drills
     rules:
       # When the last drill failed to restore its snapshot
@@ -496,6 +532,7 @@ groups:
             Either the temporary etcd rejected the restored data, or that data did not match the snapshot. To see
             whether you could recover, run {{ $status }}.
           runbook_url: {{ $runbooks }}/drills.md
+          runbook_command: etcd-dr docs runbooks/drills
       # When the last successful drill is older than `drill.max_age` (default: two intervals of `drill.cron`, or 8 days
       # if neither is set)
       - alert: EtcdDRDrillStale
@@ -512,6 +549,7 @@ groups:
           description: >-
             The last successful drill was {{ $duration }} ago. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/drills.md
+          runbook_command: etcd-dr docs runbooks/drills
       # When drills are configured, but no drill has ever passed
       - alert: EtcdDRDrillNever
         expr: >-
@@ -525,6 +563,7 @@ groups:
             Drills are configured, but none has restored a snapshot from store {{ $store }} yet. For the next step, run
             {{ $status }}.
           runbook_url: {{ $runbooks }}/drills.md
+          runbook_command: etcd-dr docs runbooks/drills
   - name: etcd-dr.recovery
     rules:
       # When a recovery step has failed, and the recovery has not been resumed or aborted for 5 minutes
@@ -544,6 +583,7 @@ groups:
             There has been no progress for {{ $duration }}, and the cluster may be only partially recovered. To decide
             whether to resume or abort, run `etcd-dr recover status {{ $recovery }} --cluster {{ $cluster }}`.
           runbook_url: {{ $runbooks }}/recovery.md
+          runbook_command: etcd-dr docs runbooks/recovery
       # When an unfinished recovery has not written to its journal for 30 minutes, or a recovery did not release its
       # lock
       - alert: EtcdDRRecoveryStuck
@@ -562,6 +602,7 @@ groups:
             The journal has not been written for {{ $duration }}, or the recovery did not release its lock. For the next
             step, run `etcd-dr recover status {{ $recovery }} --cluster {{ $cluster }}`.
           runbook_url: {{ $runbooks }}/recovery.md
+          runbook_command: etcd-dr docs runbooks/recovery
   - name: etcd-dr.objectives
     rules:
       # When the potential data loss has exceeded [`objectives.rpo`](how-to/set-objectives.md) for 15 minutes
@@ -578,6 +619,7 @@ groups:
             The writes of the last {{ $duration }} cannot be restored from store {{ $store }}. For the cause and the
             next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/objectives.md
+          runbook_command: etcd-dr docs runbooks/objectives
       # When the RPO will be exceeded unless you intervene
       - alert: EtcdDRRPOAtRisk
         # Any replica can trigger the alert, because only the replica that takes the snapshots sees them fail.
@@ -590,6 +632,7 @@ groups:
             The next snapshot is scheduled too late, recent snapshots failed, or no snapshot is verified. For the cause
             and the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/objectives.md
+          runbook_command: etcd-dr docs runbooks/objectives
       # When the RPO has been exceeded for more time than `objectives.rpo_target_ratio` allows
       - alert: EtcdDRRPOBudgetSpent
         expr: max by (cluster, store) (etcd_dr_rpo_budget_left_ratio) < 0
@@ -601,6 +644,7 @@ groups:
             The recovery point objective was exceeded for more time than objectives.rpo_target_ratio allows. The
             remaining budget is {{ $percent }}. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/objectives.md
+          runbook_command: etcd-dr docs runbooks/objectives
       # When the estimated recovery time is close to or above `objectives.rto`
       - alert: EtcdDRRTOAtRisk
         expr: max by (cluster, store) (etcd_dr_objective_status{objective="rto", status=~"at-risk|broken"}) == 1
@@ -612,6 +656,7 @@ groups:
             The estimated recovery time is close to or above the objective. The estimate is based on the last successful
             drill and the growth of the database since then. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/objectives.md
+          runbook_command: etcd-dr docs runbooks/objectives
   - name: etcd-dr.itself
     rules:
       # When Prometheus has received no metrics from etcd-dr for 15 minutes
@@ -626,6 +671,7 @@ groups:
             No metrics have arrived for 15 minutes, so no other etcd-dr alert can fire. To check etcd and its backups
             without Prometheus, run `etcd-dr status`.
           runbook_url: {{ $runbooks }}/operator.md
+          runbook_command: etcd-dr docs runbooks/operator
       # When the last health check started more than 10 minutes ago
       - alert: EtcdDRWatchStale
         # Gauges keep their last value, so a hung health check would look healthy. The `for` duration gives a machine
@@ -639,6 +685,7 @@ groups:
             The last check started {{ $duration }} ago, so the reported quorum status is out of date. For the current
             status, run {{ $status }}.
           runbook_url: {{ $runbooks }}/operator.md
+          runbook_command: etcd-dr docs runbooks/operator
       # When no replica has been the leader for a cluster for 10 minutes
       - alert: EtcdDRNoLeader
         # In survival mode there is no leader, but snapshots are still taken.
@@ -653,6 +700,7 @@ groups:
             The cluster is still monitored, but no snapshots are being taken or verified. To see how much data is at
             risk, run {{ $status }}.
           runbook_url: {{ $runbooks }}/replicas.md
+          runbook_command: etcd-dr docs runbooks/replicas
       # When several replicas have been the leader for the same cluster for 15 minutes
       - alert: EtcdDRSeveralLeaders
         expr: sum by (cluster) (etcd_dr_leader) > 1
@@ -664,6 +712,7 @@ groups:
             {{ $value }} replicas duplicate each other's work. They run without leases (config.kubernetes is not set) or
             in different namespaces. To check that backups are still current, run {{ $status }}.
           runbook_url: {{ $runbooks }}/replicas.md
+          runbook_command: etcd-dr docs runbooks/replicas
       # When the Kubernetes API has been unreachable for 10 minutes
       - alert: EtcdDRSurvivalMode
         expr: max by (mode) (etcd_dr_leadership_mode{mode="survival"}) == 1
@@ -675,6 +724,7 @@ groups:
             Health checks, metrics and scheduled snapshots continue. Verification, drills and requests made with kubectl
             are paused. To see whether etcd is the cause, run `etcd-dr status`.
           runbook_url: {{ $runbooks }}/replicas.md
+          runbook_command: etcd-dr docs runbooks/replicas
       # When retention, verification, a drill or the cleanup of interrupted uploads has failed
       - alert: EtcdDRJobFailing
         # Snapshots, store listings and health checks have dedicated alerts. A replica that is no longer the leader does
@@ -690,6 +740,7 @@ groups:
             The {{ "{{ $labels.task }}" }}.failed event in the operator log has the cause and the next step. To see
             whether you could recover, run {{ $status }}.
           runbook_url: {{ $runbooks }}/operator.md
+          runbook_command: etcd-dr docs runbooks/operator
       # When the operator cannot deliver its webhook notifications
       - alert: EtcdDRNotificationsFailing
         expr: sum by (receiver) (increase(etcd_dr_notifications_total{result=~"failed|dropped"}[30m])) > 0
@@ -700,3 +751,4 @@ groups:
             The notification.failed events in the operator log have the cause ({{ $value }} in the last 30 minutes). To
             see the problems that you may have missed, run `etcd-dr status`.
           runbook_url: {{ $runbooks }}/notifications.md
+          runbook_command: etcd-dr docs runbooks/notifications
