@@ -242,11 +242,8 @@ securityContext: {}
 # identity does not apply to pods on the host network.
 hostNetwork: false
 
-# Resources of the operator container and the hook pods. A snapshot uses at most 200 MB of memory plus reclaimable
-# file cache, measured with databases of up to 8 GB and 12 million keys (see docs/concepts/resource-usage.md). Each additional worker
-# (config.operator.snapshot_workers, default: 2) uses about 100 MB. The change log uses between 4 MB (idle cluster) and
-# 100 MB (thousands of writes per second). A scheduled drill runs etcd in this pod, so add the memory that one member of
-# that cluster uses.
+# Resources of the operator container and the hook pods. For the operator's memory usage, see docs/benchmarks.md#operator.
+# A scheduled drill runs etcd in this pod, so add the memory that one member of that cluster uses.
 resources:
   # Resource requests of the container.
   requests: {cpu: 50m, memory: 192Mi, ephemeral-storage: 256Mi}

@@ -318,7 +318,7 @@ class OperatorSection(Section):
     upload_grace: PositiveDuration = timedelta(hours=24)
     """Age after which interrupted uploads are deleted."""
     snapshot_workers: int = Field(default=2, ge=1, le=32)
-    """Maximum number of concurrent snapshots. Each uses about 100 MB of memory and a scratch copy of the database."""
+    """Maximum number of concurrent snapshots. Each needs additional memory and a scratch copy of the database."""
     catalog_interval: PositiveDuration = timedelta(minutes=5)
     """Time between listings of a cluster's snapshots in the store."""
 
