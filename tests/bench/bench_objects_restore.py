@@ -2,8 +2,7 @@
 
 The first comparison uses the sample application in real/shop.py, on a real API server with its controllers. kubectl
 uses manifests that were saved before the deletion, without UIDs, owners or old ReplicaSets. It therefore loses the
-rollout history and the volumes of PVCs. The time for etcd-dr is the duration that it reports, which excludes its final
-check for deletions. The time for kubectl covers the entire process.
+rollout history and the volumes of PVCs. Both times cover the entire process.
 
 The second comparison uses 2,000 ConfigMaps of a typical size. etcd-dr writes eight objects at a time. For 400
 ConfigMaps, the ratio was 0.60 with eight concurrent writes, and 0.64 with four or sixteen.
@@ -16,16 +15,17 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import re
 import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
+from bench.programs import PROGRAM, precompile
 from bench.rounds import format_ratio
 from etcd_dr.ports.kubernetes import KubernetesObject
 from real.lost_objects import kube_command_line, open_admin_api
@@ -52,6 +52,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--smallest", action="store_true", help="run one round as a smoke test")
     options = parser.parse_args()
+    precompile()
     programs = next(envtest.find_control_plane_dirs(os.environ), None)
     tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
     kubectl = shutil.which("kubectl", path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
@@ -133,14 +134,16 @@ def measure_config_maps(
 
 def restore(server: KubeApiserver, namespace: str, directory: Path) -> tuple[int, float, list[KubernetesObject]]:
     """Restore a deleted namespace. Return the number of objects created, the seconds and the per-object results."""
-    result = kube_command_line(server, directory)(
-        "objects", "restore", "-n", namespace, "--before-deletion", "--yes", "-o", "json"
-    )
-    match = re.search(r"(\d+) objects created in (?:(\d+) min ?)?(?:([\d.]+) s)?", result.err)
-    # One Job had already finished, so the restore skips it.
-    if match is None or {item["outcome"] for item in result.document["results"]} - {"created", "exists"}:
-        sys.exit(f"the restore failed:\n{result.err}")
-    return int(match[1]), 60 * int(match[2] or 0) + float(match[3] or 0), result.document["results"]
+    command = [PROGRAM, "objects", "restore", "-n", namespace, "--before-deletion", "--yes", "-o", "json"]
+    environ = {**kube_command_line(server, directory).environment, "HOME": str(directory)}
+    started = time.perf_counter()
+    process = subprocess.run(command, cwd=directory, env=environ, capture_output=True, text=True, check=False)
+    seconds = time.perf_counter() - started
+    results = json.loads(process.stdout).get("results", []) if process.stdout else []
+    outcomes = Counter(result["outcome"] for result in results)
+    if not outcomes["created"] or outcomes.keys() - {"created", "exists"}:
+        sys.exit(f"the restore failed:\n{process.stderr}")
+    return outcomes["created"], seconds, results
 
 
 def create(kubectl: list[str], items: list[KubernetesObject]) -> float:

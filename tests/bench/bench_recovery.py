@@ -1,8 +1,8 @@
 """Compares a recovery of three members from S3 with a minimal baseline.
 
-The time for etcd-dr covers `recover run` from the confirmation until the cluster is verified. It includes the checks,
-both journals, the download, verification, building and installing three data directories, starting the members and
-comparing their hashes. It excludes the final snapshot, because the cluster is already serving requests by then.
+The time for etcd-dr covers the entire `etcd-dr restore --yes` process: startup, planning, the checks, the download,
+verification, building and installing three data directories, starting the members, comparing their hashes, and a new
+snapshot of the restored cluster. The time until the cluster is verified, which precedes that snapshot, is also shown.
 
 The baseline downloads and decodes the snapshot, runs `etcdutl snapshot restore` once, and starts members on prepared
 data. It is measured with one member and with three, because the members share this machine's CPUs.
@@ -13,6 +13,7 @@ data. It is measured with one member and with three, because the members share t
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import shutil
 import statistics
@@ -23,13 +24,16 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 
 from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.kubernetes_values import pod_value
+from bench.programs import PROGRAM, precompile
 from bench.rounds import format_ratio, format_spread
-from bench.s3_store import BUCKET
+from bench.s3_store import s3_store
 from etcd_dr.adapters.local_files import AtomicFileSink
+from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.report import RecoveryReport
 from etcd_dr.workflows.archive import Archive
@@ -41,13 +45,12 @@ from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster
 from real.peers.weed import WeedS3
 from real.recovery_driver import RecoveryDriver
 from real.recovery_parts import LAYOUT
-from real.store_settings import open_bucket, s3_section
+from real.store_settings import open_bucket
 
 DATASETS = (
     Dataset("72k-pods", 72_000, 1024, make_value=pod_value),
     Dataset("950k-pods", 950_000, 1024, make_value=pod_value),
 )
-_NOT_COUNTED = ("accept-cluster-id", "take-snapshot")
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,16 +67,18 @@ class Baseline:
 @dataclass(frozen=True, slots=True)
 class Round:
     report: RecoveryReport
+    started_at: datetime
+    command_seconds: float
     baseline: Baseline
-    database_bytes: int
+
+    @property
+    def seconds_until_verified(self) -> float:
+        return (self.report.verified_at - self.started_at).total_seconds()
 
     @property
     def phases(self) -> dict[str, float]:
-        return {
-            f"{phase.phase} {phase.title}": phase.seconds
-            for phase in self.report.phases
-            if phase.title not in _NOT_COUNTED
-        }
+        planning = {"startup and planning": (self.report.begun_at - self.started_at).total_seconds()}
+        return planning | {f"{phase.phase} {phase.title}": phase.seconds for phase in self.report.phases}
 
 
 def main() -> int:
@@ -82,6 +87,7 @@ def main() -> int:
     parser.add_argument("--only", help="measure only the dataset with this name")
     parser.add_argument("--smallest", action="store_true", help="run one round with a tiny database as a smoke test")
     options = parser.parse_args()
+    precompile()
     binaries = preferred_etcd_binaries(os.environ)
     datasets = [dataset for dataset in DATASETS if options.only in (None, dataset.name)]
     rounds = options.rounds
@@ -89,21 +95,31 @@ def main() -> int:
         datasets = [SMALLEST]
         rounds = 1
     for dataset in datasets:
-        results = [measure(dataset, binaries) for _ in range(rounds)]
-        print("\n".join(format_table(dataset, results)), flush=True)
+        file = snapshot_file(dataset, etcd=binaries.etcd.parent)
+        with wiped_cluster(file, binaries) as driver:
+            # This recovery loads the data and saves the cluster's own snapshot, which the measured rounds start from.
+            plan = driver.restore_plan()
+            driver.run(plan)
+            results = [measure(driver, plan, binaries) for _ in range(rounds)]
+        print("\n".join(format_table(f"{dataset.name}, {file.stat().st_size / 1e6:.0f} MB", results)), flush=True)
     return 0
 
 
-def measure(dataset: Dataset, binaries: EtcdBinaries) -> Round:
-    """Recover three wiped members, and then measure the baseline."""
-    file = snapshot_file(dataset, etcd=binaries.etcd.parent)
-    with wiped_cluster(file, binaries) as driver:
-        plan = driver.restore_plan()
-        os.sync()  # The writes of the setup must not delay the recovery.
-        outcome = driver.run(plan)
-        baseline = measure_baseline(driver, plan, binaries)
-    print(f"{dataset.name}: {outcome.report.recovery_seconds} {baseline}", file=sys.stderr)
-    return Round(outcome.report, baseline, file.stat().st_size)
+def measure(driver: RecoveryDriver, plan: Plan, binaries: EtcdBinaries) -> Round:
+    """Wipe and restore the three members, and then measure the baseline."""
+    driver.stop_all()
+    driver.wipe("m1", "m2", "m3")
+    command = [PROGRAM, "restore", "--config", driver.directory / "etcd-dr.yaml", "--yes", "-o", "json"]
+    os.sync()  # The writes of the setup must not delay the recovery.
+    started_at = datetime.now(UTC)
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    seconds = (datetime.now(UTC) - started_at).total_seconds()
+    if result.returncode:
+        sys.exit(f"the restore failed:\n{result.stdout}{result.stderr}")
+    report = RecoveryReport.model_validate_json(json.dumps(json.loads(result.stdout)["report"]))
+    baseline = measure_baseline(driver, plan, binaries)
+    print(f"{seconds:.2f} s, {baseline}", file=sys.stderr)
+    return Round(report, started_at, seconds, baseline)
 
 
 @contextmanager
@@ -119,8 +135,10 @@ def wiped_cluster(file: Path, binaries: EtcdBinaries) -> Iterator[RecoveryDriver
             WeedS3(directory / "weed") as s3,
             LocalCluster(directory / "cluster", binaries=binaries, settings=settings) as cluster,
         ):
-            store = open_bucket(s3_section(s3, s3.make_bucket(BUCKET), directory / "keys", part_size_bytes=16 << 20))
-            with RecoveryDriver(cluster, directory, store=store) as driver:
+            section = s3_store(s3, directory)
+            with RecoveryDriver(cluster, directory, store=open_bucket(S3Section(**section))) as driver:
+                driver.document["stores"] = [{"name": "here", "s3": section, "prefix": LAYOUT.prefix}]
+                driver.write()
                 import_snapshot(file, driver)
                 driver.wipe("m1", "m2", "m3")
                 yield driver
@@ -142,6 +160,7 @@ def import_snapshot(file: Path, driver: RecoveryDriver) -> None:
 def measure_baseline(driver: RecoveryDriver, plan: Plan, binaries: EtcdBinaries) -> Baseline:
     driver.stop_all()
     work = driver.directory / "baseline"
+    shutil.rmtree(work, ignore_errors=True)
     work.mkdir()
     os.sync()
     snapshot = driver.snapshots.catalog.snapshots[0]
@@ -202,27 +221,30 @@ def timed(action: Callable[[], object]) -> float:
     return time.perf_counter() - started
 
 
-def format_table(dataset: Dataset, rounds: Sequence[Round]) -> list[str]:
-    size = rounds[0].database_bytes / 1e6
-    totals = [result.report.recovery_seconds or 0 for result in rounds]
+def format_table(title: str, rounds: Sequence[Round]) -> list[str]:
+    totals = [result.command_seconds for result in rounds]
+    verified = [result.seconds_until_verified for result in rounds]
+    baselines = [result.baseline.seconds(members=3) for result in rounds]
     download = statistics.median(result.baseline.download for result in rounds)
     restore = statistics.median(result.baseline.restore for result in rounds)
     startup_one = statistics.median(result.baseline.start_one for result in rounds)
     startup_three = statistics.median(result.baseline.start_three for result in rounds)
     one = statistics.median(result.baseline.seconds(members=1) for result in rounds)
-    three = statistics.median(result.baseline.seconds(members=3) for result in rounds)
-    lines = [f"## {dataset.name}, {size:.0f} MB", "", "| phase | seconds |", "| --- | ---: |"]
+    three = statistics.median(baselines)
+    lines = [f"## {title}", "", "| phase | seconds |", "| --- | ---: |"]
     lines += [
         f"| {name} | {statistics.median(result.phases[name] for result in rounds):.2f} |" for name in rounds[0].phases
     ]
     parts = f"download {download:.2f} + restore {restore:.2f}"
     lines += [
-        f"| **total until the cluster is verified** | **{format_spread(totals)}** |",
+        f"| until the cluster is verified | {format_spread(verified)} |",
+        f"| **entire command** | **{format_spread(totals)}** |",
         f"| one-member baseline: {parts} + start {startup_one:.2f} | {one:.2f} |",
         f"| three-member baseline: {parts} + start {startup_three:.2f} | {three:.2f} |",
         "",
         f"Ratio for one member: {format_ratio(totals, (result.baseline.seconds(members=1) for result in rounds))}",
-        f"Ratio for three members: {format_ratio(totals, (result.baseline.seconds(members=3) for result in rounds))}",
+        f"Ratio for three members: {format_ratio(totals, baselines)}",
+        f"Ratio for three members, until the cluster is verified: {format_ratio(verified, baselines)}",
         "",
     ]
     return lines
