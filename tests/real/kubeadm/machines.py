@@ -47,7 +47,11 @@ ip address add {TEST_HOST_ADDRESS}/24 dev br0
 ip link set br0 up
 for number in $(seq {_MAX_MACHINES}); do ip route add 10.244.$number.0/24 via 10.0.0.$number; done
 """
-# The arguments are the machine's cgroup directories, then `--`, then boot.sh and its arguments.
+_UNSHARE = ("unshare", "--mount", "--net", "--pid", "--fork", "--uts", "--ipc", "--kill-child")
+# Runs as the machine's PID 1. The arguments are its cgroup directories, then `--`, then boot.sh and its arguments.
+#
+# The parent process, unshare(1), must stay outside the machine's cgroup. With cgroup v2, the kubelet cannot enable any
+# controller while that cgroup contains a process, and systemd moves only itself to a child.
 _START_SCRIPT = """\
 set -eu
 while [ "$1" != -- ]; do
@@ -55,7 +59,7 @@ while [ "$1" != -- ]; do
   shift
 done
 shift
-exec unshare --mount --net --pid --fork --uts --ipc --cgroup --kill-child sh "$@"
+exec unshare --cgroup sh "$@"
 """
 # Runs in the machine's network namespace. $1 is the machine's number.
 _CONFIGURE_NETWORK_SCRIPT = f"""\
@@ -170,14 +174,10 @@ class Machine:
             return
         cgroup_directories = cgroups.create(self._network.group, self.name)
         args = (*cgroup_directories, "--", _BOOT, self.name, self.disk, self._kit.node / "usr")
-        self._launcher = start_child(["sh", "-c", _START_SCRIPT, "sh", *args], log=self.console)
+        self._launcher = start_child([*_UNSHARE, "sh", "-c", _START_SCRIPT, "sh", *args], log=self.console)
         self._init = self._find_init(self._launcher)
         self._connect_network(self._init.pid)
-        self.wait_for(
-            "boot",
-            lambda: self.attempt("systemctl", "is-system-running").stdout.strip() in ("running", "degraded"),
-            seconds=300,
-        )
+        self.wait_for("boot", self._has_booted, seconds=300)
 
     def power_off(self) -> None:
         """Kill all processes of the machine, as in a power failure. The disk is kept."""
@@ -228,15 +228,24 @@ class Machine:
         children: list[psutil.Process] = []
 
         def has_started() -> bool:
-            if launcher.poll() is not None:
-                raise CommandFailed(f"{self.name} failed to boot\n{log_tail(self.console)}")
-            # The shell also has children before it executes unshare(1).
-            if psutil.Process(launcher.pid).name() == "unshare":
-                children.extend(psutil.Process(launcher.pid).children())
+            self._raise_if_exited()
+            children.extend(psutil.Process(launcher.pid).children())
             return bool(children)
 
         self.wait_for("the init process", has_started, seconds=60)
         return children[0]
+
+    def _has_booted(self) -> bool:
+        assert self._init is not None, f"{self.name} is off"
+        self._raise_if_exited()
+        # Until boot.sh has changed the root directory, systemctl would query the host's systemd.
+        if self._init.name() != "systemd":
+            return False
+        return self.attempt("systemctl", "is-system-running").stdout.strip() in ("running", "degraded")
+
+    def _raise_if_exited(self) -> None:
+        if self._launcher is None or self._launcher.poll() is not None:
+            raise CommandFailed(f"{self.name} failed to boot\n{log_tail(self.console)}")
 
     def _connect_network(self, pid: int) -> None:
         self._network.run(*("ip", "link", "add", self.name, "type", "veth", "peer", "name", "eth0", "netns", str(pid)))
