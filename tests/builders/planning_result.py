@@ -12,7 +12,7 @@ import pytest
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.recovery.assessment import MemberAssessment, MemberVerdict, QuorumStatus
-from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.report import unrecovered_members
 from etcd_dr.domain.recovery.steps import PlanStep
@@ -33,18 +33,23 @@ class PlanningResult:
         author: PlanAuthor,
         options: PlanOptions,
         etcdutl_versions: Sequence[EtcdVersion] | None,
+        proposals: dict[PlanOptions, tuple[Candidate, ...]] | None = None,
     ) -> None:
         self._author = author
         self._options = options
         self._etcdutl_versions = etcdutl_versions
         self.observed = observed
         self.assessment = observed.assessment
-        self.candidates = propose_recovery(observed, options=options, tools=etcdutl_versions)
+        # The planner is a pure function, so all results of one assessment share its candidates.
+        self._proposals = {} if proposals is None else proposals
+        if options not in self._proposals:
+            self._proposals[options] = propose_recovery(observed, options=options, tools=etcdutl_versions)
+        self.candidates = self._proposals[options]
         assert sum(candidate.is_recommended for candidate in self.candidates) <= 1
 
     def with_options(self, options: PlanOptions) -> PlanningResult:
         """Run the planner on the same assessment with different options."""
-        return PlanningResult(self.observed, self._author, options, self._etcdutl_versions)
+        return PlanningResult(self.observed, self._author, options, self._etcdutl_versions, self._proposals)
 
     # The assessment
 
@@ -107,6 +112,8 @@ class PlanningResult:
 
     def plan_for(self, candidate: Candidate) -> Plan:
         """Return the plan for a candidate, as if the user had confirmed any flags that it needs."""
+        if candidate is self.recommended and self._options == DEFAULT_OPTIONS:
+            return self.plan
         return plan_recovery(
             self.observed, self.candidates, author=self._author, chosen=candidate, options=self._options
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from functools import lru_cache
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
@@ -14,6 +15,7 @@ def same_host_port(left: str, right: str) -> bool:
     return url_host_port(left) == url_host_port(right)
 
 
+@lru_cache(maxsize=1024)  # An assessment compares the same few URLs many times.
 def url_host_port(url: str) -> HostPort:
     """Return the normalized host and port of a URL. The port is None if it is missing or invalid.
 

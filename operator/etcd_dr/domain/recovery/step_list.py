@@ -34,7 +34,7 @@ class StepList(list[steps.Step]):
         self._phase = 0
 
     def start_phase(self) -> None:
-        if any(step.phase == self._phase for step in self):
+        if any(step.phase == self._phase for step in reversed(self)):
             self._phase += 1
 
     def add(self, step: type[steps.Step], *, in_parallel: bool = False, **fields: Any) -> None:
