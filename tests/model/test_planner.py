@@ -1,11 +1,15 @@
-"""The planner keeps the safety rules in every state of the model."""
+"""The planner keeps the safety rules in every state of the model.
+
+`make test` checks a fixed sample of the states. The other states are marked `slow`, so CI checks all of them.
+"""
 
 from __future__ import annotations
 
 import ast
 import random
-from collections.abc import Sequence
-from itertools import combinations_with_replacement
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from itertools import combinations, combinations_with_replacement, product
 from pathlib import Path
 from types import ModuleType
 
@@ -17,6 +21,10 @@ from model.truth import MEMBER_STATES, STORE_STATES, World
 
 _SEED = 20261229
 _FIVE_MEMBER_SAMPLES = 300
+_QUICK_FIVE_MEMBER_SAMPLES = 20
+
+WorldStates = tuple[tuple[str, ...], str]
+"""The state of each member, and the state of the store."""
 
 
 def possible_clusters(size: int) -> list[tuple[str, ...]]:
@@ -26,9 +34,9 @@ def possible_clusters(size: int) -> list[tuple[str, ...]]:
     return [states for states in clusters if World.of(states, "none").is_possible]
 
 
-def sampled_worlds(size: int, count: int) -> list[tuple[tuple[str, ...], str]]:
+def sampled_worlds(size: int, count: int) -> list[WorldStates]:
     sample = random.Random(_SEED)
-    worlds: list[tuple[tuple[str, ...], str]] = []
+    worlds: list[WorldStates] = []
     while len(worlds) < count:
         # Faults tend to have a common cause, so each cluster uses only a few of the states.
         states = tuple(sample.choices(sample.sample(list(MEMBER_STATES), 4), k=size))
@@ -37,18 +45,54 @@ def sampled_worlds(size: int, count: int) -> list[tuple[tuple[str, ...], str]]:
     return worlds
 
 
+def covering_sample(worlds: Sequence[WorldStates]) -> list[WorldStates]:
+    """Return a sample with every pair of member states, and with every member state next to every store state."""
+    covered: set[tuple[str, ...]] = set()
+    sample = []
+    shuffled = random.Random(_SEED).sample(worlds, len(worlds))
+    for members, store in shuffled:
+        pairs = {*combinations(sorted(members), 2), *product(members, [store])}
+        if len(members) == 1:
+            pairs.add(members)  # A single member behaves differently from the same member in a cluster.
+        if not pairs <= covered:
+            covered |= pairs
+            sample.append((members, store))
+    return sample
+
+
 def label(value: Sequence[str] | str) -> str:
     return value if isinstance(value, str) else ", ".join(value)
 
 
-@pytest.mark.parametrize("store", STORE_STATES)
-@pytest.mark.parametrize("members", possible_clusters(1) + possible_clusters(3), ids=label)
-def test_one_and_three_members(members: tuple[str, ...], store: str) -> None:
+def run_now(task: Callable[[], object]) -> Future[object]:
+    future: Future[object] = Future()
+    future.set_result(task())
+    return future
+
+
+@pytest.fixture
+def assess_without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run the queries of an assessment one after another, which is faster. No query of the model can hang."""
+    monkeypatch.setattr("etcd_dr.workflows.recovery.plan.start_task", run_now)
+    monkeypatch.setattr("etcd_dr.concurrency.UniqueTasks.start", lambda _tasks, _name, task: run_now(task))
+
+
+_SMALL_WORLDS = list(product(possible_clusters(1) + possible_clusters(3), STORE_STATES))
+_FIVE_MEMBER_WORLDS = sampled_worlds(5, _FIVE_MEMBER_SAMPLES)
+_QUICK_WORLDS = covering_sample(_SMALL_WORLDS) + _FIVE_MEMBER_WORLDS[:_QUICK_FIVE_MEMBER_SAMPLES]
+
+
+@pytest.mark.parametrize(("members", "store"), _QUICK_WORLDS, ids=label)
+def test_sampled_states(members: tuple[str, ...], store: str) -> None:
     check_world(World.of(members, store))
 
 
-@pytest.mark.parametrize(("members", "store"), sampled_worlds(5, _FIVE_MEMBER_SAMPLES), ids=label)
-def test_five_members(members: tuple[str, ...], store: str) -> None:
+@pytest.mark.slow
+@pytest.mark.usefixtures("assess_without_threads")
+@pytest.mark.parametrize(
+    ("members", "store"), sorted({*_SMALL_WORLDS, *_FIVE_MEMBER_WORLDS} - set(_QUICK_WORLDS)), ids=label
+)
+def test_remaining_states(members: tuple[str, ...], store: str) -> None:
     check_world(World.of(members, store))
 
 
@@ -58,4 +102,4 @@ def test_the_model_does_not_import_the_product(model: ModuleType) -> None:
     modules = {node.module for node in nodes if isinstance(node, ast.ImportFrom)}
     modules |= {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
 
-    assert modules <= {"__future__", "collections.abc", "dataclasses", "enum", "itertools", "typing"}
+    assert modules <= {"__future__", "collections.abc", "dataclasses", "enum", "functools", "itertools", "typing"}

@@ -12,8 +12,7 @@ import pytest
 from model.sequences import EVENTS, Player
 
 _SEED = 20261230
-_QUICK_SAMPLES = 60
-_SLOW_SAMPLES = 240
+_QUICK_SAMPLES = 10
 _DISASTERS = [event for event in EVENTS if event.startswith(("disk", "starts", "old", "wrong", "rollback aborted"))]
 _AFTERMATHS = [
     ("snapshot",),
@@ -36,19 +35,21 @@ def label(events: Sequence[str]) -> str:
     return ", ".join(events)
 
 
-@pytest.mark.parametrize(
-    "events", [(disaster, *aftermath) for disaster, aftermath in product(_DISASTERS, _AFTERMATHS)], ids=label
-)
+_DISASTER_SEQUENCES = [(disaster, *aftermath) for disaster, aftermath in product(_DISASTERS, _AFTERMATHS)]
+_RANDOM_SEQUENCES = sampled_sequences(_SEED, 60) + sampled_sequences(_SEED + 1, 240)
+
+
+@pytest.mark.parametrize("events", _DISASTER_SEQUENCES, ids=label)
 def test_each_disaster_with_each_aftermath(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)
 
 
-@pytest.mark.parametrize("events", sampled_sequences(_SEED, _QUICK_SAMPLES), ids=label)
+@pytest.mark.parametrize("events", _RANDOM_SEQUENCES[:_QUICK_SAMPLES], ids=label)
 def test_random_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("events", sampled_sequences(_SEED + 1, _SLOW_SAMPLES), ids=label)
+@pytest.mark.parametrize("events", _RANDOM_SEQUENCES[_QUICK_SAMPLES:], ids=label)
 def test_more_random_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)

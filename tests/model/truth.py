@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
+from functools import cache
 from itertools import combinations
 from typing import NamedTuple
 
@@ -50,12 +51,16 @@ class Data(NamedTuple):
 
     @property
     def writes(self) -> frozenset[Write]:
-        first = self.branch.first_revision
-        return frozenset(Write(self.branch if n >= first else ORIGINAL, n) for n in range(2, self.revision + 1))
+        return _writes_up_to(self.branch, self.revision)
 
     @property
     def written_at(self) -> int:
         return Write(self.branch, self.revision).time
+
+
+@cache
+def _writes_up_to(branch: Branch, revision: int) -> frozenset[Write]:
+    return frozenset(Write(branch if n >= branch.first_revision else ORIGINAL, n) for n in range(2, revision + 1))
 
 
 LATEST = Data(ORIGINAL, 30)
