@@ -9,9 +9,12 @@ All tests of a file run on one worker, so that they can share a cluster. Files t
 
 from __future__ import annotations
 
+import fcntl
 import re
 import zlib
 from collections import defaultdict
+from collections.abc import Generator
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
@@ -45,6 +48,21 @@ class GroupScheduling(LoadFileScheduling):
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> GroupScheduling:
     return GroupScheduling(config, log)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Let one worker at a time import a test file, so that the other workers find its bytecode in the cache.
+
+    In a fresh clone, every worker would otherwise rewrite the assertions of every file, which doubles the cost of
+    collection. Workers can still import different files at the same time.
+    """
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open("rb") as file:
+        with suppress(OSError):  # NFS cannot lock a file that is open only for reading.
+            fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 @pytest.hookimpl(trylast=True)
