@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from itertools import product
+from itertools import cycle, product
 from pathlib import Path
 
 import pytest
@@ -12,7 +12,7 @@ import pytest
 from model.sequences import EVENTS, Player
 
 _SEED = 20261230
-_QUICK_SAMPLES = 10
+_QUICK_RANDOM_SAMPLES = 10
 _DISASTERS = [event for event in EVENTS if event.startswith(("disk", "starts", "old", "wrong", "rollback aborted"))]
 _AFTERMATHS = [
     ("snapshot",),
@@ -35,21 +35,24 @@ def label(events: Sequence[str]) -> str:
     return ", ".join(events)
 
 
-_DISASTER_SEQUENCES = [(disaster, *aftermath) for disaster, aftermath in product(_DISASTERS, _AFTERMATHS)]
-_RANDOM_SEQUENCES = sampled_sequences(_SEED, 60) + sampled_sequences(_SEED + 1, 240)
+_SEQUENCES = [
+    *((disaster, *aftermath) for disaster, aftermath in product(_DISASTERS, _AFTERMATHS)),
+    *sampled_sequences(_SEED, 60),
+    *sampled_sequences(_SEED + 1, 240),
+]
+# The sample has every disaster and every aftermath, and a few of the random sequences.
+_QUICK_SEQUENCES = [
+    *((disaster, *aftermath) for disaster, aftermath in zip(_DISASTERS, cycle(_AFTERMATHS))),
+    *sampled_sequences(_SEED, _QUICK_RANDOM_SAMPLES),
+]
 
 
-@pytest.mark.parametrize("events", _DISASTER_SEQUENCES, ids=label)
-def test_each_disaster_with_each_aftermath(events: tuple[str, ...], tmp_path: Path) -> None:
-    Player(tmp_path).play(events)
-
-
-@pytest.mark.parametrize("events", _RANDOM_SEQUENCES[:_QUICK_SAMPLES], ids=label)
-def test_random_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
+@pytest.mark.parametrize("events", _QUICK_SEQUENCES, ids=label)
+def test_sampled_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("events", _RANDOM_SEQUENCES[_QUICK_SAMPLES:], ids=label)
-def test_more_random_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
+@pytest.mark.parametrize("events", [events for events in _SEQUENCES if events not in _QUICK_SEQUENCES], ids=label)
+def test_remaining_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)

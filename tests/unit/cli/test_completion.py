@@ -107,7 +107,13 @@ def test_script_is_printed_for_the_specified_or_current_shell(tmp_path: Path, ca
     assert capsys.readouterr().out == script
 
 
-@pytest.mark.parametrize("script", ["source <(etcd-dr completion bash)", LEGACY_BASH_SCRIPT], ids=["current", "legacy"])
+@pytest.mark.parametrize(
+    "script",
+    [
+        pytest.param("source <(etcd-dr completion bash)", id="current"),
+        pytest.param(LEGACY_BASH_SCRIPT, id="legacy", marks=pytest.mark.slow),  # Each tab starts etcd-dr.
+    ],
+)
 def test_tab_completes_commands_options_values_and_files_in_bash(tmp_path: Path, script: str) -> None:
     (tmp_path / "authority.crt").touch()
     (tmp_path / "bashrc").write_text(f"{script}\nPS1='ready> '\n")
