@@ -54,6 +54,8 @@ class StoreAdmin(ExitStack):
         request.addfinalizer(self.close)
         self.fixture = request.getfixturevalue
         self.directory: Path = self.fixture("tmp_path")
+        # No test server needs this machine's CA bundle, which Azure and GCS stores would parse whenever they are opened.
+        self.fixture("monkeypatch").delenv("REQUESTS_CA_BUNDLE", raising=False)
         self.start()
 
     def start(self) -> None:
