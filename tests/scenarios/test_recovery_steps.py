@@ -32,6 +32,7 @@ from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery import cluster_steps
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
+from fakes.control_plane import FakeNode
 from fakes.etcd import FakeEtcdMember, FakeMember
 
 PEER_URLS = ("https://m9.example:2380",)
@@ -48,6 +49,34 @@ def test_damaged_snapshot_fails_before_any_node_is_changed(recovery: RecoveryHar
 
     assert isinstance(recovery.run_expecting_failure(plan).__cause__, SnapshotDamaged)
     assert recovery.node_calls == {"inspect", "free_disk_bytes"}
+
+
+def restart_after_stops(node: FakeNode, *, count: int) -> None:
+    """Make etcd run, and start again immediately after each of its next `count` stops."""
+    restarts = iter(range(count))
+    on_stop = node.on_stop
+
+    def restart(_: FakeNode) -> None:
+        on_stop(node)
+        node.is_running = next(restarts, None) is not None
+
+    node.is_running = True
+    node.on_stop = restart
+
+
+def test_etcd_is_stopped_again_if_the_kubelet_was_already_restarting_it(recovery: RecoveryHarness) -> None:
+    plan = recovery.restore_plan()
+    restart_after_stops(recovery.control_plane.nodes[1], count=1)
+
+    assert recovery.run(plan).state is RecoveryState.FINISHED
+
+
+def test_data_is_not_moved_if_etcd_keeps_restarting(recovery: RecoveryHarness) -> None:
+    plan = recovery.restore_plan()
+    restart_after_stops(recovery.control_plane.nodes[1], count=100)
+
+    assert isinstance(recovery.run_expecting_failure(plan).__cause__, NodeFault)
+    assert "set_data_aside" not in recovery.node_calls
 
 
 @pytest.mark.parametrize(("platform", "count"), [("local", 2), ("systemd", 0)])

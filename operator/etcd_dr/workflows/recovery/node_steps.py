@@ -31,6 +31,7 @@ from etcd_dr.workflows.store_writes import write_to_each_store
 
 MARGIN_BYTES = 64 << 20
 _MAX_COMPANION_SNAPSHOTS = 24
+_STOP_ATTEMPTS = 3
 
 
 def preflight(step: steps.Preflight, execution: RecoveryExecution) -> StepFacts:
@@ -138,17 +139,23 @@ def lift_fence(step: steps.FenceWriters | steps.LiftFence, execution: RecoveryEx
 
 
 def stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
+    """Stop etcd, and check that it stays stopped.
+
+    If etcd is crash-looping, the kubelet may already be starting the next container when the manifest is moved. That
+    container appears after the stop has returned, so one attempt is not always enough.
+    """
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
-    was_running = node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
-    if node.is_etcd_running(deadline=deadline):
-        raise NodeFault(
-            "etcd started again after it was stopped",
-            subject=node.name,
-            next_step="Find and stop whatever restarts etcd on the node, such as a systemd unit, the kubelet or a "
-            "script. Then resume the recovery.",
-        )
-    return {"ran_before": was_running}
+    for _ in range(_STOP_ATTEMPTS):
+        was_running = node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
+        if not node.is_etcd_running(deadline=deadline):
+            return {"ran_before": was_running}
+    raise NodeFault(
+        "etcd started again after it was stopped",
+        subject=node.name,
+        next_step="Find and stop whatever restarts etcd on the node, such as a systemd unit, the kubelet or a "
+        "script. Then resume the recovery.",
+    )
 
 
 def undo_stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
