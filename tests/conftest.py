@@ -60,7 +60,7 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
 
 isolate_environment()
 
-# No test simulates a power failure, and killing a process does not lose written data, so fsync would only cost time.
+# Killing a process does not lose written data, so fsync would only cost time. To test it, use fakes/durability.py.
 os.fsync = lambda _: None
 
 
