@@ -88,8 +88,7 @@ def test_full_disk_is_detected_before_etcd_stops(three_nodes: ProtectedCluster) 
 def test_printed_instructions_replace_a_destroyed_machine(three_nodes: ProtectedCluster) -> None:
     """The instructions are to remove the old member, and then to run `kubeadm join`."""
     cluster = three_nodes.cluster
-    cluster.replace("cp3")
-    three_nodes.trust_machines()
+    cluster.destroy("cp3")
 
     assessment = three_nodes.run("recover", "assess").stdout
     removal = re.search(r"crictl exec .* member remove [0-9a-f]+", assessment)
@@ -98,5 +97,6 @@ def test_printed_instructions_replace_a_destroyed_machine(three_nodes: Protected
     cluster.machines["cp1"].run("sh", "-c", removal[0])
     cluster.delete_node("cp3")
     cluster.join("cp3")
+    three_nodes.trust_machines()
 
     three_nodes.wait_until_healthy()

@@ -254,10 +254,13 @@ def test_empty_member_that_rejoined_with_its_old_id_has_all_data_after_a_restart
 ) -> None:
     etcd = pods_set(reclaim="Delete")
     scenario = Scenario(etcd)
-    scenario.stop()
+    scenario.stop_survivor_first()
     etcd.delete_pvcs("etcd-0")
     etcd.scale(1)
     scenario.wait_for_log("etcd-0", "starting local member")
+    # An empty member votes for any candidate. If it elected etcd-2, which is behind, the members' logs would diverge.
+    etcd.scale(2)
+    etcd.wait_until_ready("etcd-0", "etcd-1")
     etcd.scale(3)
     scenario.assert_recovered()
 
