@@ -2,8 +2,9 @@
 
 All tests of a file run on one worker, so that they can share a cluster. Files that need Kubernetes form larger groups:
 
-- The `nodes` group runs one kubeadm cluster at a time. A second cluster overloads a small machine, so that
-  `kubeadm join` times out and pods take minutes to start.
+- The `nodes` group runs one cluster with up to four machines at a time. Two such clusters overload a small machine,
+  because their idle control planes alone use most of its CPU time.
+- The `pods` group runs etcd in StatefulSets on a single node. It mostly waits, so it runs next to the `nodes` group.
 - The `api-server` group shares one API server, which uses about 11 CPU seconds to start.
 """
 
@@ -24,7 +25,8 @@ from xdist.scheduler import LoadFileScheduling
 
 # The scheduler receives only test IDs, so it finds the fixtures of a file in its source. The first match applies.
 _GROUP_PATTERNS = {
-    "nodes": r"\b(kubeadm_(assets|cluster)|make_site|pods_(node|set)|protected_cluster|three_nodes|bench_kubeadm)\b",
+    "nodes": r"\b(kubeadm_(assets|cluster)|make_site|protected_cluster|three_nodes|bench_kubeadm)\b",
+    "pods": r"\bpods_(node|set)\b",
     "api-server": r"kube_(apiserver|cluster|namespace|programs)|real\.(chart_namespace|helm_cluster|shop|lost_objects)",
 }
 _MODEL_GROUPS = 16

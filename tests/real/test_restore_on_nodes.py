@@ -113,7 +113,6 @@ def test_recovery_resumes_after_the_kubelet_has_rejected_the_test_pod(make_site:
     assert "a test pod ran on" in resumed.output
 
 
-@pytest.mark.matrix
 def test_kubeadm_tutorial(make_site: Callable[..., KubeadmSite], stock_program: Callable[[str], Path]) -> None:
     site = make_site(KubeadmSite, 3)
     site.cluster.kubectl("create", "configmap", "kept", "--from-literal=word=before")
@@ -126,7 +125,6 @@ def test_kubeadm_tutorial(make_site: Callable[..., KubeadmSite], stock_program: 
     assert site.cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
 
 
-@pytest.mark.matrix
 def test_systemd_tutorial_with_real_systemd(make_site: Callable[..., KubeadmSite]) -> None:
     """test_readme.py runs the same tutorial with a fake systemctl, which does not apply the unit's sandbox."""
     site = make_site(KubeadmSite, 1)

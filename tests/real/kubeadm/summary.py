@@ -26,5 +26,3 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     terminalreporter.line(f"Tests on real nodes: {len(passed)} passed, {len(failed)} failed, {len(skipped)} skipped.")
     if not (passed or failed):
         terminalreporter.line("NOT TESTED: the README path on kubeadm, and recovery of etcd in pods.", red=True)
-    for reason in sorted({report.longrepr[2] for report in skipped}):
-        terminalreporter.line(reason, yellow=True)

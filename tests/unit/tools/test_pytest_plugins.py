@@ -1,4 +1,4 @@
-"""The mutation plugin and the summary of node tests, run on a small project in a separate pytest process."""
+"""The mutation plugin and the summaries of skipped tests, run on a small project in a separate pytest process."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ class Policy:
 """
 
 
-def run_pytest(project: Path, plugin: str, tests: str) -> subprocess.CompletedProcess[str]:
+def run_pytest(project: Path, plugin: str, tests: str, **variables: str) -> subprocess.CompletedProcess[str]:
     (project / "pytest.ini").touch()
     (project / "test_example.py").write_text(tests)
-    environment = {"PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    environment = {"PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
     return subprocess.run(
         [sys.executable, "-B", "-m", "pytest", "-p", plugin],
         cwd=project,
@@ -84,7 +84,7 @@ def test_rejects_an_equivalent_mutant_that_no_longer_exists(tmp_path: Path) -> N
     assert "removed:123456" in result.stderr
 
 
-def test_summary_reports_why_no_test_ran_on_nodes(tmp_path: Path) -> None:
+def test_summary_warns_if_no_test_ran_on_nodes(tmp_path: Path) -> None:
     tests = """\
 import os
 from real.kubeadm.fixtures import kubeadm_assets
@@ -93,8 +93,26 @@ def test_on_a_node(kubeadm_assets): ...
 def test_without_a_node(): ...
 """
 
-    result = run_pytest(tmp_path, "real.kubeadm.summary", tests)
+    result = run_pytest(tmp_path, "real.kubeadm.summary", tests, ETCD_DR_TEST_REQUIRE_NODES="")
 
     assert "Tests on real nodes: 0 passed, 0 failed, 1 skipped." in result.stdout
     assert "NOT TESTED" in result.stdout
-    assert "kubeadm nodes require root" in result.stdout
+
+
+@pytest.mark.parametrize(
+    ("is_required", "status", "expected"),
+    [("", 0, "     2  helm is not installed\n     1  age is not installed\n"), ("1", 1, "3 failed")],
+)
+def test_missing_programs_are_counted_or_required(tmp_path: Path, is_required: str, status: int, expected: str) -> None:
+    tests = """\
+import pytest
+from skips import skip_for_missing_program
+@pytest.mark.parametrize("program", ["helm", "helm", "age"])
+def test_needs_a_program(program):
+    skip_for_missing_program(f"{program} is not installed")
+"""
+
+    result = run_pytest(tmp_path, "skips", tests, ETCD_DR_TEST_REQUIRE_TOOLS=is_required)
+
+    assert result.returncode == status
+    assert expected in result.stdout
