@@ -14,6 +14,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from etcd_dr import linux
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import DirectoryScratch, LocalScratchDirectories, MemoryScratch
 from etcd_dr.errors import FileExists, FileUnreadable, LocalStorageFull, UsageError
@@ -191,7 +192,7 @@ def test_added_file_survives_the_deletion_of_its_source(tmp_path: Path) -> None:
     (tmp_path / "directories").mkdir()
     plain = tmp_path / "plain"
     plain.write_bytes(b"database")
-    memory = os.memfd_create("scratch")
+    memory = linux.memfd_create("scratch")
     os.write(memory, b"in memory")
     with directories.open(expected_bytes=1) as directory, directories.open(expected_bytes=1) as other:
         linked = directories.add_file(directory, plain)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
 import stat
 from dataclasses import replace
 from pathlib import Path
@@ -269,7 +268,7 @@ def test_falls_back_to_a_plain_copy_if_copy_file_range_fails(
     def fail(*_: int) -> int:
         raise OSError(errno.EXDEV, "Invalid cross-device link")
 
-    monkeypatch.setattr(os, "copy_file_range", fail)
+    monkeypatch.setattr("etcd_dr.adapters.local_files.copy_file_range", fail)
 
     check_copies_a_shared_database(etcd_workspace)
 

@@ -67,7 +67,7 @@ def hardware_key(directory: Path) -> Path:
     os.environ["SSH_SK_PROVIDER"] = str(library)
     result = run("ssh-keygen", "-q", "-t", "ed25519-sk", "-N", "", "-f", directory / "key")
     if result.returncode != 0:
-        pytest.skip(f"cannot simulate a hardware key: {result.stderr.decode()}")
+        pytest.skip("simulating a hardware key requires sk-dummy.so from the same OpenSSH release as ssh-keygen")
     return directory / "key"
 
 

@@ -11,7 +11,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import select
 import signal
@@ -19,6 +18,10 @@ import sys
 import time
 from pathlib import Path
 from typing import Any
+
+# This script runs without site-packages, so that it starts quickly.
+sys.path.append(str(Path(__file__).resolve().parents[3] / "operator"))
+from etcd_dr.linux import pidfd_open, pidfd_send_signal
 
 _WARNING = (
     'time="2026-01-01T00:00:00Z" level=warning msg="runtime connect using default endpoints: '
@@ -40,15 +43,15 @@ def _to_cri_container(container: dict[str, Any]) -> dict[str, object]:
 def _stop(container: dict[str, Any], *, seconds: int) -> None:
     """Send SIGTERM, and SIGKILL after the timeout. If the timeout is 0, send only SIGKILL."""
     try:
-        process = os.pidfd_open(container["pid"])
+        process = pidfd_open(container["pid"])
     except ProcessLookupError:
         return
     exit_poll = select.poll()
     exit_poll.register(process, select.POLLIN)
     if seconds:
-        signal.pidfd_send_signal(process, signal.SIGTERM)
+        pidfd_send_signal(process, signal.SIGTERM)
     if not seconds or not exit_poll.poll(seconds * 1000):
-        signal.pidfd_send_signal(process, signal.SIGKILL)
+        pidfd_send_signal(process, signal.SIGKILL)
         exit_poll.poll()
 
 

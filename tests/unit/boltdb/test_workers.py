@@ -21,7 +21,7 @@ import numpy as np
 import psutil
 import pytest
 
-from etcd_dr import boltdb
+from etcd_dr import boltdb, linux
 from etcd_dr.boltdb import examine, hash_kv, hashes, keyspace, tree, window
 from etcd_dr.boltdb.examination import WantedResults, examination
 from etcd_dr.boltdb.findings import Findings
@@ -147,7 +147,7 @@ def test_exception_from_the_stop_callback_propagates_and_stops_the_workers(
 
 def test_queue_returns_each_task_once() -> None:
     """The two consumers share one file offset."""
-    fd = os.memfd_create("test")
+    fd = linux.memfd_create("test")
     duplicate_fd = os.dup(fd)
     try:
         queues = [iter(TaskQueue(fd)), iter(TaskQueue(duplicate_fd))]

@@ -22,6 +22,7 @@ from typing import Any
 
 from grpclib import GRPCError
 
+from etcd_dr import linux
 from etcd_dr.adapters.programs import log_tail, start_child
 from real.peers.local_cluster import ClusterSettings
 from real.peers.talos.etcd_rpc import CONNECTION_ERRORS
@@ -262,7 +263,7 @@ class EtcdProcess:
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         self._process = process
         self._exit_code: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self._pidfd = os.pidfd_open(process.pid)
+        self._pidfd = linux.pidfd_open(process.pid)
         asyncio.get_running_loop().add_reader(self._pidfd, self._reap)
 
     @classmethod
