@@ -61,7 +61,7 @@ test-unit: JOBS = $(shell nproc 2>/dev/null || echo 1)
 test-unit: $(VENV_STAMP) tools ## Run the unit tests of everything except the adapters (about a minute)
 	$(PYTEST) -q $(pytest-args-quick) tests/unit --ignore tests/unit/adapters $(PYTEST_ARGS)
 
-test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests against real etcd and S3 (about 5 minutes)
+test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests against real etcd and S3
 	$(PYTEST) $(pytest-args-$(SUITE)) $(PYTEST_ARGS)
 
 test-all: ## Run all tests against every available etcd version (over two hours)
