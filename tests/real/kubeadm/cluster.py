@@ -178,11 +178,6 @@ class KubeadmCluster:
         for machine in machines:
             shutil.rmtree(machine.disk)
 
-    def replace(self, name: str) -> None:
-        """Replace a machine with a new machine that has not joined the cluster."""
-        self.destroy(name)
-        self.machine(name)
-
     def delete_node(self, name: str) -> None:
         """Delete a Node object, so that kubeadm allows another machine to join with the same name."""
         other = next(candidate for candidate in self.machines if candidate != name)
