@@ -605,9 +605,8 @@ def host_unreachable(observation: HostsObservation, node: NodeReport) -> Iterato
         return
     if node.is_reachable and failure.code != NodeDenied.code:
         yield RuleMatch(
-            "the node stopped "
-            f"responding{f' during the check of {node.failed_section}' if node.failed_section else ''}: "
-            f"{failure.message}",
+            # The check that hung is only evidence, so that nodes that hang in different checks share one finding.
+            f"the node stopped responding: {failure.message}",
             hint(
                 "The usual cause is a stalled disk or a hung container runtime. Check the node for blocked processes:",
                 ShellCommand(node.command("uptime")),

@@ -13,12 +13,13 @@ from builders.health_check import HealthCheckBuilder
 from etcd_dr.domain.cluster import Alarm
 from etcd_dr.domain.database import DatabasePeek, StoredVersions
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.causes import group_by_cause
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate, finding_codes, unreachable_members, with_log_causes
 from etcd_dr.domain.health.log_causes import CAUSES, LogCause
 from etcd_dr.domain.members.member_records import MemberRecords
-from etcd_dr.domain.members.observation import ClockReading, ProbeResult
+from etcd_dr.domain.members.observation import ClockReading, Failure, ProbeResult
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState
 from etcd_dr.domain.nodes.report import (
@@ -453,6 +454,18 @@ def test_newly_initialized_files_do_not_count_as_data_on_another_node(
     assert "contains only newly initialized files" in finding.summary
     assert ("other node still has data" in finding.next_step) is has_other_copy
     assert ("plan a restore from a snapshot" in finding.next_step) is not has_other_copy
+
+
+def test_nodes_that_hang_in_different_checks_are_one_problem() -> None:
+    timeout = Failure("node.unreachable", "no response within 2 s")
+    first = node(1, failure=timeout, failed_section="containers")
+    second = node(2, failure=timeout, failed_section="disk")
+
+    [problem] = group_by_cause(evaluate(observe_hosts(first, second, node(3))))
+
+    assert problem.members == ("cp1", "cp2")
+    assert problem.cause.evidence == {"silent_at": "containers, disk"}
+    assert not problem.consequences
 
 
 def test_findings_are_critical_if_all_nodes_are_unreachable() -> None:
