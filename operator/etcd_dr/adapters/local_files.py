@@ -97,7 +97,11 @@ def check_disk_space(directory: Path, needed_bytes: int, *, purpose: str, next_s
 
 
 def make_directory(directory: Path) -> None:
+    """Create a directory and its parents durably."""
     if directory.exists():
+        # Its creator may have been killed before the sync. The parent can be a directory that this user cannot open.
+        with suppress(OSError):
+            sync_directory(directory.parent)
         return
     make_directory(directory.parent)
     directory.mkdir(mode=0o700, exist_ok=True)

@@ -305,16 +305,14 @@ def sync_folder(folder: int) -> None:
 
 
 def _open_subdirectory(folder: int, segment: str, *, create: bool) -> int:
-    flags = _DIRECTORY_FLAGS | os.O_NOFOLLOW
-    try:
-        return os.open(segment, flags, dir_fd=folder)
-    except FileNotFoundError:
-        if not create:
-            raise
-    with contextlib.suppress(FileExistsError):
-        os.mkdir(segment, 0o700, dir_fd=folder)
-        sync_folder(folder)
-    return os.open(segment, flags, dir_fd=folder)
+    if create:
+        try:
+            os.lstat(segment, dir_fd=folder)
+        except FileNotFoundError:
+            with contextlib.suppress(FileExistsError):
+                os.mkdir(segment, 0o700, dir_fd=folder)
+        sync_folder(folder)  # The creator of an existing directory may not have synced it yet.
+    return os.open(segment, _DIRECTORY_FLAGS | os.O_NOFOLLOW, dir_fd=folder)
 
 
 class DirectoryObjectStore(FileTree):

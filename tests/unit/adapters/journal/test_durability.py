@@ -57,6 +57,17 @@ def test_entry_is_durable(journal: DirectoryJournal, disk: DurabilityTracker, fo
     assert disk.published_unsynced == []
 
 
+def test_plan_is_durable_in_a_directory_that_a_killed_process_created(
+    journal: DirectoryJournal, disk: DurabilityTracker, folder: Path
+) -> None:
+    (disk.root / "state").mkdir()
+    plan = make_empty_plan(ID)
+
+    journal.create(plan)
+
+    assert disk.read_after_power_failure(folder / "plan.json") == canonical_json(plan)
+
+
 def test_report_is_durable(journal: DirectoryJournal, disk: DurabilityTracker, folder: Path) -> None:
     journal.put_report(ID, "report.md", b"report")
 

@@ -87,8 +87,7 @@ def test_retry_makes_the_existing_object_durable_after_a_failed_directory_sync(
     store: DirectoryObjectStore, disk: DurabilityTracker
 ) -> None:
     """`Archive.write_once` treats an identical existing object as a successful write."""
-    store.put("prod/first", b"data", if_absent=True)
-    upload = store.begin_upload("prod/second")
+    upload = store.begin_upload("data")
     upload.write(b"data")
     disk.directory_error = OSError(errno.EIO, "Input/output error")
     with pytest.raises(StoreError, match="Input/output error"):
@@ -96,9 +95,21 @@ def test_retry_makes_the_existing_object_durable_after_a_failed_directory_sync(
     disk.directory_error = None
 
     with pytest.raises(ObjectExists):
-        store.put("prod/second", b"data", if_absent=True)
+        store.put("data", b"data", if_absent=True)
 
-    assert disk.read_after_power_failure(disk.root / "prod/second") == b"data"
+    assert disk.read_after_power_failure(disk.root / "data") == b"data"
+
+
+@pytest.mark.parametrize("leftover", ["prod", "prod/snapshots/1"])
+def test_object_is_durable_in_a_directory_that_a_killed_process_created(
+    store: DirectoryObjectStore, disk: DurabilityTracker, leftover: str
+) -> None:
+    store.put("other/data", b"data", if_absent=True)
+    (disk.root / leftover).mkdir(parents=True)
+
+    store.put(KEY, b"data", if_absent=True)
+
+    assert disk.read_after_power_failure(disk.root / KEY) == b"data"
 
 
 def test_works_on_a_file_system_that_cannot_sync_directories(
