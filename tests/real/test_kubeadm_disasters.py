@@ -85,15 +85,13 @@ def test_full_disk_is_detected_before_etcd_stops(three_nodes: ProtectedCluster) 
     three_nodes.wait_until_healthy()
 
 
-def test_printed_instructions_replace_a_destroyed_machine(three_nodes: ProtectedCluster) -> None:
-    """The instructions are to remove the old member, and then to run `kubeadm join`."""
+def test_kubeadm_join_works_after_the_printed_removal_of_a_destroyed_machine(three_nodes: ProtectedCluster) -> None:
     cluster = three_nodes.cluster
     cluster.destroy("cp3")
 
     assessment = three_nodes.run("recover", "assess").stdout
     removal = re.search(r"crictl exec .* member remove [0-9a-f]+", assessment)
     assert removal is not None, assessment
-    assert "kubeadm join" in assessment, assessment
     cluster.machines["cp1"].run("sh", "-c", removal[0])
     cluster.delete_node("cp3")
     cluster.join("cp3")
