@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import codecs
 import re
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from math import ceil, inf
+from typing import AnyStr
 
 # Matches whitespace, including line breaks and tabs that Go's %q or JSON has escaped one or more times.
 _WHITESPACE = re.compile(r"(?:\s|\\+[nrt])+")
@@ -102,6 +104,12 @@ def escape_unprintable(text: str) -> str:
 def collapse_whitespace(message: str) -> str:
     """Collapse a message into one line. For user-supplied text, use `escape_unprintable`, which keeps whitespace."""
     return _WHITESPACE.sub(" ", message).strip()
+
+
+def common_prefix(texts: Sequence[AnyStr]) -> AnyStr:
+    """Return the longest prefix of all texts, of which there must be at least one."""
+    first, last = min(texts), max(texts)
+    return next((first[:index] for index in range(len(first)) if first[index] != last[index]), first)
 
 
 def as_utf8(body: bytes) -> bytes:

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from etcd_dr.domain.text import (
     collapse_whitespace,
+    common_prefix,
     escape_unprintable,
     format_age,
     format_count,
@@ -104,3 +105,12 @@ def test_collapses_multiline_output_into_one_line() -> None:
     )
     assert collapse_whitespace(r"var-lib\x2detcd.mount") == r"var-lib\x2detcd.mount"
     assert collapse_whitespace("") == ""
+
+
+@given(st.lists(st.text("ab", max_size=4), min_size=1, max_size=4))
+def test_common_prefix_is_the_longest_prefix_of_all_texts(texts: list[str]) -> None:
+    prefixes = [texts[0][:length] for length in range(len(texts[0]) + 1)]
+    longest = [prefix for prefix in prefixes if all(text.startswith(prefix) for text in texts)][-1]
+
+    assert common_prefix(texts) == longest
+    assert common_prefix([text.encode() for text in texts]) == longest.encode()

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from heapq import nlargest
-from os.path import commonprefix
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.formatting import (
@@ -33,7 +32,7 @@ from etcd_dr.domain.keys.history import DeletedKey, DeletedKeys, RangeDeletion
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.value_text import format_line
 from etcd_dr.domain.snapshots.selection import parse_time_selector
-from etcd_dr.domain.text import format_count, format_size, format_timestamp
+from etcd_dr.domain.text import common_prefix, format_count, format_size, format_timestamp
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -107,7 +106,7 @@ def _affected_ranges(result: DeletedKeys, key_range: KeyRange) -> dict[RangeDele
 def _narrow_range(key_range: KeyRange, keys: list[bytes]) -> KeyRange:
     if len(keys) == 1:
         return KeyRange(keys[0], is_single_key=True)
-    common = commonprefix(keys) or b""  # noqa: RUF071 - keys are not paths
+    common = common_prefix(keys)
     directory = common[: common.rfind(b"/") + 1]
     return KeyRange(directory if directory.strip(b"/") and directory in key_range else common)
 

@@ -19,7 +19,6 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import pairwise
 from math import ceil
-from os.path import commonprefix
 from typing import Literal
 
 from pydantic import AwareDatetime, Field
@@ -31,6 +30,7 @@ from etcd_dr.domain.external_backups.file_kind import BackupContent
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import member_identifiers
+from etcd_dr.domain.text import common_prefix
 from etcd_dr.errors import (
     DecryptionFailed,
     IdentityMissing,
@@ -282,7 +282,7 @@ class _ClusterGroup:
 def _common_name_prefix(names: list[str]) -> str:
     if len(names) == 1:
         return names[0]
-    prefix = commonprefix(names)  # noqa: RUF071 - a character-wise prefix is intended
+    prefix = common_prefix(names)
     return re.sub(r"[\d:TZ_.-]+$", "", prefix, flags=re.ASCII)
 
 

@@ -12,13 +12,13 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
-from os.path import commonprefix
 from typing import NamedTuple
 
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.object_keys import guess_prefix, is_event
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.snapshots.key_loss import MAX_LOST_PREFIXES, KeyLoss, LostPrefix, format_alert_prefix
+from etcd_dr.domain.text import common_prefix
 
 _MAX_TRACKED_KEYS = 250_000  # about 60 MB
 _NOTABLE_SHARE = 0.05
@@ -152,13 +152,9 @@ def find_loss_in_counts(
     )
 
 
-def _shared_start(keys: Sequence[bytes]) -> bytes:
-    return commonprefix(keys) or b""  # noqa: RUF071 - etcd compares prefixes byte by byte
-
-
 def _top_prefix(key: bytes, clusters: Sequence[bytes]) -> bytes:
     """Return the shortest prefix of a key that ends with a separator and contains no Kubernetes cluster."""
-    start = max((len(_shared_start([key, cluster])) for cluster in clusters), default=0)
+    start = max((len(common_prefix([key, cluster])) for cluster in clusters), default=0)
     for separator in _SEPARATORS:
         if match := separator.search(key, start):
             return key[: match.end()]
@@ -180,7 +176,7 @@ def _describe_group(top: bytes, deleted: Sequence[_LostKey]) -> LostPrefix:
     main_prefix = _main_prefix(top, (entry.key for entry in deleted))
     # Keys that were deleted in the same transaction belong together, even if only a few have another prefix.
     revisions = {entry.deleted_revision for entry in deleted if entry.key.startswith(main_prefix)}
-    prefix = _common_prefix(top, [entry.key for entry in deleted if entry.deleted_revision in revisions])
+    prefix = _shared_segments(top, [entry.key for entry in deleted if entry.deleted_revision in revisions])
     key_count = sum(entry.key.startswith(prefix) for entry in deleted)
     return LostPrefix(prefix=format_alert_prefix(prefix), keys=key_count, revision=start - 1)
 
@@ -196,7 +192,7 @@ def _main_prefix(top: bytes, keys: Iterable[bytes]) -> bytes:
     """Return the prefix of nearly all keys, so that a few routine deletions nearby do not widen the restore."""
     ordered = sorted(keys)
     outlier_count = int(_NOTABLE_SHARE * len(ordered))
-    return _common_prefix(top, [ordered[outlier_count], ordered[-1 - outlier_count]])
+    return _shared_segments(top, [ordered[outlier_count], ordered[-1 - outlier_count]])
 
 
 def _find_start_revision(deleted: Sequence[_LostKey]) -> int:
@@ -219,9 +215,9 @@ def _find_start_revision(deleted: Sequence[_LostKey]) -> int:
     return max(final_counts, key=final_counts.__getitem__)
 
 
-def _common_prefix(top: bytes, keys: Sequence[bytes]) -> bytes:
+def _shared_segments(top: bytes, keys: Sequence[bytes]) -> bytes:
     """Return the keys' common prefix without a partial last segment, which an ongoing deletion would outgrow."""
-    common = _shared_start(keys)
+    common = common_prefix(keys)
     for separator in _SEPARATORS:
         if ends := [match.end() for match in separator.finditer(common, max(0, len(top) - 1))]:
             return common[: ends[-1]]

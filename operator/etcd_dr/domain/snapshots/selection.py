@@ -17,7 +17,6 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from os.path import commonprefix
 from types import MappingProxyType
 
 from etcd_dr.domain.backup_names import MONTHS, ZONE_OFFSET_HOURS, time_in_name
@@ -33,7 +32,7 @@ from etcd_dr.domain.snapshots.revision_bump import (
     written_ranges,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import format_count, format_duration, format_timestamp, singular_or_plural
+from etcd_dr.domain.text import common_prefix, format_count, format_duration, format_timestamp, singular_or_plural
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import (
     EtcdDrError,
@@ -538,7 +537,7 @@ def _closest_matches(catalog: Catalog, text: str) -> list[Snapshot]:
 
     def prefix_length(snapshot: Snapshot) -> int:
         names = (_lowercase_id(snapshot), snapshot.id.token)
-        return max(len(commonprefix([text, name])) for name in names)  # noqa: RUF071 - these are not paths
+        return max(len(common_prefix([text, name])) for name in names)
 
     longest = max(map(prefix_length, catalog.snapshots), default=0)
     if longest < MIN_PREFIX_LENGTH:
