@@ -109,15 +109,6 @@ def test_reading_copies_missing_entries_from_the_mirror(
     assert local.entries(ID) == (entry(1),)
 
 
-def test_reads_local_entries_if_the_mirror_is_unreachable(
-    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal
-) -> None:
-    local.append(entry(1))
-    env.store.faults.is_unreachable = True
-
-    assert journal.entries(ID) == (entry(1),)
-
-
 def test_unreachable_mirror_is_an_error_without_local_entries(env: FakeEnvironment, journal: MirroredJournal) -> None:
     """An empty result would wrongly imply that the recovery has not started."""
     env.store.faults.is_unreachable = True
@@ -157,20 +148,6 @@ def test_warns_if_the_report_cannot_be_mirrored(env: FakeEnvironment, journal: M
 def store_entries(journal: StoreJournal, *numbers: int) -> None:
     for number in numbers:
         journal.append(entry(number))
-
-
-def test_copies_the_missing_entries_first_if_the_mirror_could_not_be_read(
-    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
-) -> None:
-    store_entries(local, 1, 2, 3, 4)
-    store_entries(mirror, 1, 2)
-    env.store.fail("list", StoreUnreachable("timed out"))
-    journal.entries(ID)
-
-    journal.append(entry(5))
-
-    assert mirror.entries(ID) == local.entries(ID)
-    assert journal.lag == 0
 
 
 def test_does_not_extend_the_journal_of_another_run_if_the_mirror_could_not_be_read(

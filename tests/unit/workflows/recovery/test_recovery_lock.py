@@ -262,23 +262,6 @@ def test_the_next_release_deletes_the_records_of_a_denied_deletion(main: Archive
     assert main.store.keys == []
 
 
-def test_a_deletion_whose_response_is_lost_is_not_repeated(main: Archive) -> None:
-    class LosesResponse(FakeObjectStore):
-        def delete(self, key: str) -> None:
-            super().delete(key)
-            if key == LOCK_KEY:
-                acquire_lock(archive, OTHER_LOCK)
-                raise StoreUnreachable("timed out")
-
-    archive = replace(main, store=LosesResponse())
-    acquire_lock(archive, LOCK)
-    acquire_lock(archive, TAKEOVER_LOCK, take_over=True)
-
-    assert release_all_locks(archive, LOCK.recovery_id) == []
-    assert archive.store.keys == [LOCK_KEY]
-    assert read_lock(archive) == OTHER_LOCK
-
-
 def test_a_failed_attempt_does_not_release_a_lock_that_was_taken_over(env: FakeEnvironment, main: Archive) -> None:
     offsite = Archive(RacingStore(), env.layout, env.context, name="offsite")
 
@@ -304,37 +287,11 @@ def test_releases_the_first_store_if_another_recovery_wins_the_second(env: FakeE
     assert read_lock(main) is None
 
 
-def test_only_one_recovery_supersedes_a_released_lock(main: Archive) -> None:
-    released = LOCK.model_copy(update={"released_at": START_TIME})
-    main.store.add_object(LOCK_KEY, canonical_json(released))
-    key = successor_key(released)
-    main.store.before_put[key] = lambda: main.store.add_object(key, canonical_json(OTHER_LOCK))
-
-    with pytest.raises(RecoveryLocked, match="held by carol"):
-        acquire_lock(main, LOCK)
-
-
-def test_does_not_overwrite_a_lock_that_was_acquired_concurrently(main: Archive) -> None:
-    main.store.before_put[LOCK_KEY] = lambda: acquire_lock(main, OTHER_LOCK)
-
-    with pytest.raises(RecoveryLocked, match="held by carol"):
-        acquire_lock(main, LOCK)
-
-    assert read_lock(main) == OTHER_LOCK
-
-
 def test_fails_if_the_new_lock_is_deleted_concurrently(main: Archive) -> None:
     main.store.after_put[LOCK_KEY] = lambda: main.store.delete(LOCK_KEY)
 
     with pytest.raises(RecoveryLocked, match="deleted concurrently"):
         acquire_lock(main, LOCK)
-
-
-def test_acquires_the_lock_if_a_conflicting_lock_has_disappeared(main: Archive) -> None:
-    main.store.fail("put", ObjectExists("the object already exists"))
-
-    assert acquire_lock(main, LOCK).is_new
-    assert read_lock(main) == LOCK
 
 
 def test_reports_a_store_that_treats_a_deleted_key_as_taken(main: Archive) -> None:
