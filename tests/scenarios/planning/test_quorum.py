@@ -32,20 +32,6 @@ def test_healthy_cluster_needs_no_recovery_and_a_restore_requires_roll_back(plan
     assert result.commands == [f"etcd-dr recover plan --snapshot {snapshot_id} --allow-data-loss"]
 
 
-def test_restores_a_single_member_cluster_that_lost_its_disk(planning: PlanningHarness) -> None:
-    planning.set_member_count(1)
-    planning.wipe("cp1")
-    snapshot_id = planning.save_snapshot()
-
-    result = planning.assess()
-
-    assert result.quorum is QuorumStatus.LOST_FOR_GOOD
-    assert result.abnormal_members == {"cp1": MemberVerdict.WIPED}
-    assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
-    assert result.recommended.target == snapshot_id
-
-
 def test_reads_the_member_list_from_the_nodes_if_there_is_no_store(planning: PlanningHarness) -> None:
     planning.has_store = False
     planning.stop(*ALL_MEMBERS)

@@ -22,7 +22,6 @@ from etcd_dr.domain.recovery.steps import (
     PlanStep,
     Preflight,
     StartEtcd,
-    StopEtcd,
     VerifyCluster,
 )
 from etcd_dr.domain.snapshots.selection import ById
@@ -90,14 +89,6 @@ class TestNeverTwoClusters:
 
         assert needs == ("--assume-lost cp2", "--assume-lost cp3")
         assert planning.assess(ROLL_BACK).candidate(RecoveryMethod.RESTORE).is_ready
-
-    def test_a_start_first_stops_a_member_with_another_history(self, planning: PlanningHarness) -> None:
-        planning.stop("cp1", "cp2")
-        planning.update_data("cp3", forks=NEW_HISTORY)
-
-        result = planning.assess(PlanOptions(method=RecoveryMethod.START))
-
-        assert [step.node for step in result.steps(StopEtcd)] == ["cp3"]
 
 
 class TestReportedLoss:

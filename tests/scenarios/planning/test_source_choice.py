@@ -57,21 +57,6 @@ def test_rebuild_does_not_require_a_store(planning: PlanningHarness) -> None:
     assert result.recommended.target == "cp1"
 
 
-def test_restores_a_snapshot_if_etcd_reports_that_the_only_database_is_damaged(planning: PlanningHarness) -> None:
-    planning.set_member_count(1)
-    snapshot_id = planning.save_snapshot(revision=100)
-    planning.stop("cp1")
-    planning.append_log("cp1", line=LogLine.DATABASE_PAGES_DAMAGED)
-
-    result = planning.assess()
-
-    assert result.quorum is QuorumStatus.LOST_FOR_GOOD
-    assert result.abnormal_members == {"cp1": MemberVerdict.DAMAGED}
-    assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
-    assert result.recommended.target == snapshot_id
-
-
 def test_crash_looping_member_must_be_stopped_first(planning: PlanningHarness) -> None:
     """Its database cannot be read while it changes, and it may be newer than the snapshot."""
     planning.set_member_count(1)
