@@ -32,12 +32,17 @@ from etcd_dr.domain.snapshots.verification import (
     VerificationResult,
 )
 
-State = Literal["verified", "unverified", "stored", "damaged", "diverged", "inconclusive"]
+State = Literal["verified", "consistent", "unverified", "stored", "damaged", "diverged", "inconclusive"]
 
 _RESULTS_BY_STATE: dict[str, tuple[tuple[VerificationLevel, VerificationResult], ...]] = {
     "verified": (
         (VerificationLevel.STORED, VerificationResult.PASSED),
         (VerificationLevel.INTACT, VerificationResult.PASSED),
+    ),
+    "consistent": (
+        (VerificationLevel.STORED, VerificationResult.PASSED),
+        (VerificationLevel.INTACT, VerificationResult.PASSED),
+        (VerificationLevel.CONSISTENT, VerificationResult.PASSED),
     ),
     "unverified": (),
     "stored": ((VerificationLevel.STORED, VerificationResult.PASSED),),

@@ -7,7 +7,9 @@ import pytest
 from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.method_order import method_for_new_machines
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.errors import UsageError
 
 
@@ -37,6 +39,24 @@ def test_one_plan_replaces_every_lost_machine(lost: list[str], method: RecoveryM
     assert [step.node for step in result.steps(steps.JoinControlPlane)] == joined
     assert result.unrecovered_members == {}
     assert Plan.model_validate_json(result.plan.model_dump_json()).digest == result.plan.digest
+
+
+@pytest.mark.parametrize(
+    ("options", "method"),
+    [
+        pytest.param(PlanOptions(), RecoveryMethod.REPLACE, id="no restore point"),
+        pytest.param(PlanOptions(selector=parse_selector("latest")), None, id="snapshot"),
+        pytest.param(PlanOptions(roll_back=True), None, id="rollback"),
+    ],
+)
+def test_blank_machines_select_the_recommended_method_unless_a_restore_is_requested(
+    options: PlanOptions, method: RecoveryMethod | None
+) -> None:
+    result = replace_machines("cp3").assess()
+
+    chosen = method_for_new_machines(result.assessment, result.candidates, options)
+
+    assert (chosen and chosen.way) is method
 
 
 def test_recognizes_a_blank_machine_at_an_old_address() -> None:
