@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
@@ -13,7 +14,7 @@ from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.planner import build_plan
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
-from fakes.catalog import catalog_of, with_manifest
+from fakes.catalog import catalog_of, snapshot, with_manifest
 from scenarios.planning.situations import (
     ORIGIN,
     best_candidate,
@@ -73,10 +74,12 @@ def test_is_not_used_for_a_restore(planning: PlanningHarness) -> None:
     assert plan_method(observe_with_hash(planning), RecoveryMethod.RESTORE).snapshot_hash is None
 
 
-def test_an_outdated_snapshot_does_not_hide_it(planning: PlanningHarness) -> None:
-    """Of two concurrent snapshots, the later one can have the earlier state."""
-    planning.save_snapshot(hours_ago=1.0001, revision=900, entries=1900, state="consistent")
-    planning.save_snapshot(hours_ago=1, revision=899, entries=1899)
+def test_a_later_snapshot_of_a_lagging_member_does_not_hide_it(planning: PlanningHarness) -> None:
+    planning.save_snapshot(state="consistent", revision=900)
     planning.stop(*ALL_MEMBERS)
+    situation = observe_with_hash(planning)
+    [first] = situation.snapshots
+    later = snapshot(first.taken_at + timedelta(minutes=1), revision=899, cluster_id=first.summary.cluster_id)
+    catalog = catalog_of(first, with_manifest(later, may_lag=True))
 
-    assert plan_method(observe_with_hash(planning), RecoveryMethod.START).snapshot_hash == HASH
+    assert plan_method(replace(situation, catalog=ProbeResult(catalog)), RecoveryMethod.START).snapshot_hash == HASH
