@@ -64,7 +64,9 @@ def test_save_members_and_health_work_with_etcdctls_environment(fresh_cluster: F
     assert [row["label"] for row in members.document["members"]] == ["m1", "m2", "m3"]
     assert roles(members) == ["follower", "follower", "leader"]
     assert health.status == 0
-    assert health.document["severity"] == "ok"
+    codes = {finding["code"] for finding in health.document["findings"]}
+    assert codes <= {"member.version_affected"}  # The installed etcd can be an older release with known bugs.
+    assert health.document["severity"] == ("info" if codes else "ok")
     assert health.document["quorum"]["verdict"] == "held"
 
     healthy = "WARNING default: etcd is healthy, backups are not scheduled, recoverable with warnings"
