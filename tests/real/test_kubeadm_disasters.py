@@ -92,6 +92,7 @@ def test_kubeadm_join_works_after_the_printed_removal_of_a_destroyed_machine(thr
     assessment = three_nodes.run("recover", "assess").stdout
     removal = re.search(r"crictl exec .* member remove [0-9a-f]+", assessment)
     assert removal is not None, assessment
+    assert "--new-node cp3=ADDRESS" in assessment, assessment
     cluster.machines["cp1"].run("sh", "-c", removal[0])
     cluster.delete_node("cp3")
     cluster.join("cp3")

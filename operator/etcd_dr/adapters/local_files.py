@@ -99,7 +99,8 @@ def check_disk_space(directory: Path, needed_bytes: int, *, purpose: str, next_s
 def make_directory(directory: Path) -> None:
     """Create a directory and its parents durably."""
     if directory.exists():
-        # Its creator may have been killed before the sync. The parent can be a directory that this user cannot open.
+        # The process that created it may have been killed before the sync. Errors are ignored, because the parent can
+        # be unreadable or on a read-only file system.
         with suppress(OSError):
             sync_directory(directory.parent)
         return

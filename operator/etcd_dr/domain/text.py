@@ -107,7 +107,7 @@ def collapse_whitespace(message: str) -> str:
 
 
 def common_prefix(texts: Sequence[AnyStr]) -> AnyStr:
-    """Return the longest prefix of all texts, of which there must be at least one."""
+    """Return the longest prefix that all texts share. `texts` must not be empty."""
     first, last = min(texts), max(texts)
     return next((first[:index] for index in range(len(first)) if first[index] != last[index]), first)
 

@@ -605,7 +605,7 @@ def host_unreachable(observation: HostsObservation, node: NodeReport) -> Iterato
         return
     if node.is_reachable and failure.code != NodeDenied.code:
         yield RuleMatch(
-            # The check that hung is only evidence, so that nodes that hang in different checks share one finding.
+            # The summary omits the check, so that the findings of nodes that hang in different checks are merged.
             f"the node stopped responding: {failure.message}",
             hint(
                 "The usual cause is a stalled disk or a hung container runtime. Check the node for blocked processes:",
