@@ -30,7 +30,11 @@ def main() -> int:
     parser.set_defaults(select=requirements.for_demo)
     group = parser.add_mutually_exclusive_group()
     for name, select, help_text in (
-        ("--tests", requirements.for_quick_tests, "also install Helm, kubectl, Prometheus, age, zstd and sshd"),
+        (
+            "--tests",
+            requirements.for_quick_tests,
+            "also install Helm, kubectl, talosctl, Prometheus, age, zstd and sshd",
+        ),
         ("--ci", requirements.for_all_tests, "also install other etcd versions, a browser, MinIO and cloud emulators"),
     ):
         group.add_argument(name, action="store_const", dest="select", const=select, help=help_text)

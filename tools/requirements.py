@@ -16,7 +16,8 @@ from .install_directory import InstallDirectory
 from .upstream_releases import ETCD, HELM, KUBECTL, download
 
 _RELEASE = "official release"
-# The package of each program that has no other source. CI requires these programs only if micromamba is installed.
+_TALOSCTL_VERSION = "1.12.6"
+# The package of each program that CI requires only if micromamba is installed.
 CONDA_FORGE_ONLY = {"minio": "minio-server", "coredns": "coredns"}
 
 
@@ -73,13 +74,19 @@ def for_quick_tests() -> list[Requirement]:
         },
         remedy="Add kubectl to PATH, or install micromamba.",
     )
+    talosctl = _program(
+        "talosctl",
+        _TALOSCTL_VERSION,
+        {"conda-forge": partial(conda_forge.download, [f"talosctl={_TALOSCTL_VERSION}"], programs=["talosctl"])},
+        remedy=f"Add talosctl {_TALOSCTL_VERSION} to PATH, or install micromamba.",
+    )
     debian_programs = Requirement(
         "age, zstd, BusyBox, ShellCheck, sshd, Prometheus and Alertmanager",
         _has_stamps(*(f"debian-{name}" for name in debian_suites.PROGRAMS)),
         {"Debian": debian_suites.fetch_programs},
         remedy="Install them with your package manager.",
     )
-    return [*for_demo(), helm, kubectl, debian_programs]
+    return [*for_demo(), helm, kubectl, talosctl, debian_programs]
 
 
 def for_all_tests() -> list[Requirement]:
