@@ -28,7 +28,6 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pyrage
@@ -97,10 +96,7 @@ def _make_file(target: Path, source: Path | None, *, megabytes: int) -> int:
 
 @contextlib.contextmanager
 def _start_node(directory: Path) -> Iterator[Path]:
-    now = datetime.now(UTC)
-    authority = Authority(
-        "talos", is_ed25519=True, valid_from=now - timedelta(hours=1), valid_until=now + timedelta(days=1)
-    )
+    authority = Authority.generate()
     server = authority.issue("node", addresses=["127.0.0.1"])
     (directory / "server.pem").write_bytes(server.certificate + server.key)
     (directory / "ca.pem").write_bytes(authority.certificate)

@@ -14,6 +14,7 @@ import argparse
 import json
 import os
 import re
+import shutil
 import tempfile
 import time
 from pathlib import Path
@@ -56,7 +57,12 @@ def main() -> None:
 def _create_simulator(directory: Path, pace: Timings) -> TalosSimulator:
     directory.mkdir()
     binaries = preferred_etcd_binaries(os.environ)
-    return TalosSimulator(directory / "double", settings=TalosSettings(binaries, timings=pace, load_balancer=True))
+    tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
+    talosctl = shutil.which(tools / "bin" / "talosctl") or shutil.which("talosctl")
+    if talosctl is None:
+        raise SystemExit("talosctl is not installed: add it to PATH, or run `make tools`")
+    settings = TalosSettings(binaries, Path(talosctl), timings=pace, load_balancer=True)
+    return TalosSimulator(directory / "double", settings=settings)
 
 
 def _measure_manual(directory: Path, pace: Timings) -> float:

@@ -213,6 +213,8 @@ def required_programs(request: pytest.FixtureRequest, script: str) -> None:
     if script == "bench_objects_restore":
         request.getfixturevalue("kube_programs")
         request.getfixturevalue("stock_program")("kubectl")
+    if script == "bench_talos_recovery":
+        request.getfixturevalue("stock_program")("talosctl")
     if script in ("bench_kubeadm", "bench_new_machines", "bench_pods"):
         request.getfixturevalue("kubeadm_assets")
 

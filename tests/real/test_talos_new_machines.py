@@ -18,7 +18,8 @@ import yaml
 
 from builders.command_line import CommandLine, CommandResult
 from etcd_dr.workflows.recovery import handlers
-from real.peers.talos import Machine, TalosSimulator
+from real.peers.talos import TalosSimulator
+from real.peers.talos.generation import static_address
 from real.peers.talos.maintenance import BlankMachine
 from real.talos_harness import LONG_TIMEOUT_FLAG, SAVED_VALUE, StartSimulator, step_kinds, verification
 
@@ -50,12 +51,6 @@ class Site:
         options = ("--talosconfig", talosconfig, "--store", self.store, "--recipient", recipient, LONG_TIMEOUT_FLAG)
         result = self.cli("snapshot", "save", *options)
         assert result.status == 0, result.err
-
-    def edit_config(self, machine: Machine, edit: Callable[[dict[str, Any]], object]) -> None:
-        """Change the `machine` section of the configuration that the node reports."""
-        config = yaml.safe_load(machine.node.machine_config)
-        edit(config["machine"])
-        machine.node = replace(machine.node, machine_config=yaml.safe_dump(config))
 
     def write_config(self, **cluster: object) -> Path:
         path = self.directory / "site.yaml"
@@ -219,7 +214,7 @@ def test_configuration_is_not_sent_to_a_machine_with_another_certificate(start_s
 def test_rejected_configuration_stops_the_recovery_before_any_change(start_site: StartSite) -> None:
     """Talos quotes the part that it does not know, which is a secret here."""
     site = start_site()
-    site.edit_config(site.simulator.machines[2], lambda machine: machine.update(token="abc123.secretsecret"))
+    site.simulator.patch_config(site.simulator.machines[2], {"machine": {"token": "abc123.secretsecret"}})
     site.back_up()
     site.simulator.destroy(site.simulator.machines[2])
     blank = site.simulator.add_blank_machine()
@@ -251,8 +246,7 @@ def test_configuration_that_does_not_fit_can_be_applied_manually(start_site: Sta
     site = start_site(nodes=1)
     [old] = site.simulator.machines
     portable_config = old.node.machine_config
-    interface = {"interface": "eth0", "addresses": [f"{old.address}/24"]}
-    site.edit_config(old, lambda machine: machine["network"].update(interfaces=[interface]))
+    site.simulator.patch_config(old, static_address(old.address))
     site.back_up()
     site.lose_everything()
     blank = site.simulator.add_blank_machine()
@@ -303,9 +297,8 @@ def test_uses_the_configuration_of_an_older_snapshot(start_site: StartSite) -> N
 
 def test_recovery_stops_if_the_new_machine_joins_a_cluster_that_was_declared_lost(start_site: StartSite) -> None:
     """The old node is running, but etcd-dr cannot reach its Talos API. A bootstrap would create a second cluster."""
-    site = start_site(nodes=1)
+    site = start_site(nodes=1, static_hostnames=False)
     [old] = site.simulator.machines
-    site.edit_config(old, lambda machine: machine.pop("network"))
     site.back_up()
     site.simulator.run(old.server.drop())
     blank = site.simulator.add_blank_machine()

@@ -1,7 +1,7 @@
 """Fixtures for the Talos API simulator, available to all tests.
 
 The simulator runs the etcd from `etcd_binaries`, so the `every_etcd` mark applies. Restores require etcdutl (etcd 3.5
-or later).
+or later). The machine configurations come from the real talosctl.
 """
 
 from __future__ import annotations
@@ -19,15 +19,18 @@ from real.peers.talos import TalosRelease, TalosSettings, TalosSimulator
 
 
 @pytest.fixture
-def talos_simulator(etcd_binaries: EtcdBinaries) -> Iterator[Callable[..., TalosSimulator]]:
+def talos_simulator(
+    etcd_binaries: EtcdBinaries, stock_program: Callable[[str], Path]
+) -> Iterator[Callable[..., TalosSimulator]]:
     """A factory for simulators that last for one test. It takes TalosSettings fields, with `release` as a string."""
+    talosctl = stock_program("talosctl")
     with contextlib.ExitStack() as stack:
-        yield lambda **settings: stack.enter_context(_run_simulator(etcd_binaries, **settings))
+        yield lambda **settings: stack.enter_context(_run_simulator(etcd_binaries, talosctl=talosctl, **settings))
 
 
 @pytest.fixture(scope="module")
-def _module_talos(etcd_binaries: EtcdBinaries) -> Iterator[TalosSimulator]:
-    with _run_simulator(etcd_binaries) as simulator:
+def _module_talos(etcd_binaries: EtcdBinaries, stock_program: Callable[[str], Path]) -> Iterator[TalosSimulator]:
+    with _run_simulator(etcd_binaries, talosctl=stock_program("talosctl")) as simulator:
         yield simulator
 
 

@@ -66,6 +66,10 @@ class MachineApi:
             reason = "connect: no route to host" if api is None else "connect: connection refused"
             text = f'connection error: desc = "transport: Error while dialing: dial tcp {address}:{API_PORT}: {reason}"'
             raise CallError(Status.UNAVAILABLE, text)
+        if api.machine.node not in self.machine.node.cluster():
+            reason = "tls: failed to verify certificate: x509: certificate signed by unknown authority"
+            text = f'connection error: desc = "transport: authentication handshake failed: {reason}"'
+            raise CallError(Status.UNAVAILABLE, text)
         return api
 
     async def unary(self, call: Call, request: Any) -> Any:

@@ -7,6 +7,7 @@ The behavior follows the Talos source at v1.13.9 (controllers/secrets/api.go, v1
 - Resources that are not sensitive can be read.
 - Talos validates a configuration, but does not check that its disk or its addresses fit the machine. A missing install
   disk makes the installation fail, and a static address replaces the current one.
+- The machine boots the release of the installer image. An installer that cannot decode the configuration fails.
 - A configuration without a static host name gets a generated one.
 """
 
@@ -15,45 +16,32 @@ from __future__ import annotations
 import asyncio
 import base64
 import hashlib
-import secrets
 import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from grpclib.const import Status
 
 from etcd_dr.adapters.talos.proto import machine_pb2, state_pb2
-from real.peers.talos.calls import NOT_AUTHORIZED, Call, CallError, not_simulated
+from real.peers.talos.calls import NOT_AUTHORIZED, Call, CallError, not_simulated, unknown
+from real.peers.talos.machine import Machine
+from real.peers.talos.machine_config import LINK_NAME, MachineConfig
 from real.peers.talos.pki import Authority
 from real.peers.talos.resources import Specs, encode
 from real.peers.talos.server import ApiServer
-from real.peers.talos.settings import MachineType, TalosSettings
-
-_MACHINE_KEYS = {"type", "token", "ca", "certSANs", "kubelet", "network", "install", "features", "nodeLabels"}
-"""The keys under `machine` that `talosctl gen config` writes. Any other key is treated as unknown."""
-
-
-@dataclass(frozen=True, slots=True)
-class AcceptedConfig:
-    """A valid configuration. `authority` is the certificate and the key of its Talos CA."""
-
-    text: str
-    hostname: str
-    machine_type: MachineType
-    authority: tuple[bytes, bytes]
-    install_disk: str
-    static_addresses: tuple[str, ...]
+from real.peers.talos.settings import TalosRelease, TalosSettings
+from real.peers.talos.validation import InvalidConfig, UndecodableConfig, raise_if_too_new, reject_keys, validate_config
 
 
 class BlankMachine:
     """The machine and its API. Tests can change the attributes from any thread.
 
     Attributes:
+        address: The address from DHCP.
+        machine: The node, after it has been installed and has booted.
         received: Every configuration that was sent to the machine, including those of dry runs.
         volumes: The file systems and partitions on the disks.
         unknown_keys: Keys under `machine` that this machine's Talos release does not know.
@@ -64,11 +52,14 @@ class BlankMachine:
         self,
         address: str,
         *,
+        mac_address: str,
         directory: Path,
         settings: TalosSettings,
-        boot_configured: Callable[[BlankMachine, AcceptedConfig], Awaitable[None]],
+        boot_configured: Callable[[BlankMachine, MachineConfig, str, TalosRelease], Awaitable[Machine]],
     ) -> None:
         self.address = address
+        self.mac_address = mac_address
+        self.machine: Machine | None = None
         self.directory = directory
         self.fingerprint = ""
         self.received: list[bytes] = []
@@ -100,12 +91,17 @@ class BlankMachine:
             self._installation.cancel()
         await self._close_port()
 
+    async def wait_for_installation(self) -> None:
+        """Wait until the installation of the accepted configuration has succeeded or failed."""
+        assert self._installation is not None
+        await self._installation
+
     def route(self, call: Call) -> Self:
         return self
 
     async def unary(self, call: Call, request: Any) -> Any:
         if call.method == "ApplyConfiguration":
-            return self._apply(request)
+            return await self._apply(request)
         if call.method != "Version":
             raise not_simulated(f"{call.path} in maintenance mode")
         if not self._settings.release.reports_version_in_maintenance:
@@ -128,62 +124,70 @@ class BlankMachine:
             yield state_pb2.ListResponse(resource=resource)
 
     def _resources(self) -> dict[tuple[str, str], Specs]:
+        link = {
+            "hardwareAddr": self.mac_address,
+            "permanentAddr": self.mac_address,
+            "altNames": [f"enx{self.mac_address.replace(':', '')}"],
+        }
         return {
             ("runtime", "MachineStatuses.runtime.talos.dev"): {"machine": {"stage": "maintenance"}},
             ("runtime", "Disks.block.talos.dev"): self.disks,
             ("runtime", "SystemDisks.block.talos.dev"): {},
             ("runtime", "DiscoveredVolumes.block.talos.dev"): self.volumes,
-            ("network", "LinkStatuses.net.talos.dev"): {"lo": {}, "eth0": {"hardwareAddr": "52:54:00:12:34:56"}},
+            ("network", "LinkStatuses.net.talos.dev"): {"lo": {}, LINK_NAME: link},
             ("network", "AddressStatuses.net.talos.dev"): {
                 "lo/127.0.0.1/8": {"address": "127.0.0.1/8", "linkName": "lo", "scope": "host"},
                 f"eth0/{self.address}/24": {"address": f"{self.address}/24", "linkName": "eth0", "scope": "global"},
             },
         }
 
-    def _apply(self, request: machine_pb2.ApplyConfigurationRequest) -> machine_pb2.ApplyConfigurationResponse:
+    async def _apply(self, request: machine_pb2.ApplyConfigurationRequest) -> machine_pb2.ApplyConfigurationResponse:
         self.received.append(request.data)
         if self.is_configured:
             raise CallError(Status.PERMISSION_DENIED, NOT_AUTHORIZED)
         if request.mode not in (request.AUTO, request.REBOOT):
             raise not_simulated("this mode in maintenance mode")
-        config = self._validate(request.data.decode())
+        config = await asyncio.to_thread(self._validate, request.data.decode())
         if not request.dry_run:
             self.is_configured = True
             self._installation = asyncio.get_running_loop().create_task(self._install(config))
         return machine_pb2.ApplyConfigurationResponse(messages=[machine_pb2.ApplyConfiguration()])
 
-    def _validate(self, text: str) -> AcceptedConfig:
-        main, *others = yaml.safe_load_all(text)
-        machine = main["machine"]
-        if unknown := {key: machine[key] for key in machine if key not in _MACHINE_KEYS - self.unknown_keys}:
-            # Talos quotes the unknown keys with their values (configloader/internal/decoder).
-            message = f"unknown keys found during decoding:\n{yaml.safe_dump({'machine': unknown})}"
-            raise CallError(Status.INVALID_ARGUMENT, message)
-        if not machine.get("install", {}).get("disk"):
-            message = "1 error occurred:\n\t* either install disk or diskSelector should be defined\n\n"
-            raise CallError(Status.INVALID_ARGUMENT, message)
-        network = machine.get("network", {})
-        hostnames = [network.get("hostname"), *(document.get("hostname") for document in others)]
-        cidrs = [cidr for interface in network.get("interfaces", ()) for cidr in interface.get("addresses", ())]
-        return AcceptedConfig(
-            text=text,
-            hostname=next(filter(None, hostnames), f"talos-{secrets.token_hex(3)}"),
-            machine_type=machine["type"],
-            authority=(base64.b64decode(machine["ca"]["crt"]), base64.b64decode(machine["ca"]["key"])),
-            install_disk=machine["install"]["disk"],
-            static_addresses=tuple(cidr.partition("/")[0] for cidr in cidrs),
-        )
+    def _validate(self, text: str) -> MachineConfig:
+        release = self._settings.release
+        try:
+            config = validate_config(text, talosctl=self._settings.talosctl, release=release)
+            reject_keys(config.main, *(f"machine.{key}" for key in sorted(self.unknown_keys)))
+        except InvalidConfig as error:
+            if not release.has_maintenance_service:
+                raise CallError(Status.INVALID_ARGUMENT, str(error)) from error
+            if isinstance(error, UndecodableConfig):
+                raise unknown(f"failed to parse config: {error}") from error
+            raise CallError(Status.INVALID_ARGUMENT, f"configuration validation failed: {error}") from error
+        if config.install_disk is None:
+            raise not_simulated("an install disk that is not selected by its path")
+        return config
 
-    async def _install(self, config: AcceptedConfig) -> None:
+    async def _install(self, config: MachineConfig) -> None:
         await asyncio.sleep(self._settings.timings.sequence)  # The old certificate is served a little longer.
         await self._close_port()
         await asyncio.sleep(self._settings.timings.install)
         while not self.may_install:
             await asyncio.sleep(self._settings.timings.install)
-        if config.install_disk not in (disk["dev_path"] for disk in self.disks.values()):
-            await self.boot()
-        elif not config.static_addresses or self.address in config.static_addresses:
-            await self._boot_configured(self, config)
+        release = config.installer_release or self._settings.release
+        address = config.select_address(dhcp_address=self.address, mac_address=self.mac_address)
+        if not self._can_install(config, release):
+            if not config.find("UnattendedInstallConfig"):  # An unattended installation keeps waiting instead.
+                await self.boot()
+        elif address is not None and address.startswith("127."):  # At any other address, the node is unreachable.
+            self.machine = await self._boot_configured(self, config, address, release)
+
+    def _can_install(self, config: MachineConfig, installer: TalosRelease) -> bool:
+        try:
+            raise_if_too_new(config, installer)
+        except UndecodableConfig:
+            return False
+        return any(disk["dev_path"] == config.install_disk and not disk.get("readonly") for disk in self.disks.values())
 
     async def _close_port(self) -> None:
         if self._server is not None:

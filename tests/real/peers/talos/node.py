@@ -1,4 +1,4 @@
-"""The static properties of a node (name, address, directories and keys), its faults and its logs.
+"""The properties of a node (name, address, directories, keys and configuration), its faults and its logs.
 
 `node.path("/var/lib/etcd")` returns the local path for a path on the node. Files under /var (EPHEMERAL) survive a
 reboot. The rest of the root file system is recreated at every boot.
@@ -17,34 +17,62 @@ from pathlib import Path
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from real.peers.talos.etcd_rpc import EtcdClient
 from real.peers.talos.faults import Faults
+from real.peers.talos.machine_config import MachineConfig
+from real.peers.talos.pki import Authority
 from real.peers.talos.settings import MachineType, TalosRelease, TalosSettings
+from real.peers.talos.validation import validate_config
 
 _PLAIN_TIME = "%Y/%m/%d %H:%M:%S"
 _PLAIN_STAMP = r"(?m)\d{4}/\d\d/\d\d \d\d:\d\d:\d\d"
 ETCD_DIRECTORY = "/var/lib/etcd"
 RECOVERY_SNAPSHOT = "/var/lib/etcd.snapshot"
 DISK_BYTES = 100 << 30
+DEFAULT_MAC_ADDRESS = "52:54:00:12:34:56"
 API_PORT = 50_000
 CLIENT_PORT = 2379
 PEER_PORT = 2380
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(eq=False, slots=True)
 class Node:
-    """A node's identity and resources. `cluster` returns all nodes, including this one."""
+    """A node's identity and resources. `cluster` returns all nodes with the same Talos CA, including this one."""
 
     settings: TalosSettings
     index: int
     hostname: str
     address: str
-    machine_type: MachineType
     directory: Path
+    mac_address: str
+    authority: Authority
     etcd_tls: TlsFiles
     etcd_context: ssl.SSLContext
     faults: Faults
     cluster: Callable[[], list[Node]]
     kubeconfig: Callable[[], str]
-    machine_config: str
+    config: MachineConfig
+
+    @property
+    def machine_config(self) -> str:
+        return self.config.text
+
+    @property
+    def machine_type(self) -> MachineType:
+        return self.config.machine_type
+
+    def validate(self, text: str) -> MachineConfig:
+        """Parse a new configuration for this node. Raises InvalidConfig."""
+        return validate_config(text, talosctl=self.settings.talosctl, release=self.release, mode=self.settings.mode)
+
+    def keeps_identity(self, config: MachineConfig) -> bool:
+        """Return whether the node's CAs, type, host name and address would be the same with this configuration."""
+        return (
+            config.talos_ca == self.config.talos_ca
+            and config.etcd_ca == self.config.etcd_ca
+            and config.kubernetes_ca == self.config.kubernetes_ca
+            and config.machine_type == self.machine_type
+            and config.hostname in (None, self.hostname)
+            and config.select_address(dhcp_address=self.address, mac_address=self.mac_address) == self.address
+        )
 
     @property
     def release(self) -> TalosRelease:

@@ -6,8 +6,9 @@ writes Ed25519 keys as PKCS#8 with the nonstandard PEM label `ED25519 PRIVATE KE
 
 from __future__ import annotations
 
+import base64
 import ipaddress
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -30,6 +31,12 @@ class CertificateAndKey:
     certificate: bytes
     key: bytes
 
+    @classmethod
+    def decode(cls, fields: Mapping[str, str]) -> CertificateAndKey:
+        """Decode the `crt` and `key` fields of a Talos file. A missing field is empty."""
+        key = base64.b64decode(fields.get("key", "")).replace(b"ED25519 PRIVATE KEY", b"PRIVATE KEY")
+        return cls(base64.b64decode(fields.get("crt", "")), key)
+
     @property
     def talos_key_pem(self) -> bytes:
         return self.key.replace(b"PRIVATE KEY", b"ED25519 PRIVATE KEY")
@@ -46,24 +53,27 @@ class CertificateAndKey:
 
 
 class Authority:
-    """An in-memory CA. `is_ed25519` sets the key type of the CA and of every certificate that it issues."""
+    """An in-memory CA. The certificates that it issues have the same key type as the CA."""
 
-    def __init__(self, organization: str, *, is_ed25519: bool, valid_from: datetime, valid_until: datetime) -> None:
-        self._is_ed25519 = is_ed25519
-        self._key = self._new_key()
-        self._name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization)])
-        self.valid_from = valid_from
-        self.valid_until = valid_until
-        basic = x509.BasicConstraints(ca=True, path_length=None)
-        builder = self._builder(self._name, self._key, valid_from, valid_until).add_extension(basic, critical=True)
-        self.certificate = _pem(self._sign(builder))
+    def __init__(self, pair: CertificateAndKey) -> None:
+        key = serialization.load_pem_private_key(pair.key, password=None)
+        assert isinstance(key, PrivateKey)
+        self._key = key
+        self._issuer = x509.load_pem_x509_certificate(pair.certificate)
+        self.certificate = pair.certificate
+        # A CA from talosctl is only seconds old, but tests need certificates that expired hours ago.
+        self.valid_from = datetime.now(UTC) - timedelta(days=1)
+        self.valid_until = self._issuer.not_valid_after_utc
 
     @classmethod
     def generate(cls, organization: str = "talos") -> Authority:
         """Return a CA that is valid for ten years from yesterday. As in Talos, only the `talos` CA uses Ed25519."""
         start = datetime.now(UTC) - timedelta(days=1)
-        is_ed25519 = organization == "talos"
-        return cls(organization, is_ed25519=is_ed25519, valid_from=start, valid_until=start + timedelta(days=3650))
+        key = _new_key(is_ed25519=organization == "talos")
+        name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization)])
+        builder = _builder(name, key, start, start + timedelta(days=3650)).issuer_name(name)
+        builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        return cls(CertificateAndKey(_sign(builder, key), _key_pem(key)))
 
     @property
     def talos_key_pem(self) -> bytes:
@@ -80,44 +90,46 @@ class Authority:
         valid_until: datetime | None = None,
     ) -> CertificateAndKey:
         """Issue a client certificate. With `addresses` or `names`, it is also a server certificate."""
-        key = self._new_key()
+        key = _new_key(is_ed25519=isinstance(self._key, ed25519.Ed25519PrivateKey))
         subject = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, name) for name in organizations]
         subject += [x509.NameAttribute(NameOID.COMMON_NAME, common_name)] if common_name else []
         is_server = bool(addresses or names)
         usages = list(_SERVER_AND_CLIENT) if is_server else [ExtendedKeyUsageOID.CLIENT_AUTH]
-        builder = self._builder(
-            x509.Name(subject), key, valid_from or self.valid_from, valid_until or self.valid_until
-        ).add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        key_id = self._issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+        builder = (
+            _builder(x509.Name(subject), key, valid_from or self.valid_from, valid_until or self.valid_until)
+            .issuer_name(self._issuer.subject)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id), critical=False)
+            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        )
         if is_server:
             alternative_names = [*map(x509.IPAddress, map(ipaddress.ip_address, addresses)), *map(x509.DNSName, names)]
             builder = builder.add_extension(x509.SubjectAlternativeName(alternative_names), critical=False)
-        return CertificateAndKey(_pem(self._sign(builder)), _key_pem(key))
-
-    def _new_key(self) -> PrivateKey:
-        return ed25519.Ed25519PrivateKey.generate() if self._is_ed25519 else ec.generate_private_key(ec.SECP256R1())
-
-    def _sign(self, builder: x509.CertificateBuilder) -> x509.Certificate:
-        # Ed25519 does not take a separate hash algorithm.
-        return builder.sign(self._key, None if self._is_ed25519 else hashes.SHA256())
-
-    def _builder(
-        self, subject: x509.Name, key: PrivateKey, valid_from: datetime, valid_until: datetime
-    ) -> x509.CertificateBuilder:
-        return (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(self._name)
-            .public_key(key.public_key())
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(valid_from)
-            .not_valid_after(valid_until)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
-        )
+        return CertificateAndKey(_sign(builder, self._key), _key_pem(key))
 
 
-def _pem(certificate: x509.Certificate) -> bytes:
-    return certificate.public_bytes(serialization.Encoding.PEM)
+def _new_key(*, is_ed25519: bool) -> PrivateKey:
+    return ed25519.Ed25519PrivateKey.generate() if is_ed25519 else ec.generate_private_key(ec.SECP256R1())
+
+
+def _sign(builder: x509.CertificateBuilder, key: PrivateKey) -> bytes:
+    # Ed25519 does not take a separate hash algorithm.
+    algorithm = None if isinstance(key, ed25519.Ed25519PrivateKey) else hashes.SHA256()
+    return builder.sign(key, algorithm).public_bytes(serialization.Encoding.PEM)
+
+
+def _builder(
+    subject: x509.Name, key: PrivateKey, valid_from: datetime, valid_until: datetime
+) -> x509.CertificateBuilder:
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(valid_from)
+        .not_valid_after(valid_until)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
 
 
 def _key_pem(key: PrivateKey) -> bytes:

@@ -5,14 +5,19 @@ All version comparisons in this package belong in `TalosRelease`.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Literal
+from pathlib import Path
+from typing import Any, Literal
 
 from real.peers.local_cluster import EtcdBinaries
 
 MachineType = Literal["init", "controlplane", "worker"]
 Start = Literal["formed", "unbootstrapped"]
 Mode = Literal["metal", "container"]
+Patch = dict[str, Any] | str
+"""A strategic merge patch: one document, or YAML text with any number of documents."""
+_NEWEST_CONTRACT_MINOR = 12  # The minor release of the talosctl in tools/requirements.py.
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -32,6 +37,34 @@ class TalosRelease:
     @property
     def tag(self) -> str:
         return f"v{self.major}.{self.minor}.{self.patch}"
+
+    def has_features_of(self, minor: int) -> bool:
+        return self >= TalosRelease(1, minor, 0)
+
+    @property
+    def config_contract(self) -> str:
+        """The value for `talosctl gen config --talos-version`."""
+        return f"v1.{min(self.minor, _NEWEST_CONTRACT_MINOR)}"
+
+    @property
+    def kubernetes_minors(self) -> range:
+        """The six supported minor releases of Kubernetes, such as 30 to 35 for Talos 1.12. The last is the default."""
+        return range(self.minor + 18, self.minor + 24)
+
+    @property
+    def validates_kubernetes_version(self) -> bool:
+        """Since 1.11, a node rejects a configuration with an unsupported Kubernetes version (RuntimeValidate)."""
+        return self >= TalosRelease(1, 11, 0)
+
+    @property
+    def has_hostname_document(self) -> bool:
+        """Since 1.12, generated configurations have a HostnameConfig, which conflicts with machine.network.hostname."""
+        return self >= TalosRelease(1, 12, 0)
+
+    @property
+    def has_maintenance_service(self) -> bool:
+        """Up to 1.12, a separate service implements maintenance mode, and reports invalid configurations differently."""
+        return self < TalosRelease(1, 13, 0)
 
     @property
     def backup_role_reads_status(self) -> bool:
@@ -122,9 +155,12 @@ class TalosSettings:
     - `machine_types` overrides the default type `controlplane` by node index, as in `{2: "worker"}`.
     - `etcd_volume` puts /var/lib/etcd on a dedicated partition (Talos 1.14).
     - `load_balancer` adds a control-plane endpoint that does not serve etcd.
+    - `patches` apply to the configurations of all initial nodes, and `node_patches` apply by node index.
+    - `static_hostnames=False` omits the host names from the configurations, as if the names came from DHCP.
     """
 
     binaries: EtcdBinaries
+    talosctl: Path
     nodes: int = 3
     release: TalosRelease = field(default_factory=lambda: TalosRelease(1, 13, 9))
     start: Start = "formed"
@@ -134,3 +170,6 @@ class TalosSettings:
     load_balancer: bool = False
     timings: Timings = field(default_factory=Timings)
     etcd_flags: tuple[str, ...] = ()
+    patches: Sequence[Patch] = ()
+    node_patches: dict[int, Sequence[Patch]] = field(default_factory=dict)
+    static_hostnames: bool = True

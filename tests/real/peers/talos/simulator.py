@@ -10,6 +10,7 @@ methods, which can be called from any thread. Use `wait_until` instead of sleepi
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import random
 import signal
 import socket
@@ -17,7 +18,10 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -35,18 +39,23 @@ from real.peers.talos.client import MachineClient
 from real.peers.talos.etcd_rpc import EtcdClient
 from real.peers.talos.etcd_service import StartMode
 from real.peers.talos.faults import Faults
+from real.peers.talos.generation import CLUSTER_NAME, apply_patches, generate_config, generate_talosconfig
 from real.peers.talos.kubernetes_api import KubernetesApi
 from real.peers.talos.machine import Machine
-from real.peers.talos.maintenance import AcceptedConfig, BlankMachine
-from real.peers.talos.node import API_PORT, CLIENT_PORT, PEER_PORT, Node
+from real.peers.talos.machine_config import MachineConfig
+from real.peers.talos.maintenance import BlankMachine
+from real.peers.talos.node import API_PORT, CLIENT_PORT, DEFAULT_MAC_ADDRESS, PEER_PORT, Node
 from real.peers.talos.other_ports import API_SERVER_PORT, TRUSTD_PORT, OtherPorts
 from real.peers.talos.pki import Authority
 from real.peers.talos.roles import ADMIN
+from real.peers.talos.secrets_bundle import SecretsBundle, lease_secrets
 from real.peers.talos.server import ApiServer
-from real.peers.talos.settings import MachineType, TalosSettings
-from real.peers.talos.talosconfig import admin_kubeconfig, machine_config, write_talosconfig
+from real.peers.talos.settings import MachineType, Patch, TalosRelease, TalosSettings
+from real.peers.talos.talosconfig import admin_kubeconfig, write_talosconfig
+from real.peers.talos.validation import validate_config
 
 T = TypeVar("T")
+_EXTRA_ADDRESSES = 8
 _CALL_SECONDS = 120.0
 _POLL_INTERVAL_SECONDS = 0.25
 _ELECTION_SECONDS = 30.0
@@ -55,24 +64,32 @@ ELECTION_ERRORS = ("no leader", "leader changed", "request timed out", "raft pro
 
 
 class TalosSimulator:
-    """A simulated control plane. The caller owns and removes `directory`."""
+    """A simulated control plane. The caller owns and removes `directory`.
+
+    `secrets`, `authority` (the Talos CA) and `etcd_tls` belong to the initial cluster. A machine that is configured from
+    another bundle is also listed in `machines`, but belongs to another cluster.
+    """
 
     def __init__(self, directory: Path, *, settings: TalosSettings) -> None:
         self.directory = directory
         self.settings = settings
-        self.authority = Authority.generate("talos")
-        self.etcd_authority = Authority.generate("etcd")
-        self.kubernetes_authority = Authority.generate("kubernetes")
+        self._leases = ExitStack()
+        self._bundles: list[SecretsBundle] = []
+        self.secrets = self.new_secrets()
+        self.authority = self.secrets.authority
         self.machines: list[Machine] = []
         self._blank_machines: list[BlankMachine] = []
-        self._spare_addresses: list[str] = []
+        addresses = _free_network(2 * settings.nodes + _EXTRA_ADDRESSES)
+        self._kubernetes_endpoint = addresses[0]
+        self._spare_addresses = addresses[settings.nodes :]
         self._apis: dict[str, MachineApi] = {}
-        self._kubernetes = KubernetesApi(lambda: [machine.node for machine in self.machines])
+        self._kubernetes = KubernetesApi(partial(self._nodes_of, self.authority))
         self._changed = threading.Condition()
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="talos-simulator", daemon=True)
-        self.etcd_tls = self._etcd_files("root")
-        self._build()
+        self.etcd_tls = _write_etcd_files(self.secrets.etcd_authority, directory, "root")
+        for index, address in enumerate(addresses[: settings.nodes]):
+            self._add_initial_machine(index, address)
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -93,6 +110,7 @@ class TalosSimulator:
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join(10)
             self._loop.close()
+            self._leases.close()
 
     @property
     def control_planes(self) -> list[Machine]:
@@ -111,6 +129,52 @@ class TalosSimulator:
         """The etcd client URLs. Connect with `etcd_tls`, the root user's certificate."""
         return [machine.node.client_url for machine in self.control_planes]
 
+    def new_secrets(self) -> SecretsBundle:
+        """Return a bundle that no running simulator uses."""
+        path = self.directory / f"secrets-{len(self._bundles)}" / "secrets.yaml"
+        self._bundles.append(self._leases.enter_context(lease_secrets(self.settings.talosctl, path)))
+        return self._bundles[-1]
+
+    def new_address(self) -> str:
+        """Return an unused loopback address in the nodes' /24 network."""
+        return self._spare_addresses.pop(0)
+
+    def generate_config(
+        self,
+        *patches: Patch,
+        machine_type: MachineType = "controlplane",
+        hostname: str | None = None,
+        secrets: SecretsBundle | None = None,
+        release: str | None = None,
+    ) -> str:
+        """Return a configuration from `talosctl gen config`. The patches in `settings` are not applied."""
+        text = generate_config(
+            self._settings_for(release),
+            (secrets or self.secrets).path,
+            endpoint=self._kubernetes_endpoint,
+            machine_type=machine_type,
+            hostname=hostname,
+        )
+        return apply_patches(self.settings.talosctl, text, patches)
+
+    def generate_talosconfig(self, *, secrets: SecretsBundle | None = None) -> Path:
+        """Write the os:admin talosconfig from `talosctl gen config`. Its endpoints are that bundle's control planes."""
+        secrets = secrets or self.secrets
+        endpoints = [node.address for node in self._nodes_of(secrets.authority) if node.is_control_plane]
+        path = secrets.path.with_name("talosconfig")
+        return generate_talosconfig(self.settings.talosctl, secrets.path, path, endpoints=endpoints)
+
+    def set_config(self, machine: Machine, text: str) -> None:
+        """Replace a node's configuration without a reboot. Raises InvalidConfig."""
+        config = machine.node.validate(text)
+        if not machine.node.keeps_identity(config):
+            raise ValueError("to change a node's CAs, type, host name or address, replace it with a blank machine")
+        machine.node.config = config
+
+    def patch_config(self, machine: Machine, *patches: Patch) -> None:
+        """Patch a node's configuration without a reboot. Raises InvalidConfig or TalosctlError."""
+        self.set_config(machine, apply_patches(self.settings.talosctl, machine.node.machine_config, patches))
+
     def talosconfig(
         self,
         name: str = "admin",
@@ -124,13 +188,13 @@ class TalosSimulator:
         """Write a talosconfig with a new certificate for these roles, and return its path.
 
         Set `valid_until` to a past time for an expired certificate. Set `authority` to get the certificate and CA of
-        another cluster.
+        another cluster, such as `bundle.authority` or `machine.node.authority`.
         """
         valid_until = valid_until or datetime.now(UTC) + timedelta(days=365)  # The talosctl default.
         pair = (authority or self.authority).issue("", organizations=roles, valid_until=valid_until)
         return write_talosconfig(
             self.directory / f"talosconfig-{name}",
-            context="talos-simulator",
+            context=CLUSTER_NAME,
             ca=(authority or self.authority).certificate,
             pair=pair,
             endpoints=self.endpoints if endpoints is None else endpoints,
@@ -139,9 +203,8 @@ class TalosSimulator:
 
     def client(self, machine: Machine) -> MachineClient:
         """Return a machine API client with the os:admin role."""
-        files = self.authority.issue("", organizations=(ADMIN,)).write(
-            self.directory, "caller", ca=self.authority.certificate
-        )
+        authority = machine.node.authority
+        files = authority.issue("", organizations=(ADMIN,)).write(self.directory, "caller", ca=authority.certificate)
         return MachineClient(machine.address, context=client_tls(files, "h2"))
 
     def power_off(self, machine: Machine) -> None:
@@ -168,28 +231,38 @@ class TalosSimulator:
             self.machines.remove(machine)
             del self._apis[machine.address]
 
-    def add_blank_machine(self, address: str | None = None) -> BlankMachine:
+    def add_blank_machine(
+        self, address: str | None = None, *, mac_address: str = DEFAULT_MAC_ADDRESS, release: str | None = None
+    ) -> BlankMachine:
         """Boot a machine into maintenance mode, by default at a new address.
 
         After it has been configured and installed, it appears in `machines`.
         """
         blank = BlankMachine(
-            address or self._spare_addresses.pop(0),
+            address or self.new_address(),
+            mac_address=mac_address,
             directory=self.directory / f"blank-{len(self._blank_machines)}",
-            settings=self.settings,
+            settings=self._settings_for(release),
             boot_configured=self._boot_configured,
         )
         self._blank_machines.append(blank)
         self.run(blank.boot())
         return blank
 
-    def apply_config(self, blank: BlankMachine, config: str) -> None:
+    def apply_config(self, blank: BlankMachine, config: str) -> Machine:
         """Configure a blank machine as `talosctl apply-config --insecure` does, and wait until it has booted."""
         request = machine_pb2.ApplyConfigurationRequest(data=config.encode())
         self.run(blank.unary(Call("ApplyConfiguration", frozenset()), request))
-        self.wait_until(
-            lambda: any(m.address == blank.address and m.etcd_history.state == "Preparing" for m in self.machines)
-        )
+        return self.wait_for_installation(blank)
+
+    def wait_for_installation(self, blank: BlankMachine) -> Machine:
+        """Wait until a configured machine has booted and, on a control plane, its etcd has reached `Preparing`."""
+        self.run(blank.wait_for_installation())
+        if blank.machine is None:
+            raise RuntimeError("the installation failed, or the machine has no reachable address")
+        if blank.machine.node.is_control_plane:
+            self.wait_for_event(blank.machine, "Running pre state")
+        return blank.machine
 
     def forward_to_kubernetes(self, url: str, administrator: TlsFiles) -> None:
         """Forward port 6443 of every node to a real kube-apiserver, and register all nodes there."""
@@ -306,49 +379,66 @@ class TalosSimulator:
             task.cancel()
         await asyncio.gather(*remaining, return_exceptions=True)
 
-    def _build(self) -> None:
-        addresses = _free_network(2 * self.settings.nodes)
-        self._spare_addresses = addresses[self.settings.nodes :]
-        for index, address in enumerate(addresses[: self.settings.nodes]):
-            hostname = f"talos-{index + 1}"
-            machine_type = self.settings.machine_types.get(index, "controlplane")
-            config = machine_config(
-                self.authority,
-                hostname=hostname,
-                machine_type=machine_type,
-                endpoint=addresses[0],
-                etcd_version=str(self.settings.binaries.version),
-            )
-            self._add_machine(self._node(address, hostname, machine_type, config, directory=self.directory / hostname))
+    def _settings_for(self, release: str | None) -> TalosSettings:
+        return replace(self.settings, release=TalosRelease.parse(release)) if release else self.settings
+
+    def _nodes_of(self, authority: Authority) -> list[Node]:
+        return [
+            machine.node for machine in self.machines if machine.node.authority.certificate == authority.certificate
+        ]
+
+    def _add_initial_machine(self, index: int, address: str) -> None:
+        settings = self.settings
+        hostname = f"talos-{index + 1}"
+        patches = (*settings.patches, *settings.node_patches.get(index, ()))
+        text = self.generate_config(
+            *patches,
+            machine_type=settings.machine_types.get(index, "controlplane"),
+            hostname=hostname if settings.static_hostnames else None,
+        )
+        if patches:
+            validate_config(text, talosctl=settings.talosctl, release=settings.release, mode=settings.mode)
+        node = self._node(
+            MachineConfig(text),
+            address,
+            settings.release,
+            default_hostname=hostname,
+            directory=self.directory / hostname,
+        )
+        self._add_machine(node)
 
     def _add_machine(self, node: Node) -> Machine:
-        machine = Machine(node, kubernetes=self._kubernetes, on_change=self._notify)
+        is_in_initial_cluster = node.authority.certificate == self.authority.certificate
+        kubernetes = self._kubernetes if is_in_initial_cluster else KubernetesApi(node.cluster)
+        machine = Machine(node, kubernetes=kubernetes, on_change=self._notify)
         api = MachineApi(machine, find=self._apis.get)
-        pair = self.authority.issue(
+        pair = node.authority.issue(
             node.hostname,
             organizations=("os:impersonator",),
             addresses=(node.address, "127.0.0.1"),
             names=(node.hostname, "talos", "talos.default"),
         )
-        files = pair.write(node.directory / "pki", "apid", ca=self.authority.certificate)
+        files = pair.write(node.directory / "pki", "apid", ca=node.authority.certificate)
         machine.server = ApiServer(api, node.address, files=files)
-        machine.other_ports = OtherPorts(
-            node.address,
-            contexts={
-                TRUSTD_PORT: self._server_context(self.authority, node, "trustd"),
-                API_SERVER_PORT: self._server_context(self.kubernetes_authority, node, "kube-apiserver"),
-            },
-            serves={API_SERVER_PORT: self._kubernetes.serve},
-        )
+        contexts = {}
+        if node.is_control_plane:
+            kubernetes_authority = Authority(node.config.kubernetes_ca)
+            contexts[TRUSTD_PORT] = self._server_context(node.authority, node, "trustd")
+            contexts[API_SERVER_PORT] = self._server_context(kubernetes_authority, node, "kube-apiserver")
+        machine.other_ports = OtherPorts(node.address, contexts=contexts, serves={API_SERVER_PORT: kubernetes.serve})
         self._apis[node.address] = api
         self.machines.append(machine)
         return machine
 
-    async def _boot_configured(self, blank: BlankMachine, config: AcceptedConfig) -> None:
-        if config.authority != (self.authority.certificate, self.authority.talos_key_pem):
-            raise AssertionError("the simulator cannot boot a machine with the configuration of another cluster")
-        node = self._node(blank.address, config.hostname, config.machine_type, config.text, directory=blank.directory)
-        await self._add_machine(node).boot()
+    async def _boot_configured(
+        self, blank: BlankMachine, config: MachineConfig, address: str, release: TalosRelease
+    ) -> Machine:
+        hostname = f"talos-{hashlib.sha256(blank.directory.name.encode()).hexdigest()[:6]}"
+        node = self._node(config, address, release, default_hostname=hostname, directory=blank.directory)
+        node.mac_address = blank.mac_address
+        machine = self._add_machine(node)
+        await machine.boot()
+        return machine
 
     def _server_context(self, authority: Authority, node: Node, name: str) -> ssl.SSLContext:
         """Return a server TLS context with a certificate from `authority`. Client certificates are optional."""
@@ -356,30 +446,47 @@ class TalosSimulator:
         files = pair.write(node.directory / "pki", name, ca=authority.certificate)
         return server_tls(files, verify_mode=ssl.CERT_OPTIONAL)
 
-    def _node(self, address: str, hostname: str, machine_type: MachineType, config: str, *, directory: Path) -> Node:
+    def _node(
+        self, config: MachineConfig, address: str, release: TalosRelease, *, default_hostname: str, directory: Path
+    ) -> Node:
+        hostname = config.hostname or default_hostname
+        authority, etcd_authority = self._authorities(config)
         return Node(
-            settings=self.settings,
+            settings=replace(self.settings, release=release),
             index=len(self.machines),
             hostname=hostname,
             address=address,
-            machine_type=machine_type,
             directory=directory,
-            etcd_tls=self._etcd_files(hostname, addresses=(address, "127.0.0.1")),
-            etcd_context=client_tls(self.etcd_tls, "h2"),
+            mac_address=DEFAULT_MAC_ADDRESS,
+            authority=authority,
+            etcd_tls=_write_etcd_files(etcd_authority, directory, hostname, addresses=(address, "127.0.0.1")),
+            etcd_context=client_tls(_write_etcd_files(etcd_authority, directory, "root"), "h2"),
             faults=Faults(),
-            cluster=lambda: [machine.node for machine in self.machines],
-            kubeconfig=lambda: admin_kubeconfig(self.kubernetes_authority, endpoint=self.machines[0].address),
-            machine_config=config,
+            cluster=partial(self._nodes_of, authority),
+            kubeconfig=lambda: admin_kubeconfig(
+                Authority(config.kubernetes_ca), endpoint=self._nodes_of(authority)[0].address
+            ),
+            config=config,
         )
 
-    def _etcd_files(self, name: str, *, addresses: Sequence[str] = ()) -> TlsFiles:
-        names = ("localhost", name) if addresses else ()
-        pair = self.etcd_authority.issue(name, addresses=addresses, names=names)
-        return pair.write(self.directory / "etcd-pki", name, ca=self.etcd_authority.certificate)
+    def _authorities(self, config: MachineConfig) -> tuple[Authority, Authority]:
+        """Return the Talos CA and the etcd CA. A worker has no CA keys, so its bundle takes the place of trustd."""
+        if config.machine_type != "worker":
+            return Authority(config.talos_ca), Authority(config.etcd_ca)
+        for bundle in self._bundles:
+            if bundle.authority.certificate == config.talos_ca.certificate:
+                return bundle.authority, bundle.etcd_authority
+        raise ValueError("a worker's configuration must come from one of this simulator's bundles")
 
     def _notify(self) -> None:
         with self._changed:
             self._changed.notify_all()
+
+
+def _write_etcd_files(authority: Authority, directory: Path, name: str, *, addresses: Sequence[str] = ()) -> TlsFiles:
+    names = ("localhost", name) if addresses else ()
+    pair = authority.issue(name, addresses=addresses, names=names)
+    return pair.write(directory / "etcd-pki", name, ca=authority.certificate)
 
 
 def _free_network(count: int) -> list[str]:

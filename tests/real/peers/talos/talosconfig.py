@@ -1,4 +1,4 @@
-"""Builds the files that talosctl generates: talosconfigs, admin kubeconfigs and machine configurations."""
+"""Builds admin kubeconfigs, and talosconfigs with any roles and validity period."""
 
 from __future__ import annotations
 
@@ -41,22 +41,6 @@ def admin_kubeconfig(authority: Authority, *, endpoint: str) -> str:
         "current-context": "admin@talos",
     }
     return yaml.safe_dump(document, sort_keys=False)
-
-
-def machine_config(authority: Authority, *, hostname: str, machine_type: str, endpoint: str, etcd_version: str) -> str:
-    """Return a minimal machine configuration. Only control-plane nodes have the key of the CA."""
-    key = "" if machine_type == "worker" else _base64(authority.talos_key_pem)
-    machine = {
-        "type": machine_type,
-        "ca": {"crt": _base64(authority.certificate), "key": key},
-        "network": {"hostname": hostname},
-        "install": {"disk": "/dev/vda"},
-    }
-    cluster = {
-        "controlPlane": {"endpoint": f"https://{endpoint}:6443"},
-        "etcd": {"image": f"registry.k8s.io/etcd:v{etcd_version}"},
-    }
-    return yaml.safe_dump({"version": "v1alpha1", "machine": machine, "cluster": cluster}, sort_keys=False)
 
 
 def _base64(content: bytes) -> str:

@@ -1,0 +1,182 @@
+"""Checks the Talos API simulator with the real talosctl. These tests do not run etcd-dr."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import socket
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from real.peers.talos import TalosRelease, TalosSimulator
+from real.peers.talos.generation import DELETE, document, installer_image, static_address, unattended_install
+from real.peers.talos.machine_config import MachineConfig
+from real.peers.talos.maintenance import BlankMachine
+from real.peers.talos.node import API_PORT
+from real.peers.talos.settings import Patch
+from real.peers.talos.talosctl_program import TalosctlError, run_talosctl
+from real.talos_harness import StartSimulator
+
+MAC_ADDRESS = "52:54:00:aa:bb:cc"
+
+
+@dataclass
+class Talosctl:
+    """Runs a talosctl command line in `directory`, with a generated talosconfig, and returns its output."""
+
+    simulator: TalosSimulator
+    directory: Path
+
+    def __post_init__(self) -> None:
+        self.talosconfig = self.simulator.generate_talosconfig()
+
+    def __call__(self, line: str) -> str:
+        program = self.simulator.settings.talosctl
+        return run_talosctl(program, "--talosconfig", self.talosconfig, *shlex.split(line), cwd=self.directory)
+
+    def apply_config(self, blank: BlankMachine, config: str) -> None:
+        (self.directory / "config.yaml").write_text(config)
+        self(f"apply-config --insecure -n {blank.address} --file config.yaml --cert-fingerprint {blank.fingerprint}")
+
+
+@pytest.mark.parametrize("release", ["1.9.6", "1.10.9", "1.11.6", "1.12.6", "1.13.9", "1.14.0"])
+def test_maintenance_mode_accepts_generated_configurations(
+    talos_simulator: StartSimulator, tmp_path: Path, release: str
+) -> None:
+    simulator = talos_simulator(nodes=0, release=release)
+    talosctl = Talosctl(simulator, tmp_path)
+    blanks = [simulator.add_blank_machine(), simulator.add_blank_machine()]
+
+    talosctl.apply_config(blanks[0], simulator.generate_config())
+    talosctl.apply_config(blanks[1], simulator.generate_config(machine_type="worker"))
+
+    nodes = [simulator.wait_for_installation(blank).node for blank in blanks]
+    assert [node.machine_type for node in nodes] == ["controlplane", "worker"]
+    assert {node.release for node in nodes} == {TalosRelease.parse(release)}
+
+
+@pytest.mark.parametrize(
+    ("release", "patch", "error"),
+    [
+        pytest.param(
+            "1.13.9", {"machine": {"install": {"disk": DELETE}}}, "InvalidArgument(?s:.*)install disk", id="no disk"
+        ),
+        pytest.param("1.13.9", unattended_install(), "InvalidArgument.*not registered", id="document of 1.14"),
+        pytest.param("1.11.6", document("LinkConfig", name="eth0"), "Unknown.*not registered", id="document of 1.12"),
+        pytest.param(
+            "1.11.6", {"machine": {"install": {"grubUseUKICmdline": True}}}, "unknown keys", id="field of 1.12"
+        ),
+        pytest.param(
+            "1.13.9", {"machine": {"kubelet": {"image": "kubelet:v1.30.0"}}}, "kubelet image", id="old kubelet"
+        ),
+        pytest.param("1.14.0", document("KubeTalosAPIAccessConfig", enabled=True), "unknown keys", id="unknown key"),
+        pytest.param(
+            "1.14.0", document("KubeEtcdEncryptionConfig", config={"resources": []}), "already set", id="conflict"
+        ),
+    ],
+)
+def test_maintenance_mode_rejects_invalid_configurations(
+    talos_simulator: StartSimulator, tmp_path: Path, release: str, patch: Patch, error: str
+) -> None:
+    simulator = talos_simulator(nodes=0, release=release)
+    blank = simulator.add_blank_machine()
+    config = simulator.generate_config(patch)
+
+    with pytest.raises(TalosctlError, match=error):
+        Talosctl(simulator, tmp_path).apply_config(blank, config)
+
+    assert not blank.is_configured
+
+
+def test_talos_1_14_installs_with_its_own_documents(talos_simulator: StartSimulator) -> None:
+    simulator = talos_simulator(nodes=0, release="1.14.0")
+    ca = MachineConfig(simulator.generate_config()).kubernetes_ca
+    config = simulator.generate_config(
+        unattended_install(),
+        {"cluster": {"ca": DELETE, "secretboxEncryptionSecret": DELETE}},
+        document("KubeAPIServerCAConfig", issuingCA={"cert": ca.certificate.decode(), "key": ca.key.decode()}),
+        document("KubeEtcdEncryptionConfig", config={"resources": []}),
+    )
+
+    machine = simulator.apply_config(simulator.add_blank_machine(), config)
+
+    assert machine.node.config.kubernetes_ca == ca
+
+
+def test_installer_image_determines_the_release(talos_simulator: StartSimulator) -> None:
+    simulator = talos_simulator(nodes=0, release="1.13.9")
+    blank = simulator.add_blank_machine()
+    too_new = simulator.generate_config({"machine": {"install": {"image": installer_image("1.11.6")}}})
+
+    with pytest.raises(RuntimeError, match="installation failed"):
+        simulator.apply_config(blank, too_new)
+    machine = simulator.apply_config(blank, simulator.generate_config(release="1.11.6"))
+
+    assert machine.node.release.tag == "v1.11.6"
+
+
+@pytest.mark.parametrize("form", ["interface", "deviceSelector", "LinkConfig", "LinkAliasConfig"])
+def test_machine_moves_to_its_static_address(talos_simulator: StartSimulator, form: str) -> None:
+    simulator = talos_simulator(nodes=0)
+    blank = simulator.add_blank_machine(mac_address=MAC_ADDRESS)
+    address = simulator.new_address()
+    addresses = [{"address": f"{address}/24"}]
+    patches = {
+        "interface": [static_address(address)],
+        "deviceSelector": [static_address(address, mac_address=MAC_ADDRESS)],
+        "LinkConfig": [document("LinkConfig", name="eth0", addresses=addresses)],
+        "LinkAliasConfig": [
+            document(
+                "LinkAliasConfig", name="net0", selector={"match": f'mac(link.permanent_addr) == "{MAC_ADDRESS}"'}
+            ),
+            document("LinkConfig", name="net0", addresses=addresses),
+        ],
+    }
+
+    machine = simulator.apply_config(blank, simulator.generate_config(*patches[form]))
+
+    assert machine.address == address
+    assert simulator.client(machine).call("Version").messages
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((blank.address, API_PORT))
+
+
+def test_static_address_for_another_mac_address_has_no_effect(talos_simulator: StartSimulator) -> None:
+    simulator = talos_simulator(nodes=0)
+    blank = simulator.add_blank_machine()
+    config = simulator.generate_config(static_address(simulator.new_address(), mac_address=MAC_ADDRESS))
+
+    assert simulator.apply_config(blank, config).address == blank.address
+
+
+def test_patches_apply_to_all_nodes_to_one_node_or_to_a_running_node(talos_simulator: StartSimulator) -> None:
+    def label(name: str) -> Patch:
+        return {"machine": {"nodeLabels": {name: "patched"}}}
+
+    simulator = talos_simulator(
+        nodes=2, start="unbootstrapped", patches=[label("all")], node_patches={1: [label("one")]}
+    )
+
+    simulator.patch_config(simulator.machines[0], label("running"))
+
+    labels = [re.findall(r"(\w+): patched", machine.node.machine_config) for machine in simulator.machines]
+    assert labels == [["all", "running"], ["all", "one"]]
+
+
+def test_simulators_do_not_share_secrets(talos_simulator: StartSimulator) -> None:
+    assert talos_simulator(nodes=0).secrets.secretbox_key != talos_simulator(nodes=0).secrets.secretbox_key
+
+
+def test_machine_with_other_secrets_forms_another_cluster(talos_simulator: StartSimulator) -> None:
+    simulator = talos_simulator(nodes=1)
+    secrets = simulator.new_secrets()
+    stranger = simulator.apply_config(simulator.add_blank_machine(), simulator.generate_config(secrets=secrets))
+
+    simulator.client(stranger).call("Bootstrap")
+    simulator.wait_until_healthy()
+    simulator.put(b"/key", b"value", machine=stranger)
+
+    assert [member.name for member in simulator.members(machine=stranger)] == [stranger.hostname]
+    assert simulator.get(b"/key") is None
