@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import re
 import shlex
+import shutil
 import socket
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+import yaml
 
-from real.peers.talos import TalosRelease, TalosSimulator
+from real.peers.talos import Machine, TalosRelease, TalosSimulator
 from real.peers.talos.generation import DELETE, document, installer_image, static_address, unattended_install
-from real.peers.talos.machine_config import MachineConfig
+from real.peers.talos.machine_config import MachineConfig, lookup
 from real.peers.talos.maintenance import BlankMachine
 from real.peers.talos.node import API_PORT
 from real.peers.talos.settings import Patch
@@ -20,6 +22,8 @@ from real.peers.talos.talosctl_program import TalosctlError, run_talosctl
 from real.talos_harness import StartSimulator
 
 MAC_ADDRESS = "52:54:00:aa:bb:cc"
+RESET = "reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL"
+API_ACCESS_PATCH = Path(__file__).parents[2] / "deploy" / "talos" / "kubernetes-access-before-1.14.yaml"
 
 
 @dataclass
@@ -39,6 +43,89 @@ class Talosctl:
     def apply_config(self, blank: BlankMachine, config: str) -> None:
         (self.directory / "config.yaml").write_text(config)
         self(f"apply-config --insecure -n {blank.address} --file config.yaml --cert-fingerprint {blank.fingerprint}")
+
+
+def crash_etcd(simulator: TalosSimulator, machine: Machine) -> None:
+    machine.faults.etcd_crashes_with = "damaged write-ahead log"
+    simulator.kill_etcd(machine)
+    simulator.wait_for_event(machine, "damaged write-ahead log")
+
+
+def test_official_disaster_recovery_restores_all_members(talos_simulator: StartSimulator, tmp_path: Path) -> None:
+    """Follows the Talos disaster recovery guide after one machine is lost and etcd crashes on another."""
+    simulator = talos_simulator(release="1.12.6")
+    talosctl = Talosctl(simulator, tmp_path)
+    survivor, damaged, lost = simulator.machines
+    simulator.put(b"/kept", b"value", machine=survivor)
+    talosctl(f"-n {survivor.address} etcd snapshot db.snapshot")
+    config = yaml.safe_load(talosctl(f"-n {lost.address} get mc v1alpha1 -o yaml"))["spec"]
+    assert config == lost.node.machine_config
+    simulator.put(b"/newer", b"than the snapshot")
+    simulator.destroy(lost)
+    crash_etcd(simulator, damaged)
+
+    machine_types = talosctl(f"-n {survivor.address},{damaged.address} get machinetype")
+    assert [row.split()[-1] for row in machine_types.splitlines()] == ["TYPE", "controlplane", "controlplane"]
+    assert "damaged write-ahead log" in talosctl(f"-n {damaged.address} service etcd")
+    for machine in (survivor, damaged):
+        talosctl(f"-n {machine.address} {RESET}")
+        assert machine.node.etcd_directory_is_empty
+    damaged.faults.etcd_crashes_with = None
+    blank = simulator.add_blank_machine()
+    talosctl.apply_config(blank, config)
+    simulator.wait_for_installation(blank)
+    for machine in simulator.machines:
+        simulator.wait_for_state(machine, "Preparing")
+        assert re.search(r"STATE +Preparing", talosctl(f"-n {machine.address} service etcd"))
+    talosctl(f"-n {survivor.address} bootstrap --recover-from=./db.snapshot")
+    simulator.wait_until_healthy()
+
+    voters = {survivor.address, damaged.address, blank.address}
+    for machine in simulator.machines:
+        assert simulator.get(b"/kept", machine=machine) == b"value"
+        assert simulator.get(b"/newer", machine=machine) is None
+        members = talosctl(f"-n {machine.address} etcd members")
+        assert set(re.findall(r"https://(\S+):2379 +false", members)) == voters
+
+
+def test_recovers_from_a_copy_of_the_database(talos_simulator: StartSimulator, tmp_path: Path) -> None:
+    simulator = talos_simulator(nodes=1)
+    talosctl = Talosctl(simulator, tmp_path)
+    [machine] = simulator.machines
+    simulator.put(b"/kept", b"value")
+    simulator.run(machine.etcd.stop())  # Commits the write to the database file.
+
+    talosctl(f"-n {machine.address} cp /var/lib/etcd/member/snap/db .")
+    talosctl(f"-n {machine.address} {RESET}")
+    simulator.wait_for_state(machine, "Preparing")
+    talosctl(f"-n {machine.address} bootstrap --recover-from=./db --recover-skip-hash-check")
+    simulator.wait_until_healthy()
+
+    assert simulator.get(b"/kept") == b"value"
+
+
+@pytest.mark.parametrize("release", ["1.11.6", "1.13.9"])
+def test_patches_three_running_nodes(talos_simulator: StartSimulator, tmp_path: Path, release: str) -> None:
+    simulator = talos_simulator(release=release, start="unbootstrapped")
+    shutil.copy(API_ACCESS_PATCH, tmp_path / "api-access.yaml")
+
+    Talosctl(simulator, tmp_path)(f"-n {','.join(simulator.addresses)} patch mc --patch @api-access.yaml")
+
+    for machine in simulator.machines:
+        assert lookup(machine.node.config.main, "machine.features.kubernetesTalosAPIAccess.enabled")
+        assert machine.node.config.hostname == machine.hostname
+
+
+def test_reports_the_error_of_each_node(talos_simulator: StartSimulator, tmp_path: Path) -> None:
+    simulator = talos_simulator(nodes=2, machine_types={1: "worker"})
+    talosctl = Talosctl(simulator, tmp_path)
+    control_plane, worker = simulator.addresses
+
+    assert re.findall(r"NODE +(\S+)", talosctl(f"-n {control_plane},{worker} service apid")) == [control_plane, worker]
+    with pytest.raises(TalosctlError, match="AlreadyExists"):
+        talosctl(f"-n {control_plane} bootstrap")
+    with pytest.raises(TalosctlError, match="only available on control plane nodes"):
+        talosctl(f"-n {worker} etcd snapshot db.snapshot")
 
 
 @pytest.mark.parametrize("release", ["1.9.6", "1.10.9", "1.11.6", "1.12.6", "1.13.9", "1.14.0"])
@@ -169,12 +256,17 @@ def test_simulators_do_not_share_secrets(talos_simulator: StartSimulator) -> Non
     assert talos_simulator(nodes=0).secrets.secretbox_key != talos_simulator(nodes=0).secrets.secretbox_key
 
 
-def test_machine_with_other_secrets_forms_another_cluster(talos_simulator: StartSimulator) -> None:
+def test_machine_with_other_secrets_forms_another_cluster(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     simulator = talos_simulator(nodes=1)
     secrets = simulator.new_secrets()
     stranger = simulator.apply_config(simulator.add_blank_machine(), simulator.generate_config(secrets=secrets))
+    talosctl = Talosctl(simulator, tmp_path)
 
-    simulator.client(stranger).call("Bootstrap")
+    for endpoint in simulator.addresses:
+        with pytest.raises(TalosctlError, match="unknown authority"):
+            talosctl(f"-e {endpoint} -n {stranger.address} bootstrap")
+    talosctl.talosconfig = simulator.generate_talosconfig(secrets=secrets)
+    talosctl(f"-n {stranger.address} bootstrap")
     simulator.wait_until_healthy()
     simulator.put(b"/key", b"value", machine=stranger)
 

@@ -7,7 +7,8 @@ etcdutl. Service states, the join loop, learners, resets and error messages foll
 
 - The simulator runs in a thread of the test process, so tests can inject faults through `machine.faults`.
 - Delays are shortened (see settings.py), but events occur in the same order as on real nodes.
-- Calls that etcd-dr does not need fail with Unimplemented. README.md lists the other differences from real Talos.
+- The real talosctl generates and validates the machine configurations.
+- Calls that no recovery needs fail with Unimplemented. README.md lists the other differences from real Talos.
 """
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 - The metadata `node: ADDRESS` forwards a call with the caller's roles, like apid (apid/pkg/director) but in process.
   Workers do not forward calls.
+- Only talosctl may use the metadata `nodes` and the methods that etcd-dr must not call.
 - A streaming handler yields messages or raw bytes. The server splits raw bytes into `common.Data` messages.
 """
 
@@ -17,10 +18,14 @@ from grpclib.const import Status
 from real.peers.talos import resources
 from real.peers.talos.calls import NOT_AUTHORIZED, Call, CallError, log_call, not_simulated
 from real.peers.talos.etcd_calls import EtcdCalls
+from real.peers.talos.fan_out import FanOut
 from real.peers.talos.machine import Machine
 from real.peers.talos.machine_calls import MachineCalls
 from real.peers.talos.node import API_PORT
+from real.peers.talos.reconfiguring import apply_configuration
 from real.peers.talos.roles import allowed_roles
+
+_TALOSCTL_METHODS = frozenset({"ApplyConfiguration", "Copy", "Events"})
 
 
 class MachineApi:
@@ -32,7 +37,9 @@ class MachineApi:
         etcd = EtcdCalls(machine)
         machine_calls = MachineCalls(machine)
         self._handlers: dict[str, Callable[[Call, Any], Any]] = {
+            "ApplyConfiguration": partial(apply_configuration, machine.node),
             "Bootstrap": etcd.bootstrap,
+            "Copy": machine_calls.copy,
             "EtcdAlarmDisarm": etcd.alarm_disarm,
             "EtcdAlarmList": etcd.alarm_list,
             "EtcdDefragment": etcd.defragment,
@@ -41,6 +48,7 @@ class MachineApi:
             "EtcdRemoveMemberByID": etcd.remove_member,
             "EtcdSnapshot": etcd.snapshot,
             "EtcdStatus": etcd.status,
+            "Events": machine.events.watch,
             "Kubeconfig": machine_calls.kubeconfig,
             "List": machine_calls.list_files,
             "Logs": machine_calls.logs,
@@ -54,9 +62,21 @@ class MachineApi:
             "Version": machine_calls.version,
         }
 
-    def route(self, call: Call) -> MachineApi:
-        """Return the API of the node that the call is addressed to."""
-        address = dict(call.metadata).get("node", self.machine.address)
+    def route(self, call: Call) -> MachineApi | FanOut:
+        """Return the API of the nodes that the call is addressed to."""
+        if not call.is_from_talosctl and (call.nodes or call.method in _TALOSCTL_METHODS):
+            raise not_simulated(call.path)
+        if not call.nodes:
+            return self._connect(dict(call.metadata).get("node", self.machine.address))
+        if not self.machine.node.is_control_plane:
+            if call.nodes != [self.machine.address]:
+                raise CallError(Status.PERMISSION_DENIED, "no request forwarding")
+            return self
+        if call.method.startswith("State/"):
+            raise CallError(Status.INVALID_ARGUMENT, "one-2-many proxying is not supported for COSI methods")
+        return FanOut(self._connect).route(call)
+
+    def _connect(self, address: str) -> MachineApi:
         if address == self.machine.address:
             return self
         if not self.machine.node.is_control_plane:
@@ -86,7 +106,7 @@ class MachineApi:
 
     async def _authorize(self, call: Call) -> None:
         node = self.machine.node
-        if call.method not in self._handlers or "nodes" in dict(call.metadata):
+        if call.method not in self._handlers:
             raise not_simulated(call.path)
         if call.method in node.release.missing_calls:
             raise CallError(Status.UNIMPLEMENTED, f"unknown method {call.method} for service machine.MachineService")

@@ -56,6 +56,14 @@ class Call:
     metadata: tuple[tuple[str, str], ...] = ()
     user_agent: str = ""
 
+    @property
+    def nodes(self) -> list[str]:
+        return [value for key, value in self.metadata if key == "nodes"]
+
+    @property
+    def is_from_talosctl(self) -> bool:
+        return "grpc-go/" in self.user_agent
+
 
 _DASHBOARD_INTERVAL = timedelta(seconds=5)
 _DASHBOARD_CALLS = (

@@ -1,4 +1,4 @@
-"""A minimal machine API client, which tests use in place of talosctl. Each call opens a new connection."""
+"""A minimal machine API client for direct calls from tests. Each call opens a new connection."""
 
 from __future__ import annotations
 

@@ -11,11 +11,13 @@ from typing import Protocol
 
 from real.peers.talos.calls import log_dashboard_calls
 from real.peers.talos.etcd_service import EtcdService, StartMode
+from real.peers.talos.events import Events
 from real.peers.talos.faults import Faults
 from real.peers.talos.kubernetes_api import KubernetesApi
 from real.peers.talos.node import API_PORT, ETCD_DIRECTORY, RECOVERY_SNAPSHOT, Node
 from real.peers.talos.other_ports import API_SERVER_PORT, TRUSTD_PORT, OtherPorts
 from real.peers.talos.service_history import ServiceEvent, ServiceHistory
+from real.peers.talos.settings import REAL_TIMINGS
 
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
 _MIN_NODE_NOT_FOUND_LINES = 500
@@ -47,6 +49,7 @@ class Machine:
         self.services: dict[str, ServiceHistory] = {}
         self.static_pods: tuple[str, ...] = ()
         self.etcd = EtcdService(node, on_change=self._service_changed)
+        self.events = Events()
         self._kubelet_waits_since: datetime | None = None
         self._sequence: asyncio.Task[None] | None = None
         (node.directory / "log").mkdir(parents=True, exist_ok=True)
@@ -112,13 +115,17 @@ class Machine:
         await self.etcd.cut_power()
         self._on_change()
 
-    def start_sequence(self, sequence: str, *, wipes: Collection[str] = ()) -> None:
-        """Wipe the partitions in `wipes` and reboot, in the background.
+    def start_sequence(self, sequence: str, *, wipes: Collection[str] = (), expects_watcher: bool = False) -> str:
+        """Wipe the partitions in `wipes` and reboot, in the background. Return the actor ID of the sequence's events.
 
         If a sequence is already running, the new one is dropped with only a log message (v1alpha1_controller.go, Run).
         """
+        actor_id = str(uuid.uuid4())
 
         async def run() -> None:
+            if expects_watcher:  # talosctl subscribes concurrently, and relies on the time that a real node takes.
+                await self.events.wait_for_watcher(timeout_seconds=REAL_TIMINGS.sequence)
+            self.events.publish_task("stopAllServices", actor_id=actor_id)
             await asyncio.sleep(self.node.settings.timings.sequence)
             await self.etcd.stop()  # The API is still available.
             self.wipe(wipes)
@@ -128,6 +135,7 @@ class Machine:
             self.node.log(f"{sequence} failed: locked")
         else:
             self._sequence = asyncio.get_running_loop().create_task(run())
+        return actor_id
 
     async def restart(self) -> None:
         """Run the last phase of a reboot, in which the machine is unreachable for a while and then boots."""
@@ -141,6 +149,7 @@ class Machine:
     async def _close_ports(self) -> None:
         if self._opening is not None:
             await asyncio.wait([self._opening])  # Otherwise the port could open after it was closed.
+        self.events.end_streams()
         self.other_ports.close()
         await self.server.drop()
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import gzip
+import io
 import stat
 import tarfile
 import time
-import uuid
 from collections.abc import AsyncIterator
 
 from grpclib.const import Status
@@ -76,6 +76,20 @@ class MachineCalls:
             while part := file.read(_PART_BYTES):
                 yield part
 
+    async def copy(self, call: Call, request: machine_pb2.CopyRequest) -> AsyncIterator[bytes]:
+        """Stream one file as a gzipped tar archive."""
+        if not request.root_path.startswith("/"):
+            raise unknown(f"path is not absolute {request.root_path}")
+        path = self._node.path(request.root_path)
+        if not path.is_file():
+            raise not_simulated("copying a directory or a missing file")
+        archive = io.BytesIO()
+        with tarfile.open(fileobj=archive, mode="w:gz") as tar:
+            tar.add(path, arcname=path.name)
+        archive.seek(0)
+        while part := archive.read(_PART_BYTES):
+            yield part
+
     async def list_files(self, call: Call, request: machine_pb2.ListRequest) -> AsyncIterator[machine_pb2.FileInfo]:
         """Yield the directory itself and its entries, in lexical order, as Go's filepath.Walk does."""
         root = self._node.path(request.root)
@@ -115,8 +129,8 @@ class MachineCalls:
     async def reboot(self, call: Call, request: machine_pb2.RebootRequest) -> machine_pb2.RebootResponse:
         if self._node.settings.mode == "container":
             raise CallError(Status.FAILED_PRECONDITION, "method is not supported in container mode")
-        self._machine.start_sequence("reboot")
-        return machine_pb2.RebootResponse(messages=[machine_pb2.Reboot(actor_id=str(uuid.uuid4()))])
+        actor_id = self._machine.start_sequence("reboot")
+        return machine_pb2.RebootResponse(messages=[machine_pb2.Reboot(actor_id=actor_id)])
 
     async def reset(self, call: Call, request: machine_pb2.ResetRequest) -> machine_pb2.ResetResponse:
         """Validate the request and start the reset in the background.
@@ -132,5 +146,5 @@ class MachineCalls:
             if settings.mode == "container" or (label == "ETCD" and not settings.etcd_volume):
                 raise unknown(f'failed to reset: volume "{label}" is not located')
         self._machine.stage = "resetting"
-        self._machine.start_sequence("reset", wipes=labels)
-        return machine_pb2.ResetResponse(messages=[machine_pb2.Reset(actor_id=str(uuid.uuid4()))])
+        actor_id = self._machine.start_sequence("reset", wipes=labels, expects_watcher=call.is_from_talosctl)
+        return machine_pb2.ResetResponse(messages=[machine_pb2.Reset(actor_id=actor_id)])

@@ -1,11 +1,13 @@
 """The COSI resources of a node (`talosctl get`), with their specs as YAML.
 
-Only the types that a recovery or `doctor` reads are available, and only by their full names. Access rules follow
-internal/app/resources/access.go. Only the machine configuration also has a protobuf spec.
+Only the types that a recovery or `doctor` reads are available. Requests use full type names, which talosctl looks up in
+the resource definitions. Access rules follow internal/app/resources/access.go. Only the machine configuration and the
+definitions have a protobuf spec.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
@@ -14,6 +16,7 @@ from google.protobuf.wrappers_pb2 import BytesValue
 from grpclib.const import Status
 
 from etcd_dr.adapters.talos.proto import state_pb2
+from etcd_dr.domain.protobuf import encode_field
 from real.peers.talos.calls import NOT_AUTHORIZED, Call, CallError
 from real.peers.talos.machine import Machine
 from real.peers.talos.roles import ADMIN
@@ -21,6 +24,8 @@ from real.peers.talos.roles import ADMIN
 Specs = dict[str, Any]
 """The specs of one resource type, by resource ID."""
 _CONFIGS = "MachineConfigs.config.talos.dev"
+_MACHINE_TYPES = "MachineTypes.config.talos.dev"
+_DEFINITIONS = "ResourceDefinitions.meta.cosi.dev"
 
 
 async def get(machine: Machine, call: Call, request: state_pb2.GetRequest) -> state_pb2.GetResponse:
@@ -39,18 +44,43 @@ async def list_all(
 
 
 def _resources(machine: Machine, call: Call, namespace: str, kind: str) -> dict[str, state_pb2.Resource]:
+    if (namespace, kind) == ("meta", _DEFINITIONS):
+        return {name.lower(): _definition(name) for name in _TYPES}
     if kind not in _TYPES:
         raise CallError(Status.PERMISSION_DENIED, f'resource type "{kind}" is not supported')
     if kind == _CONFIGS and ADMIN not in call.roles:
         raise CallError(Status.PERMISSION_DENIED, NOT_AUTHORIZED)
     type_namespace, specs = _TYPES[kind]
-    return encode(namespace, kind, specs(machine) if namespace == type_namespace else {})
+    resources = encode(namespace, kind, specs(machine) if namespace == type_namespace else {})
+    if kind == _CONFIGS:
+        for resource in resources.values():
+            if machine.node.release.publishes_config_as_string:
+                resource.metadata.annotations["talos.dev/yaml-spec"] = "1"
+            else:
+                resource.spec.yaml_spec = machine.node.machine_config
+    return resources
+
+
+def _definition(kind: str) -> state_pb2.Resource:
+    """Encode a ResourceDefinitionSpec (cosi-project/runtime: v1alpha1/meta.proto), which etcd-dr's stubs omit."""
+    plural = kind.partition(".")[0]
+    singular = re.sub(r"(?<=Status)es$|s$", "", plural)
+    aliases = [plural.lower(), singular.lower(), *(["mc"] if kind == _CONFIGS else [])]
+    namespace, _ = _TYPES[kind]
+    spec = encode_field(1, kind) + encode_field(2, singular) + encode_field(3, namespace)
+    spec += b"".join(encode_field(5, alias) for alias in aliases)
+    if kind == _MACHINE_TYPES:
+        spec += encode_field(6, encode_field(1, "Type") + encode_field(2, "{@}"))  # A column's name and JSONPath.
+    metadata = state_pb2.Metadata(namespace="meta", type=_DEFINITIONS, id=kind.lower(), version="1", phase="running")
+    return state_pb2.Resource(metadata=metadata, spec=state_pb2.Spec(proto_spec=spec))
 
 
 def encode(namespace: str, kind: str, specs: Specs) -> dict[str, state_pb2.Resource]:
     resources = {}
     for name, spec in specs.items():
-        text = yaml.safe_dump(spec, sort_keys=False).removesuffix("...\n")
+        text = yaml.safe_dump(spec, sort_keys=False, default_style="|" if kind == _CONFIGS else None).removesuffix(
+            "...\n"
+        )
         binary = BytesValue(value=spec.encode()).SerializeToString() if kind == _CONFIGS else b""
         metadata = state_pb2.Metadata(namespace=namespace, type=kind, id=name, version="1", phase="running")
         resources[name] = state_pb2.Resource(metadata=metadata, spec=state_pb2.Spec(proto_spec=binary, yaml_spec=text))
@@ -118,7 +148,7 @@ def _node_statuses(machine: Machine) -> Specs:
 
 _TYPES: dict[str, tuple[str, Callable[[Machine], Specs]]] = {
     _CONFIGS: ("config", lambda machine: dict.fromkeys(("v1alpha1", "persistent"), machine.node.machine_config)),
-    "MachineTypes.config.talos.dev": ("config", lambda machine: {"machine-type": machine.node.machine_type}),
+    _MACHINE_TYPES: ("config", lambda machine: {"machine-type": machine.node.machine_type}),
     "EtcdSpecs.etcd.talos.dev": ("etcd", _etcd_specs),
     "MachineStatuses.runtime.talos.dev": ("runtime", _machine_statuses),
     "TimeStatuses.v1alpha1.talos.dev": ("runtime", _time_statuses),

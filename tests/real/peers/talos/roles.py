@@ -19,7 +19,9 @@ _ADMINS = frozenset({ADMIN})
 _RULES: dict[str, frozenset[str]] = {
     "EtcdSnapshot": frozenset({ADMIN, OPERATOR, ETCD_BACKUP}),
     **dict.fromkeys(("EtcdStatus", "EtcdMemberList", "EtcdAlarmList"), _READERS | {ETCD_BACKUP}),
-    **dict.fromkeys(("List", "Logs", "Mounts", "ServiceList", "Version", "State/Get", "State/List"), _READERS),
+    **dict.fromkeys(
+        ("Events", "List", "Logs", "Mounts", "ServiceList", "Version", "State/Get", "State/List"), _READERS
+    ),
     **dict.fromkeys(("EtcdAlarmDisarm", "EtcdDefragment", "Reboot"), _OPERATORS),
 }
 _ETCD_STATUS_METHODS = frozenset({"EtcdStatus", "EtcdMemberList", "EtcdAlarmList"})

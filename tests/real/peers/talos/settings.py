@@ -62,6 +62,11 @@ class TalosRelease:
         return self >= TalosRelease(1, 12, 0)
 
     @property
+    def publishes_config_as_string(self) -> bool:
+        """Since 1.12, the YAML spec of a MachineConfig is one string. Before that, the spec is the file itself."""
+        return self >= TalosRelease(1, 12, 0)
+
+    @property
     def has_maintenance_service(self) -> bool:
         """Up to 1.12, a separate service implements maintenance mode, and reports invalid configurations differently."""
         return self < TalosRelease(1, 13, 0)

@@ -1,7 +1,8 @@
 """Validates the talosctl commands that appear in hints, without running them.
 
 The syntax follows the Talos 1.13 CLI reference. Resource names follow their definitions (cosi-project/runtime:
-pkg/resource/meta/spec). All other commands are rejected.
+pkg/resource/meta/spec). All other commands are rejected. The real talosctl cannot replace this module, because it checks
+resource names only by querying a node, and would run the command.
 """
 
 from __future__ import annotations
