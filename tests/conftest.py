@@ -60,6 +60,10 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
 
 isolate_environment()
 
+# Commands fall back to the default talosconfig, which may belong to a real cluster.
+os.environ.pop("TALOSCONFIG", None)
+os.environ["TALOS_HOME"] = os.devnull
+
 # Killing a process does not lose written data, so fsync would only cost time. To test it, use fakes/durability.py.
 os.fsync = lambda _: None
 

@@ -47,6 +47,7 @@ from etcd_dr.ports.etcd import SnapshotChunk
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 
 _DATABASE = b"a database of four kilobytes" * 150
+_WAL_NAME = "0000000000000000-0000000000000000.wal"
 _PODS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 _ETCD_CALLS = ("EtcdStatus", "EtcdMemberList", "EtcdAlarmList")
 _UPLOAD_PATH = "/var/lib/etcd.snapshot"
@@ -231,6 +232,10 @@ class FakeTalosNode:
         self._start_call(f"Logs {service}")
         return ""
 
+    def machine_config(self, *, deadline: float) -> bytes:
+        resource = self.resource(MACHINE_CONFIG, "v1alpha1", deadline=deadline)
+        return str(resource.spec).encode() if resource is not None else b""
+
     def kubeconfig(self, *, deadline: float) -> bytes:
         self._start_call("Kubeconfig")
         return b"apiVersion: v1\nkind: Config\n"
@@ -343,12 +348,14 @@ class FakeFleet:
             node.reports = (ServiceReport("etcd", "Running", True), ServiceReport("kubelet", "Running", True))
             node.directories = {
                 DATA_DIRECTORY: (FileEntry("member", 0, is_directory=True),),
-                f"{DATA_DIRECTORY}/member/wal": (
-                    FileEntry("0000000000000000-0000000000000000.wal", 64, is_directory=False),
-                ),
+                f"{DATA_DIRECTORY}/member/wal": (FileEntry(_WAL_NAME, 64, is_directory=False),),
                 f"{DATA_DIRECTORY}/member/snap": (FileEntry("db", len(_DATABASE), is_directory=False),),
             }
-            node.files = {DATABASE_FILE: [_DATABASE], BOOT_ID_FILE: [b"0a1b2c3d\n"]}
+            node.files = {
+                DATABASE_FILE: [_DATABASE],
+                f"{DATA_DIRECTORY}/member/wal/{_WAL_NAME}": [bytes(64)],
+                BOOT_ID_FILE: [b"0a1b2c3d\n"],
+            }
             spec = {"name": member.name, "advertisedAddresses": [node.address.partition(":")[0]], "extraArgs": {}}
             node.publish(ETCD_SPEC, "etcd", spec)
             node.publish(MACHINE_TYPE, "machine-type", "controlplane")

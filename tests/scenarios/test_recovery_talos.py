@@ -25,7 +25,7 @@ from etcd_dr.errors import (
     NodeFault,
     VerificationFailed,
 )
-from etcd_dr.workflows.recovery import member_steps, talos_steps
+from etcd_dr.workflows.recovery import member_steps, talos_backup, talos_steps
 from etcd_dr.workflows.recovery.cluster_steps import await_members
 from fakes.talos import FakeTalosNode
 from scenarios.talos_runner import CP1_ADDRESS, CP2_ADDRESS, TalosRunner
@@ -640,7 +640,7 @@ def test_safety_copy_omits_only_the_preallocated_wal_file(runner: TalosRunner) -
     runner.cp1.files |= {f"{wal}/{name}": [bytes(64)] for name in names}
 
     with runner.execution() as execution:
-        facts = talos_steps.copy_data(steps.TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS), execution)
+        facts = talos_backup.copy_data(steps.TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS), execution)
         copied = execution.workspace.names(execution.workspace.path("copies", CP1_ADDRESS, "wal"))
 
     assert facts["files"] == 3

@@ -49,6 +49,7 @@ class GlobalOptions:
     talosconfig: str | None = None
     talos_context: str | None = None
     talos_nodes: str | None = None
+    machine_config: list[Path] = field(default_factory=list)
     statefulset: str | None = None
     pods_kubeconfig: str | None = None
     pods_context: str | None = None
@@ -241,6 +242,15 @@ GLOBAL_PARAMETERS: list[click.Parameter] = [
         multiple=True,
         section=_TALOS,
         help="Comma-separated addresses of the Talos control-plane nodes. Can be repeated.",
+    ),
+    _global_option(
+        "--machine-config",
+        type=_FILE,
+        metavar="PATH",
+        multiple=True,
+        section=_TALOS,
+        help="In a recovery, use the machine configurations in this file or directory instead of the stored ones. Can "
+        "be repeated.",
     ),
     _global_option(
         "--statefulset",

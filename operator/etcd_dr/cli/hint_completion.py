@@ -137,6 +137,8 @@ class HintCompleter:
                 yield "--no-encryption"
         if command in _DECRYPTING_COMMANDS:
             yield from self._format_options("identity")
+        if command in (*_VERIFIED_TLS_COMMANDS, "recover assess", "recover plan"):
+            yield from self._format_options("machine_config")
 
     def _member_options(self, command: str) -> Iterator[str]:
         yield from self._format_options("endpoints", "discovery_srv", "discovery_srv_name", "insecure_discovery")

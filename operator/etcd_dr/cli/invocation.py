@@ -256,6 +256,12 @@ class Invocation:
             return target.replace(etcd=None, etcd_error=error)
         return target
 
+    def use_talosconfig(self, path: Path) -> Target:
+        """Continue as if the user had specified `--talosconfig`, and return the new target."""
+        self.options.talosconfig = str(path)
+        self._cache.target = None
+        return self.configured_target()
+
     def target_for_files(self) -> Target:
         """Return the cluster settings to use when verifying backup files.
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 import click
 
 from etcd_dr.cli.command import Group
+from etcd_dr.cli.default_talosconfig import target_with_members
 from etcd_dr.cli.health_output import member_table
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Page
@@ -37,7 +38,7 @@ def members(invocation: Invocation) -> int:
     """
     if click.get_current_context().invoked_subcommand is not None:
         return 0
-    target = invocation.target()
+    target = target_with_members(invocation)
     context = invocation.context(with_events=False)
     check_members(target, context)
     report = make_health_monitor(target, context, cluster=target.effective_name).run_round()

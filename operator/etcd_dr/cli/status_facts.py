@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
 from etcd_dr.adapters.context import CancellablePause
+from etcd_dr.cli.default_talosconfig import target_with_members
 from etcd_dr.cli.health import LOG_DEADLINE_SECONDS, add_causes_from_logs, complete_report_hints
 from etcd_dr.cli.health_output import complete_finding_hints
 from etcd_dr.cli.invocation import Invocation
@@ -53,7 +54,7 @@ class _SelectedCluster:
     def of(cls, invocation: Invocation) -> _SelectedCluster:
         """Resolve the cluster's settings, which may prompt for a password. Raises UsageError or ConfigError."""
         try:
-            return cls(invocation, invocation.target(needs_nodes=True))
+            return cls(invocation, target_with_members(invocation, needs_nodes=True))
         except (NodeError, MemberUnreachable) as error:
             return cls(invocation, invocation.configured_target(queries_members=False), Failure.of(error))
 

@@ -123,6 +123,7 @@ def resolve_target(config: Config | None, options: SpecifiedOptions, environment
         talos = {"config_file": talosconfig}
     if talos or target.talos is not None:
         target = _with_talos(target, talos, flags)
+    target = target.replace(machine_config_paths=tuple(options.get("machine_config", ())))
     target = target.replace(etcd_notes=(*target.etcd_notes, *_tls_warnings(target, flags)))
 
     target = _with_store(target, config, options, environment)

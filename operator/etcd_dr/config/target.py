@@ -81,6 +81,8 @@ class Target:
     discovery: SrvDiscovery | None = None
     """The DNS discovery settings. The lookup is deferred until a command connects to the members."""
     talos: TalosSection | None = None
+    machine_config_paths: tuple[Path, ...] = ()
+    """The files and directories in `--machine-config`."""
     password: str | None = field(default=None, repr=False)
     store: StoreSection | None = None
     store_doubt: StoreMisconfigured | None = None
@@ -237,6 +239,7 @@ class Target:
                 "--endpoints https://HOST:2379 --cacert FILE --cert FILE --key FILE (or ETCDCTL_ENDPOINTS and "
                 "related variables)",
                 "--ssh-node ADDRESS",
+                "--talosconfig FILE",
                 "--statefulset NAMESPACE/NAME",
                 "--config FILE",
             ),

@@ -59,6 +59,9 @@ class TalosNode(Protocol):
     def logs(self, service: str, *, lines: int, deadline: float) -> str:
         """Return the last lines of a system service's log. If `lines` is -1, return the entire log, up to 1 MiB."""
 
+    def machine_config(self, *, deadline: float) -> bytes:
+        """Return the configuration as it was submitted, or no bytes if there is none. Requires the os:admin role."""
+
     def kubeconfig(self, *, deadline: float) -> bytes:
         """Generate a new administrator kubeconfig. Requires the os:admin role."""
 
@@ -140,6 +143,9 @@ class TalosFleet(Protocol):
 
     def nodes(self) -> Sequence[str]:
         """Return the addresses of the nodes. If no addresses are configured, they are queried from the cluster."""
+
+    def raise_if_not_admin(self) -> None:
+        """Raise AccessDenied unless the credentials have the os:admin role. No node is contacted."""
 
     def open(self, address: str) -> TalosAdmin:
         """Return a client for one node without waiting for it to connect. The caller must close the client.

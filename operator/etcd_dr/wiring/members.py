@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
     from etcd_dr.domain.nodes.report import NodeAccess
     from etcd_dr.domain.nodes.statefulset import StatefulSetReport
+    from etcd_dr.domain.snapshots.companions import CompanionFile
     from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds
     from etcd_dr.ports.control_plane import ControlPlane
     from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
@@ -224,6 +225,20 @@ def key_counter(target: Target, context: Context) -> KeyCounter | None:
         ignored=target.mass_deletion.ignore_prefixes,
         deadline=target.mass_deletion.timeout.total_seconds(),
     )
+
+
+def current_machine_configs(target: Target, context: Context) -> Sequence[CompanionFile]:
+    """Return the configurations of the Talos nodes that respond, or none without the os:admin role."""
+    if target.talos is None:
+        return ()
+    from etcd_dr.workflows.nodes.talos_configs import read_control_plane_configs
+
+    fleet = talos_nodes(target.talos, context)
+    try:
+        fleet.raise_if_not_admin()
+        return read_control_plane_configs(fleet, deadline=target.talos.request_timeout.total_seconds())
+    except (ConfigError, EtcdError):
+        return ()  # The check of node access reports the error.
 
 
 def with_machine_configs(target: Target, context: Context) -> Target:

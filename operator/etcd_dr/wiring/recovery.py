@@ -29,6 +29,7 @@ from etcd_dr.wiring.members import (
     cluster_observer,
     connect_etcd,
     connect_members,
+    current_machine_configs,
     node_access,
     open_control_plane,
     require_statefulset,
@@ -37,6 +38,7 @@ from etcd_dr.wiring.members import (
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_member_host, snapshot_limits
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.settings import readiness_settings, schedule_interval
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.store_writes import with_more_stores
 
 if TYPE_CHECKING:
@@ -108,6 +110,8 @@ def find_differences(
             archive=archive,
             decoder=lambda: make_decoder(target.encryption, tools=target.tools),
             control_plane=control_plane,
+            machine_configs=current_machine_configs(target, archive.context),
+            read_snapshots=lambda: read_catalog(archive, with_hidden=False).snapshots,
             restores_database=restores,
             replaced_files=restore_files or {},
             list_keys=list_keys,
@@ -147,7 +151,7 @@ def assess_ports(
         server=target.server,
         new_nodes=list(talos_names) or [node.name for node in target.new_nodes],
         given_names=talos_names,
-        read_talos_configs=partial(stored_configs, target, archive),
+        read_talos_configs=partial(stored_configs, target, context, archive),
     )
 
 
@@ -232,6 +236,7 @@ def recovery_ports(
     snapshot.
     """
     from etcd_dr.adapters.journal import LocalWorkDirectories
+    from etcd_dr.wiring.talos_credentials import user_config_files
     from etcd_dr.workflows.recovery.execution import RecoveryPorts
 
     on_talos = is_driven_by_talos(target)
@@ -262,6 +267,7 @@ def recovery_ports(
         workspaces=LocalWorkDirectories(recoveries_dir(state_dir, cluster)),
         control_plane=control_plane,
         talos=tools.fleet if on_talos else None,
+        read_config_files=partial(user_config_files, target),
         kubernetes=api_server,
         volumes=partial(volumes, pods) if pods is not None else None,
         has_store=archive is not None,

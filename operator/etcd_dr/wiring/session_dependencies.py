@@ -13,7 +13,6 @@ from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
-from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.recovery.assessment import AssessmentInput, DataComparison, MemberAssessment
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.keys import AvailableKeys
@@ -22,7 +21,7 @@ from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import EtcdPrograms
-from etcd_dr.wiring.members import connect_etcd, node_access
+from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.wiring.new_members import with_new_members
 from etcd_dr.wiring.recovery import (
     assess_ports,
@@ -33,7 +32,7 @@ from etcd_dr.wiring.recovery import (
     recovery_ports,
 )
 from etcd_dr.wiring.renewed_certificate import with_renewed_certificate
-from etcd_dr.wiring.talos_machines import without_lost_nodes
+from etcd_dr.wiring.talos_machines import with_recovered_nodes
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_encoder, make_scan_request
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest, ExternalBackupDependencies
@@ -43,6 +42,7 @@ from etcd_dr.workflows.recovery.plan import AssessPorts
 from etcd_dr.workflows.recovery.session import (
     RecoverySession,
 )
+from etcd_dr.workflows.recovery.talos_member_data import CopyCache, read_talos_data
 
 
 class ConfiguredSessionDependencies:
@@ -50,12 +50,10 @@ class ConfiguredSessionDependencies:
 
     def __init__(self) -> None:
         self._comparisons: dict[Hashable, DataComparison] = {}
+        self._talos_data: CopyCache = {}
 
     def toolset(self, session: RecoverySession) -> ConfiguredToolset:
         return ConfiguredToolset(session.target, session.context, session.stores)
-
-    def node_access(self, session: RecoverySession) -> tuple[NodeAccess, ...]:
-        return node_access(session.target, session.context)
 
     def decoder(self, target: Target) -> Decoder:
         return make_decoder(target.encryption, tools=target.tools)
@@ -88,6 +86,9 @@ class ConfiguredSessionDependencies:
             ports,
             journals=journal_sources(session.stores, session.cluster, state_dir=session.state_dir),
             compare_members=None if is_driven_by_talos(session.target) else partial(self._compare, session, ports),
+            read_talos_data=partial(read_talos_data, dependencies=self.toolset(session), cache=self._talos_data)
+            if is_driven_by_talos(session.target)
+            else None,
         )
 
     def _compare(
@@ -129,7 +130,7 @@ class ConfiguredSessionDependencies:
         if not plan.new_machines:
             return target
         if is_driven_by_talos(target):
-            return without_lost_nodes(target, plan)
+            return with_recovered_nodes(target, plan)
         return with_new_members(target, plan, session.control_plane)
 
     def is_statefulset_held(self, section: PodsSection) -> bool:
@@ -149,6 +150,12 @@ class ConfiguredSessionDependencies:
         restores: bool,
         restore_files: Mapping[str, tuple[str, ...]],
     ) -> tuple[EnvironmentDifference, ...]:
+        # On Talos, the session compares the configurations itself, because only the plan knows those of new machines.
         return find_differences(
-            snapshot, target, archive, control_plane=control_plane, restores=restores, restore_files=restore_files
+            snapshot,
+            target.replace(talos=None),
+            archive,
+            control_plane=control_plane,
+            restores=restores,
+            restore_files=restore_files,
         )

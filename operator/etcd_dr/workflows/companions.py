@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -33,8 +33,19 @@ from etcd_dr.domain.snapshots.companions import (
 )
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, MissingCompanion
 from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationResult
-from etcd_dr.errors import ConfigError, FileUnreadable, NodeError, NodeFault, SnapshotDamaged, StoreError, UsageError
+from etcd_dr.errors import (
+    Cancelled,
+    ConfigError,
+    EtcdDrError,
+    FileUnreadable,
+    NodeError,
+    NodeFault,
+    SnapshotDamaged,
+    StoreError,
+    UsageError,
+)
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context
@@ -135,6 +146,19 @@ def read_companions(
         description=f"the control-plane files of snapshot {snapshot_id}",
         item=str(snapshot_id),
     )
+
+
+def try_read_companions(
+    archive: Archive, snapshot: Snapshot, *, decoder: Callable[[], Decoder]
+) -> tuple[CompanionFile, ...]:
+    """Return a snapshot's control-plane files, or none if they cannot be read. Verifications report those errors."""
+    facts = snapshot.manifest.companions
+    try:
+        return read_companions(archive, snapshot.id, facts, decoder=decoder()) if facts is not None else ()
+    except Cancelled:
+        raise
+    except EtcdDrError:
+        return ()
 
 
 def _read_from_store(

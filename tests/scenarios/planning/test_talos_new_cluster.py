@@ -70,21 +70,22 @@ def test_recommends_nothing_if_stopped_members_have_conflicting_data() -> None:
     assert not any(candidate.is_recommended for candidate in propose_candidates(situation))
 
 
-@pytest.mark.parametrize(
-    ("quorum", "obstacle"),
-    [(QuorumStatus.HELD, "a wipe cannot be undone"), (QuorumStatus.MAY_RETURN, "still have their data")],
-)
-def test_roll_back_does_not_allow_wiping_a_cluster_that_has_its_data(quorum: QuorumStatus, obstacle: str) -> None:
+@pytest.mark.parametrize("quorum", [QuorumStatus.HELD, QuorumStatus.MAY_RETURN])
+def test_wiping_a_cluster_that_has_its_data_must_be_confirmed(quorum: QuorumStatus) -> None:
     situation = with_assessment(talos_situation(stopped_node(1)), quorum=quorum)
-    options = PlanOptions(selector=AtTime(SNAPSHOT_TIME), allow_data_loss=True)
+    options = PlanOptions(selector=AtTime(SNAPSHOT_TIME))
+    confirmed = replace(options, allow_data_loss=True)
 
-    assert obstacle in best_candidate(replace(situation, options=options), RecoveryMethod.RESTORE).obstacle
+    assert best_candidate(replace(situation, options=options), RecoveryMethod.RESTORE).needs == ("--allow-data-loss",)
+    assert best_candidate(replace(situation, options=confirmed), RecoveryMethod.RESTORE).is_ready
 
 
-def test_offers_no_rebuild_from_a_foreign_member() -> None:
+def test_rebuild_from_a_foreign_member_must_be_selected_explicitly() -> None:
     situation = with_member(talos_situation(stopped_node(1), wiped_node(2)), "cp-1", verdict=MemberVerdict.FOREIGN)
 
-    assert not build_new_cluster_candidates(situation).diverged_rebuilds
+    [rebuild] = build_new_cluster_candidates(situation).diverged_rebuilds
+
+    assert rebuild.needs == ("--method rebuild --member cp-1",)
 
 
 def test_rebuild_warns_about_the_wipe_and_states_no_revision_or_duration() -> None:

@@ -9,7 +9,8 @@ from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, kubea
 from etcd_dr.adapters.companions import LocalKubeadmSource
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.domain.snapshots.companions import CompanionLimits
-from etcd_dr.domain.snapshots.rebuild_files import IDENTITY_FILES, KUBEADM_MANIFESTS
+from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
+from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_MANIFESTS
 from etcd_dr.ports.files import GatheredFiles
 
 BASICS = {*KUBEADM_MANIFESTS, *(f"{PKI}/{name}" for name in IDENTITY_FILES)}

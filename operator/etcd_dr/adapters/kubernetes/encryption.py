@@ -7,6 +7,7 @@
 - KMS keys are stored in an external service, so those objects can be listed but not decrypted.
 - The file is parsed as in kube-apiserver: as JSON, or else as the first YAML document. Key names are always strings,
   and line breaks in base64 are ignored.
+- A Talos machine configuration or secrets bundle stands for the EncryptionConfiguration that Talos derives from it.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import json
 import re
 import shlex
 from base64 import b64decode
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -28,8 +29,10 @@ from cryptography.hazmat.primitives.ciphers.modes import CBC
 from cryptography.hazmat.primitives.padding import PKCS7
 
 from etcd_dr.adapters.local_files import read_user_file
+from etcd_dr.domain.nodes import talos_secrets
+from etcd_dr.domain.nodes.talos_documents import SopsEncryptedError
 from etcd_dr.domain.objects.stored import StoredObject, read_object
-from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, PROVIDERS
+from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, key_entries
 from etcd_dr.domain.yaml_loader import LimitedLoader, exceeded_limit, load_documents
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
@@ -168,11 +171,20 @@ def parse_encryption_config(body: bytes, *, subject: str) -> tuple[ProviderKey, 
     """
     document = _parse_document(body, subject)
     if not isinstance(document, dict) or not isinstance(document.get("resources"), list):
-        raise _invalid_config_error(subject, "invalid EncryptionConfiguration: the resources list is missing")
+        document = _derive_from_talos_file(body, subject)
     return tuple(
         ProviderKey(provider, str(key.get("name") or ""), _decode_secret(subject, provider, key))
-        for provider, key in _key_entries(document["resources"])
+        for provider, key in key_entries(document)
     )
+
+
+def _derive_from_talos_file(body: bytes, subject: str) -> Mapping[str, Any]:
+    try:
+        return talos_secrets.read_encryption_config(body)
+    except SopsEncryptedError as error:
+        raise ConfigError(str(error), subject=subject, next_step="Decrypt the file with `sops --decrypt`.") from None
+    except ValueError:
+        raise _invalid_config_error(subject, "invalid EncryptionConfiguration: the resources list is missing") from None
 
 
 def _parse_document(body: bytes, subject: str) -> Any:
@@ -194,18 +206,6 @@ def _parse_document(body: bytes, subject: str) -> Any:
         ) from error
 
 
-def _key_entries(resources: list[Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    for resource in resources:
-        for entry in _mappings_in(resource, "providers"):
-            for provider in PROVIDERS:
-                yield from ((provider, key) for key in _mappings_in(entry.get(provider), "keys"))
-
-
-def _mappings_in(document: Any, name: str) -> list[Mapping[str, Any]]:
-    items = document.get(name) if isinstance(document, dict) else None
-    return [item for item in items if isinstance(item, dict)] if isinstance(items, list) else []
-
-
 def _decode_secret(subject: str, provider: str, key: Mapping[str, Any]) -> bytes:
     try:
         secret = b64decode("".join(str(key.get("secret") or "").split()), validate=True)
@@ -225,5 +225,5 @@ def _invalid_config_error(subject: str, message: str) -> ConfigError:
         message,
         subject=subject,
         next_step="Specify the file that kube-apiserver uses for --encryption-provider-config, such as "
-        "/etc/kubernetes/enc/enc.yaml.",
+        "/etc/kubernetes/enc/enc.yaml. On Talos, specify secrets.yaml or the configuration of a control-plane node.",
     )

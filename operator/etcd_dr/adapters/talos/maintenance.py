@@ -28,7 +28,7 @@ from etcd_dr.adapters.talos.proto import machine_grpc, machine_pb2
 from etcd_dr.adapters.talos.talosconfig import NodeAddress
 from etcd_dr.domain.nodes import talos_maintenance
 from etcd_dr.domain.nodes.talos import MACHINE_STATUS, ResourceKind, TalosVersion, mapping_or_empty
-from etcd_dr.domain.nodes.talos_config import redact_error
+from etcd_dr.domain.nodes.talos_documents import redact_error
 from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine, Specs
 from etcd_dr.errors import EtcdError, TlsRefused
 from etcd_dr.ports.context import Clock

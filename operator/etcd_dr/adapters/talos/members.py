@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from urllib.parse import urlsplit
@@ -49,6 +49,7 @@ from etcd_dr.domain.members.observation import (
 )
 from etcd_dr.domain.nodes.talos import (
     ETCD_SPEC,
+    MACHINE_TYPE,
     TalosRole,
     etcd_quota_bytes,
     extra_flags,
@@ -110,13 +111,13 @@ class TalosNodes:
         """Return the addresses of the control-plane nodes.
 
         The addresses come from the first of these sources that is not empty: the etcd-dr configuration, the
-        talosconfig's nodes, etcd's member list, `last_known`, and the talosconfig's endpoints. The endpoints are the
+        talosconfig's control-plane nodes, etcd's
+        member list, `last_known`, and the talosconfig's endpoints. The endpoints are the
         last resort, because an endpoint may be a Service in front of several nodes, or a virtual IP that disappears
         when etcd loses quorum.
         """
         context = self.context()
-        configured = self._section.nodes or context.nodes
-        addresses = configured or self._discover_nodes(context) or last_known or context.endpoints
+        addresses = self._section.nodes or self._find_nodes(context, last_known)
         if not addresses:
             raise ConfigError(
                 f"talosconfig context {context.name!r} has no nodes or endpoints",
@@ -165,6 +166,30 @@ class TalosNodes:
             return self._section.credentials
         path = find_talosconfig(self._environment, explicit_path=self._section.config_file)
         return read_talosconfig(path, context=self._section.context)
+
+    def _find_nodes(self, context: TalosContext, last_known: Sequence[str]) -> Sequence[str]:
+        """Return the control-plane nodes. The nodes of a context can include workers, but its endpoints cannot."""
+        endpoints = set(map(self.normalize_address, context.endpoints))
+        listed = list(map(self.normalize_address, context.nodes))
+        with DaemonThreadPool() as pool:
+            others = [node for node in listed if node not in endpoints]
+            machine_types = dict(zip(others, pool.map(self._read_machine_type, others), strict=True))
+        nodes = [node for node in listed if machine_types.get(node) != "worker"]
+        unknown = {node for node in nodes if machine_types.get(node) == ""}
+        if nodes and not unknown:
+            return nodes
+        members = list(map(self.normalize_address, self._discover_nodes(context) or last_known))
+        if set(members) & set(nodes):  # Otherwise, etcd uses other addresses than the talosconfig.
+            return [node for node in nodes if node not in unknown or node in members]
+        return nodes or members or context.endpoints
+
+    def _read_machine_type(self, address: str) -> str:
+        """Return the node's type, or an empty string if it is unreachable or the role cannot read the type."""
+        deadline = min(self._section.request_timeout.total_seconds(), _DISCOVERY_SECONDS)
+        with suppress(EtcdError), closing(self.open(address)) as node:
+            if (resource := node.resource(MACHINE_TYPE, "machine-type", deadline=deadline)) is not None:
+                return str(resource.spec)
+        return ""
 
     def _discover_nodes(self, context: TalosContext) -> tuple[str, ...]:
         """Return the hosts of the etcd members, as reported by the talosconfig's endpoints.

@@ -25,6 +25,7 @@ from etcd_dr.domain.cluster import Alarm, Member, MemberStatus
 from etcd_dr.domain.members.observation import ClockReading
 from etcd_dr.domain.nodes.platforms import talosctl
 from etcd_dr.domain.nodes.talos import (
+    MACHINE_CONFIG,
     FileEntry,
     MountUsage,
     ResourceKind,
@@ -181,6 +182,16 @@ class GrpclibTalosNode:
     def logs(self, service: str, *, lines: int, deadline: float) -> str:
         request = machine_pb2.LogsRequest(namespace="system", id=service, tail_lines=lines)
         return self._collect("Logs", request, limit_bytes=_MAX_LOG_BYTES, deadline=deadline).decode("utf-8", "replace")
+
+    def machine_config(self, *, deadline: float) -> bytes:
+        for resource_id in ("v1alpha1", "persistent"):  # The active configuration, then the one on disk.
+            if (resource := self.resource(MACHINE_CONFIG, resource_id, deadline=deadline)) is not None:
+                # Talos 1.1 does not keep the original text.
+                text = (
+                    yaml.safe_dump(resource.spec, sort_keys=False) if isinstance(resource.spec, dict) else resource.spec
+                )
+                return resource.body or (text.encode() if isinstance(text, str) else b"")
+        return b""
 
     def kubeconfig(self, *, deadline: float) -> bytes:
         compressed = self._collect("Kubeconfig", _EMPTY_REQUEST, limit_bytes=_MAX_KUBECONFIG_BYTES, deadline=deadline)

@@ -112,7 +112,11 @@ def parse_talosconfig(text: str, *, origin: str, context: str | None = None) -> 
         raise _config_error(origin, f"the talosconfig is not valid YAML{exceeded_limit(error)}") from error
     contexts = document.get("contexts") if isinstance(document, dict) else None
     if not isinstance(contexts, dict) or not contexts:
-        raise _config_error(origin, "the talosconfig has no contexts")
+        raise _config_error(
+            origin,
+            "the talosconfig has no contexts",
+            "Specify the cluster's talosconfig with --talosconfig FILE. talosctl creates an empty file if it finds none.",
+        )
 
     name = context or str(document.get("context") or "")
     if not name and len(contexts) == 1:
@@ -292,7 +296,7 @@ def issue_admin_context(authority_pem: str, authority_key_pem: str, *, origin: s
 
     Talos requires a client certificate whose only extended key usage is client authentication.
     """
-    next_step = "Store a snapshot with valid machine configurations."
+    next_step = "Specify a valid machine configuration with --machine-config FILE."
     try:
         authority = x509.load_pem_x509_certificate(authority_pem.encode())
         authority_key = load_pem_private_key(

@@ -109,7 +109,8 @@ storage_options = collect_options(
         "--encryption-config",
         type=PATH,
         metavar="FILE",
-        help="EncryptionConfiguration of the API server, if it encrypts data at rest.",
+        help="EncryptionConfiguration of the API server, if it encrypts data at rest. On Talos, specify "
+        "secrets.yaml or the machine configuration of a control-plane node.",
     ),
     click.option(
         "--etcd-prefix",

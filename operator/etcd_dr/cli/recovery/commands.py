@@ -49,6 +49,7 @@ from etcd_dr.cli.recovery.result_pages import (
     status_table,
 )
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
+from etcd_dr.cli.recovery.talos_nodes import confirm_new_fingerprints
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.recovery import (
     AssessmentDocument,
@@ -421,19 +422,23 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
         session.require_nodes(recovery_plan)
         with_recipients = session.for_plan(recovery_plan)
         prior_progress = JournalProgress.of(ports.journal.entries(recovery_id))
+        fingerprints = {}
+        if invocation.stdin.isatty():
+            fingerprints = confirm_new_fingerprints(prompter, recovery_plan, ports, done=prior_progress.done)
         with (
             hints_for_remaining_nodes(invocation, lambda: recovery_plan),
             show_progress(
                 _progress_screen(invocation), recovery_plan, done=prior_progress.done, verbose=options.verbose
             ) as progress,
         ):
+            ports = with_recipients.ports(
+                trust_unsigned=options.trust_unsigned,
+                confirm_manual_step=confirm_manual_step,
+                on_wait=progress.note_wait,
+            )
             outcome = resume_recovery(
                 recovery_id,
-                with_recipients.ports(
-                    trust_unsigned=options.trust_unsigned,
-                    confirm_manual_step=confirm_manual_step,
-                    on_wait=progress.note_wait,
-                ),
+                replace(ports, confirmed_fingerprints=fingerprints),
                 by=whoami(),
                 read_facts=lambda: session.current_facts(recovery_plan),
                 force_unlock=options.force_unlock,

@@ -12,7 +12,6 @@ from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.documents.recovery import RestoreDryRunDocument
 from etcd_dr.domain.findings import Finding, worst_severity
 from etcd_dr.domain.readiness.rebuild import RebuildStatus, evaluate_rebuild, without_usable_snapshot
-from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import hint, problem_advice, problem_summary
 from etcd_dr.workflows.readiness.settings import remote_stores
 from etcd_dr.workflows.recovery.restore import RestoreChecks
@@ -28,7 +27,7 @@ _VERDICTS = {
 def print_dry_run(invocation: Invocation, session: RecoverySession, result: RestoreChecks) -> int:
     """Print the checks, and return the exit status."""
     checks = [_format_check(check, invocation) for check in result.checks]
-    rebuild = _evaluate_rebuild(session, result.verified)
+    rebuild = _evaluate_rebuild(session, result)
     document = RestoreDryRunDocument(
         cluster=session.cluster,
         result=CheckResult.worst_of(checks),
@@ -52,10 +51,10 @@ def _page(invocation: Invocation, report: RestoreDryRunDocument, rebuild: Rebuil
     yield ["", (f"{_VERDICTS[report.result]} The cluster was not changed.", STATUS_STYLES[report.result])]
 
 
-def _evaluate_rebuild(session: RecoverySession, verified: Snapshot | None) -> RebuildStatus:
-    if verified is None:
+def _evaluate_rebuild(session: RecoverySession, result: RestoreChecks) -> RebuildStatus:
+    if result.verified is None:
         return without_usable_snapshot(is_certain=False)
-    return evaluate_rebuild(verified, remote_stores=remote_stores(session.target))
+    return evaluate_rebuild(result.verified, result.snapshots, remote_stores=remote_stores(session.target))
 
 
 def _format_check(check: Finding, invocation: Invocation) -> Finding:

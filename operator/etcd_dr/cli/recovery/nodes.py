@@ -11,7 +11,7 @@ from etcd_dr.cli.detection import combine_errors, detect_for_recovery, managed_c
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
-from etcd_dr.cli.recovery.talos_nodes import find_talos_nodes
+from etcd_dr.cli.recovery.talos_nodes import find_talos_nodes, with_default_talosconfig
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of, is_pod_hostname
@@ -45,7 +45,10 @@ def find_nodes(
         except StoreError:
             if is_required:
                 raise
-    if manifest is not None and "talos" in (manifest.source.platform.lower(), manifest.source.kind):
+    if archive is None and not invocation.may_be_on_node:
+        target = with_default_talosconfig(invocation, target)
+    is_talos_store = manifest is not None and "talos" in (manifest.source.platform.lower(), manifest.source.kind)
+    if is_talos_store or target.talos is not None or target.machine_config_paths:
         return find_talos_nodes(invocation, target, archive, context), None
     if manifest is not None:
         _raise_if_not_over_ssh(manifest)

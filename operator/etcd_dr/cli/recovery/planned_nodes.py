@@ -5,14 +5,17 @@ Until such a recovery has finished, neither the configuration nor the newest sna
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
+from etcd_dr.cli.recovery.talos_nodes import with_default_talosconfig
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.platforms import get_platform
@@ -25,16 +28,28 @@ from etcd_dr.workflows.recovery.session import RecoverySession
 _DIAGNOSTIC_COMMANDS = ("doctor", "status", "status health")
 
 
-def with_planned_nodes(session: RecoverySession, plan: Plan) -> Target:
+def with_planned_nodes(invocation: Invocation, session: RecoverySession, plan: Plan) -> Target:
     """Return the session's target with the nodes of the plan."""
     if get_platform(plan.platform).has_machine_api:
-        target = session.target.replace(new_nodes=parse_nodes(plan.new_machines, flag="the plan's node"))
-        return connect_for_recovery(target, session.stores, session.context, nodes=list(plan.addresses.values()))
+        addresses = (plan.addresses.get(node, node) for node in plan.new_machines)
+        target = with_default_talosconfig(invocation, session.target).replace(
+            new_nodes=parse_nodes(addresses, flag="the plan's node"),
+            machine_config_paths=session.target.machine_config_paths or _planned_files(plan),
+        )
+        return connect_for_recovery(
+            target, session.stores, session.context, warn=session.warn, nodes=list(plan.addresses)
+        )
     nodes = parse_nodes((f"{name}={address}" for name, address in plan.addresses.items()), flag="the plan's node")
     target = with_new_nodes(session.target, [node for node in nodes if node.name in plan.new_machines])
     if target.control_plane is not None or target.talos is not None:
         return target
     return target.replace(ssh_nodes=tuple(node for node in nodes if node.name not in plan.new_machines))
+
+
+def _planned_files(plan: Plan) -> tuple[Path, ...]:
+    """Return the user's machine configurations that are still where the plan found them."""
+    files = {step.file for step in plan.config_steps if not step.snapshot_id}
+    return tuple(Path(file) for file in sorted(files) if os.path.isfile(file))  # noqa: PTH113 - never raises
 
 
 @contextmanager
@@ -104,7 +119,7 @@ def _confirm_addresses(invocation: Invocation, session: RecoverySession, plan: P
 
     flags = " ".join(f"--ssh-node {shlex.quote(plan.addresses.get(name, name))}" for name in plan.new_machines)
     if get_platform(plan.platform).has_machine_api:
-        flags = f"--talos-nodes {shlex.quote(','.join(plan.new_machines))}"
+        flags = f"--talos-nodes {shlex.quote(','.join(plan.addresses.get(name, name) for name in plan.new_machines))}"
     confirm_stored_addresses(
         invocation,
         session.context.cancellation,

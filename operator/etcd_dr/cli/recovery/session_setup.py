@@ -126,11 +126,11 @@ def open_session(
         plan = find_plan(session)
         session = session.with_store_access_of(plan)
         if plan is not None and plan.new_machines:
-            target = with_planned_nodes(session, plan)
+            target = with_planned_nodes(invocation, session, plan)
 
         node_error = None
         if nodes is not NodeSearch.NONE and is_driven_by_talos(target):
-            target = connect_for_recovery(target, archive, context)
+            target = connect_for_recovery(target, archive, context, warn=invocation.warn)
         if _should_discover_nodes(invocation, target, nodes):
             target, node_error = _discover_nodes(invocation, target, archive, context, nodes)
             if changes_cluster:

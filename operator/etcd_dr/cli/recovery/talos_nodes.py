@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
+from etcd_dr.cli.default_talosconfig import find_default_target
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
+from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.plan import Plan
@@ -15,16 +17,24 @@ from etcd_dr.errors import UsageError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.talos_machines import connect_for_recovery, given_names
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.recovery.execution import RecoveryPorts
+from etcd_dr.workflows.recovery.talos_machines import find_changed_fingerprints
+
+
+def with_default_talosconfig(invocation: Invocation, target: Target) -> Target:
+    default = find_default_target(invocation, target, needs_admin=True) if not target.has_members else None
+    return target.replace(talos=default.talos) if default is not None else target
 
 
 def find_talos_nodes(invocation: Invocation, target: Target, archive: Archive | None, context: Context) -> Target:
     """Return the target of a Talos cluster for which neither a talosconfig nor the nodes are configured.
 
-    Both the addresses and the CA that authenticates them come from the store, so the user confirms the addresses. With
+    If both the addresses and the CA that authenticates them come from the store, the user confirms the addresses. With
     `--new-node`, that is unnecessary: the user already trusts the stored configuration to control the new machines.
     """
-    connected = connect_for_recovery(target, archive, context)
-    if target.new_nodes:
+    target = with_default_talosconfig(invocation, target)
+    connected = connect_for_recovery(target, archive, context, warn=invocation.warn)
+    if target.new_nodes or target.talos is not None or target.machine_config_paths:
         return connected
     hosts = [node.removesuffix(":50000") for node in connected.require_talos().nodes]
     flag = f"--talos-nodes {shlex.quote(','.join(hosts))}"
@@ -41,13 +51,9 @@ def find_talos_nodes(invocation: Invocation, target: Target, archive: Archive | 
     return connected
 
 
-def _config_steps(plan: Plan) -> Sequence[TalosApplyConfig]:
-    return [step for step in plan.steps if isinstance(step, TalosApplyConfig)]
-
-
-def show_fingerprints(screen: Screen, plan: Plan) -> None:
+def show_fingerprints(screen: Screen, config_steps: Sequence[TalosApplyConfig]) -> None:
     """List the machines that receive a configuration. Confirming the plan's digest also confirms their fingerprints."""
-    if rows := [(step.node, step.fingerprint) for step in _config_steps(plan)]:
+    if rows := [(step.maintenance_address, step.fingerprint) for step in config_steps]:
         draw(
             screen,
             ("These machines receive the cluster's secrets, and only their certificates identify them.", "bad"),
@@ -56,14 +62,28 @@ def show_fingerprints(screen: Screen, plan: Plan) -> None:
         )
 
 
+def confirm_new_fingerprints(
+    prompter: Prompter, plan: Plan, ports: RecoveryPorts, *, done: Container[str]
+) -> dict[str, str]:
+    """Ask before a resume whether to accept the certificates that have changed, and return those that are accepted."""
+    pending = [step for step in plan.config_steps if step.id not in done]
+    changed = find_changed_fingerprints(pending, ports)
+    if not changed:
+        return {}
+    updated = [step.model_copy(update={"fingerprint": changed[step.node]}) for step in pending if step.node in changed]
+    show_fingerprints(prompter.screen, updated)
+    answer = prompter.choose("These certificates differ from those in the plan. Accept them?", ("yes", "no"))
+    return changed if answer == "yes" else {}
+
+
 def raise_if_unconfirmed(plan: Plan, target: Target) -> None:
     """Raise UsageError if the plan sends a configuration to a machine that was not specified with `--new-node`.
 
     `--yes` does not confirm such a machine, because the address of a lost node may now belong to someone else.
     """
-    if unconfirmed := [step for step in _config_steps(plan) if step.node not in given_names(target)]:
-        machines = ", ".join(f"{step.node} (fingerprint {step.fingerprint})" for step in unconfirmed)
-        flags = " ".join(f"--new-node {shlex.quote(step.node)}" for step in unconfirmed)
+    if unconfirmed := [step for step in plan.config_steps if step.maintenance_address not in given_names(target)]:
+        machines = ", ".join(f"{step.maintenance_address} (fingerprint {step.fingerprint})" for step in unconfirmed)
+        flags = " ".join(f"--new-node {shlex.quote(step.maintenance_address)}" for step in unconfirmed)
         raise UsageError(
             f"--yes does not confirm sending the cluster's secrets to a machine in maintenance mode: {machines}",
             subject=plan.cluster,

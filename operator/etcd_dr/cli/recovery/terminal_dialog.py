@@ -35,7 +35,7 @@ from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, UserDeclaration
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, Ambiguity, Candidate, RestoreAlternative
 from etcd_dr.domain.recovery.node_checks import IGNORABLE_CHECKS
 from etcd_dr.domain.recovery.plan import Plan
@@ -208,11 +208,13 @@ class TerminalDialog:
                 ("This recovery WIPES nodes. A wipe cannot be undone.", "bad"),
                 "The etcd data on those nodes is copied to this machine first. You can resume an interrupted recovery.",
             )
+            if plan.facts.standing == QuorumStatus.HELD and plan.replaces_viable_cluster:
+                self._draw(("The cluster is running. Writes between the last copy and the wipe are not saved.", "bad"))
         else:
             self._draw(
                 "No data directory is deleted. You can interrupt the recovery with Ctrl-C, then resume or abort it."
             )
-        show_fingerprints(self._prompter.screen, plan)
+        show_fingerprints(self._prompter.screen, plan.config_steps)
         expected = f"{plan.cluster} {plan.short_digest}"
         self._prompter.confirm_by_typing(
             f"To start the recovery, type the cluster name and the plan digest ({expected})", expected

@@ -40,6 +40,7 @@ from etcd_dr.domain.changes.retention import windows_lost_without
 from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import StoreCatalog
+from etcd_dr.domain.snapshots.file_sources import snapshots_with_needed_files
 from etcd_dr.domain.text import escape_unprintable, format_size
 from etcd_dr.errors import StoreError, UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -130,6 +131,10 @@ def delete(invocation: Invocation, options: SnapshotDeleteOptions) -> None:
         _check_other_pins(other_pins, snapshot.id, force=options.force)
         if lost_ranges:
             invocation.warn(describe_lost_ranges(lost_ranges, archive))
+        if snapshot is not catalog.newest_verified and snapshot.summary.id in snapshots_with_needed_files(
+            catalog.snapshots, kept=catalog.snapshots
+        ):
+            invocation.warn("this snapshot has the newest copy of control-plane files that a rebuild needs")
         if not options.dry_run:
             age = format_time_ago(snapshot.taken_at, now=now)
             description = f"Snapshot {snapshot.id} (taken {age}, revision {snapshot.summary.revision})"

@@ -38,6 +38,7 @@ from etcd_dr.domain.text import format_count, format_duration, format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import Busy, ProofFailed
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.wiring.members import current_machine_configs
 from etcd_dr.wiring.recovery import find_differences
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
@@ -108,6 +109,7 @@ def run_drill(
             restore_point=drill_point,
             record=should_record,
             has_other_stores=bool(target.unselected_stores),
+            node_files=current_machine_configs(target, access.context),
         )
         differences = find_differences(outcome.snapshot, target, access.archive)
     record = outcome.record
@@ -122,7 +124,7 @@ def run_drill(
     if outcome.failed_restore_point is not None:
         status = ProofFailed.exit_status
     if outcome.is_restorable:
-        rebuild = evaluate_rebuild(outcome.snapshot, remote_stores=remote_stores(target))
+        rebuild = evaluate_rebuild(outcome.snapshot, catalog.snapshots, remote_stores=remote_stores(target))
     else:
         rebuild = without_usable_snapshot(is_certain=outcome.verification.result is VerificationResult.FAILED)
 

@@ -25,6 +25,7 @@ import click
 
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.command import Command
+from etcd_dr.cli.default_talosconfig import target_with_members
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table
 from etcd_dr.cli.parameters import PATH, collect_options
@@ -371,7 +372,7 @@ def _open_destination(
     invocation: Invocation, context: Context, file: Path | None, *, overwrite: bool, by_members: bool = False
 ) -> Iterator[_SaveDestination]:
     if file is None:
-        invocation.target().require_own_snapshots()
+        target_with_members(invocation).require_own_snapshots()
         with open_cluster(invocation, context, by_members=by_members, all_stores=True) as access:
             yield _SaveDestination(access)
         return
@@ -386,7 +387,7 @@ def _open_destination(
         ) from error
     with temporary as directory:
         section = parse_store_url(directory)
-        configured = invocation.target()
+        configured = target_with_members(invocation)
         target = replace(
             configured,
             talos=configured.talos.model_copy(update={"machine_configs": False}) if configured.talos else None,

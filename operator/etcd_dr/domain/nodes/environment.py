@@ -38,10 +38,11 @@ from etcd_dr.domain.text import escape_unprintable, format_timestamp, singular_o
 from etcd_dr.hints import ShellCommand, hint
 
 _CA_CONSEQUENCES = {
-    "front-proxy-ca": (
+    ("/front-proxy-ca.", "cluster.aggregatorCA"): (
         "aggregated APIs, such as the metrics API, reject requests from the API server until they load the new CA"
     ),
-    "etcd/ca": "etcd rejects members and clients whose certificates were signed by the old CA",
+    ("/etcd/ca.", "cluster.etcd.ca"): "etcd rejects members and clients whose certificates were signed by the old CA",
+    ("machine.ca",): "nodes and talosconfigs that use the old CA cannot connect to the Talos API",
 }
 _DEFAULT_CA_CONSEQUENCE = (
     "TLS authentication with the API server fails for kubelets, kubeconfigs and pods that use the old CA"
@@ -170,11 +171,12 @@ def _compare_cas(
     recorded: Sequence[NodeFingerprints], current: Sequence[NodeFingerprints]
 ) -> Iterator[EnvironmentDifference]:
     for path in sorted({file.path for node in (*recorded, *current) for file in node.authorities}):
-        trusted = frozenset().union(*(_ca_keys(node, path) for node in recorded))
-        comparable = [node for node in current if _ca_keys(node, path)]
-        changed = [node for node in comparable if trusted and not trusted & _ca_keys(node, path)]
+        trusted = frozenset().union(*(node.authority_keys(path) for node in recorded))
+        comparable = [node for node in current if node.authority_keys(path)]
+        changed = [node for node in comparable if trusted and not trusted & node.authority_keys(path)]
         consequence = next(
-            (text for name, text in _CA_CONSEQUENCES.items() if f"/{name}." in path), _DEFAULT_CA_CONSEQUENCE
+            (text for names, text in _CA_CONSEQUENCES.items() if any(name in path for name in names)),
+            _DEFAULT_CA_CONSEQUENCE,
         )
         if changed:
             yield EnvironmentDifference(
@@ -193,7 +195,7 @@ def _compare_cas(
             )
         unchanged = [node for node in comparable if node not in changed]
         for group in (changed, unchanged):
-            mismatched = [node for node in group[1:] if not _ca_keys(group[0], path) & _ca_keys(node, path)]
+            mismatched = [node for node in group[1:] if not group[0].authority_keys(path) & node.authority_keys(path)]
             if mismatched:
                 yield EnvironmentDifference(
                     code="authority.nodes_differ",
@@ -206,10 +208,6 @@ def _compare_cas(
                         ShellCommand(f"openssl x509 -noout -fingerprint -sha256 -in {path}"),
                     ),
                 )
-
-
-def _ca_keys(node: NodeFingerprints, path: str) -> frozenset[str]:
-    return frozenset(key for file in node.authorities if file.path == path for key in file.keys)
 
 
 def missing_keys_difference(

@@ -26,6 +26,24 @@ class RebuildProblem(StoredRecord):
     """Whether a check could not be completed, as opposed to having failed."""
 
 
+class ControlPlaneFacts(StoredRecord):
+    """The public evidence of its control plane in a Kubernetes database. An empty value is unknown.
+
+    These facts show without a decryption key whether the control-plane files of an older snapshot still fit.
+    """
+
+    cluster_cas: tuple[str, ...] = ()
+    """The key fingerprints of the cluster's CAs."""
+    proxy_cas: tuple[str, ...] = ()
+    """The key fingerprints of the front proxy's CAs."""
+    encryption_keys_since: int = 0
+    """The revision since which all encryption keys of the Secrets have been in use, judged by each key's oldest value."""
+    kubernetes_version: str = ""
+    """The lowest minor version of the API servers, such as `1.34`."""
+    talos_version: str = ""
+    """The lowest minor version of Talos on the control-plane nodes."""
+
+
 class Expectations(StoredRecord):
     """The environment required by the database and its control-plane files. Unchecked fields are None."""
 
@@ -45,6 +63,10 @@ class Expectations(StoredRecord):
     `etcd-dr:<cluster>`, a zero byte and the value, so it does not disclose the value."""
     rebuild: tuple[RebuildProblem, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
     """The result of verifying the control-plane files against a Kubernetes database. Empty if every check passed."""
+    rebuild_files_from: str | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The ID of the snapshot whose control-plane files `rebuild` refers to, if it is another snapshot."""
+    control_plane: ControlPlaneFacts | None = Field(default=None, exclude_if=lambda value: value is None)
+    """None unless kubeadm or Talos manages the cluster."""
 
     @property
     def is_kubernetes(self) -> bool | None:

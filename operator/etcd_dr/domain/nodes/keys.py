@@ -80,6 +80,9 @@ class NodeFingerprints(StoredRecord):
         """The fingerprints of the keys that sign new tokens. Empty if unknown."""
         return self._keys_for_flag(SIGNING_KEY_FLAG, [file for file in self.token_keys if file.is_private])
 
+    def authority_keys(self, path: str) -> frozenset[str]:
+        return frozenset(key for file in self.authorities if file.path == path for key in file.keys)
+
     def _keys_for_flag(self, flag: str, default_files: Iterable[KeyFile]) -> frozenset[str]:
         key_paths = self.flags.get(flag, ())
         files = [file for file in self.token_keys if file.path in key_paths]

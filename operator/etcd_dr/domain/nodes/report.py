@@ -257,12 +257,15 @@ class NodeReport:
         )
 
     @classmethod
-    def from_maintenance(cls, name: str, machine: MaintenanceMachine) -> NodeReport:
-        """Describe a machine in Talos maintenance mode as an empty node, with the member that it would run."""
+    def from_maintenance(cls, name: str, machine: MaintenanceMachine, *, is_moved: bool = False) -> NodeReport:
+        """Describe a machine in Talos maintenance mode as an empty node, with the member that it would run.
+
+        If `is_moved` is set, `name` is the static address that the machine takes with its configuration.
+        """
         return cls(
             name,
             is_running=False,
-            etcd=talos_launch(name, [machine.host]),
+            etcd=talos_launch(name, [name.strip("[]")] if is_moved else [machine.host]),
             data=DataState(DATA_DIRECTORY, exists=False),
             maintenance=machine,
         )

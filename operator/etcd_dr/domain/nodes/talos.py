@@ -98,6 +98,10 @@ class TalosVersion:
         return (int(match[1]), int(match[2]), int(match[3] or 0)) if match else None
 
     @property
+    def major_minor(self) -> tuple[int, int] | None:
+        return self.numbers[:2] if self.numbers is not None else None
+
+    @property
     def is_container(self) -> bool:
         return self.mode == "container"
 
@@ -316,6 +320,11 @@ class TalosReport:
     @property
     def advertised_addresses(self) -> tuple[str, ...]:
         return tuple(map(str, items_or_empty(mapping_or_empty(self.etcd_spec.value).get("advertisedAddresses"))))
+
+
+def node_at(host: str) -> str:
+    """Return the name of the node at an address."""
+    return f"[{host}]" if ":" in host else host
 
 
 def talos_launch(member_name: str, hosts: Sequence[str], *, is_forced: bool = False) -> LaunchConfig:

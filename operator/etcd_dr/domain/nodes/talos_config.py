@@ -1,38 +1,45 @@
-"""Reads the settings of a Talos machine configuration that tie it to a particular machine.
-
-A configuration is a YAML stream. It has one `v1alpha1` document, and any number of documents with a `kind`. Talos 1.12
-and 1.14 added kinds that replace parts of the `v1alpha1` document, so most settings are read from both places
-(pkg/machinery/config/types in the Talos source).
-
-`MachineConfig` contains no secrets. Error messages never quote the configuration.
-"""
+"""Reads the settings of a Talos machine configuration that tie it to a machine. They contain no secrets."""
 
 from __future__ import annotations
 
-import base64
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_interface
-from typing import Any
 
-import yaml
-
+from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.talos import forces_new_cluster, items_or_empty, mapping_or_empty
-from etcd_dr.domain.text import collapse_whitespace
-from etcd_dr.domain.yaml_loader import exceeded_limit, load_documents
-
-CONFIG_PATH = "/system/state/config.yaml"
-"""The path of the configuration on the STATE partition, and in the control-plane files."""
+from etcd_dr.domain.nodes.talos import TalosVersion, forces_new_cluster, items_or_empty, mapping_or_empty
+from etcd_dr.domain.nodes.talos_documents import Document, get, get_from_kind, load_all, split_documents, strings
+from etcd_dr.domain.nodes.talos_firewall import IngressFirewall, parse_firewall
 
 _VIRTUAL_LINK_KINDS = ("BondConfig", "BridgeConfig", "DummyLinkConfig", "VLANConfig", "WireguardConfig", "VRFConfig")
 _VIRTUAL_LINK_KEYS = ("bond", "bridge", "dummy", "wireguard")
 _MAC_ADDRESS = re.compile(r"""==\s*["']((?:[0-9a-f]{2}:){5}[0-9a-f]{2})["']""", re.IGNORECASE)
-_MIN_SECRET_LENGTH = 8
-
-Document = Mapping[str, Any]
+_IMAGE_TAG = re.compile(r":(v\d+\.\d+\.\d+)")
+_DISK_PATH = re.compile(r"""disk\.dev_path\s*==\s*["']([^"']+)["']|["']([^"']+)["']\s+in\s+disk\.symlinks""")
+_INSTALL_KIND = "UnattendedInstallConfig"
+_SETTINGS_BY_RELEASE = {
+    (1, 8): ("TrustedRootsConfig", "VolumeConfig", "machine.nodeAnnotations"),
+    (1, 9): ("cluster.apiServer.authorizationConfig", "machine.features.imageCache", "machine.network.searchDomains"),
+    (1, 10): ("EthernetConfig", "UserVolumeConfig"),
+    (1, 11): ("ExistingVolumeConfig", "RawVolumeConfig", "SwapVolumeConfig"),
+    (1, 12): (
+        "BondConfig",
+        "DHCPv4Config",
+        "HostnameConfig",
+        "Layer2VIPConfig",
+        "LinkConfig",
+        "RegistryMirrorConfig",
+        "ResolverConfig",
+        "TimeSyncConfig",
+        "machine.install.grubUseUKICmdline",
+    ),
+    (1, 13): ("EnvironmentConfig", "KubeSpanConfig"),
+    (1, 14): ("KubeClusterConfig", "KubeletConfig", "KubeTalosAPIAccessConfig", _INSTALL_KIND),
+}
+"""Common kinds and settings that each Talos release added (pkg/machinery/config/schemas/config.schema.json)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,23 +49,32 @@ class MachineConfig:
     Attributes:
         hostname: The static host name without its domain, which is also the etcd member name. It can be empty.
         addresses: The static IP addresses, except those that several nodes can share.
+        enables_dhcp: Whether the configuration explicitly enables DHCP on any interface.
         link_names: The names of the physical network interfaces that the configuration refers to.
         link_selectors: The properties of other required interfaces. The values are glob patterns.
         subnets: The CIDRs from which Talos selects the node's address, by setting. `!` excludes a CIDR.
-        install_disk: The disk on which Talos is installed. It is empty if the configuration has a disk selector.
+        install_disk: The disk on which Talos is installed. It is empty if a selector does not name one disk.
+        follows_disk_symlinks: Whether `install_disk` can be a symbolic link.
+        has_disk_expression: Whether an expression selects the disk. Talos accepts one that matches no disk.
+        required_release: The major and minor version of the oldest Talos that may be able to read the configuration.
         endpoint_host: The host in the URL of the Kubernetes API.
     """
 
     machine_type: str = ""
     hostname: str = ""
     addresses: frozenset[str] = frozenset()
+    enables_dhcp: bool = False
     link_names: frozenset[str] = frozenset()
     link_selectors: tuple[Mapping[str, str], ...] = ()
     subnets: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     certificate_names: frozenset[str] = frozenset()
     install_disk: str = ""
+    follows_disk_symlinks: bool = True
+    has_disk_expression: bool = False
     install_image: str = ""
     etcd_image: str = ""
+    required_release: tuple[int, int] | None = None
+    firewall: IngressFirewall = field(default_factory=IngressFirewall)
     forces_new_cluster: bool = False
     endpoint_host: str = ""
 
@@ -67,20 +83,39 @@ class MachineConfig:
         """Whether several nodes can use the configuration at the same time."""
         return not self.hostname and not self.addresses
 
+    @property
+    def installer_release(self) -> TalosVersion:
+        return TalosVersion(image_tag(self.install_image))
+
 
 @dataclass(frozen=True, slots=True)
 class StoredConfig:
-    """A machine configuration in the control-plane files of a snapshot. `host` is the node that it was read from."""
+    """A machine configuration in the control-plane files of a snapshot, or in the user's file at `path`.
+
+    `host` and `member` identify the node that a snapshot's configuration was read from.
+    """
 
     snapshot_id: str
     host: str
     digest: str
     settings: MachineConfig
     is_in_newest_snapshot: bool = True
+    member: str = ""
+    path: str = ""
 
     @property
     def file(self) -> str:
-        return f"{self.host}{CONFIG_PATH}"
+        return self.path or f"{self.host}{MACHINE_CONFIG_PATH}"
+
+    @property
+    def description(self) -> str:
+        origin = f"in {self.path}" if self.path else f"of {self.host} from snapshot {self.snapshot_id}"
+        return f"the machine configuration {origin}"
+
+
+def image_tag(image: str) -> str:
+    match = _IMAGE_TAG.search(image)
+    return match[1] if match else ""
 
 
 def companion_host(address: str) -> str:
@@ -91,96 +126,53 @@ def companion_host(address: str) -> str:
 
 def parse_machine_config(body: bytes) -> MachineConfig:
     """Parse a machine configuration. Raises ValueError if it is invalid."""
-    main, others = _read_documents(body)
-    devices = [mapping_or_empty(device) for device in items_or_empty(_get(main, "machine.network.interfaces"))]
+    main, others = split_documents(load_all(body))
+    devices = [mapping_or_empty(device) for device in items_or_empty(get(main, "machine.network.interfaces"))]
     devices = [device for device in devices if not device.get("ignore")]
-    hostname = _get(main, "machine.network.hostname") or _get_from_kind(others, "HostnameConfig", "hostname")
-    endpoint = _get(main, "cluster.controlPlane.endpoint") or _get_from_kind(others, "KubeClusterConfig", "endpoint")
-    image = _get(main, "machine.install.image") or _get_from_kind(others, "UnattendedInstallConfig", "installer.image")
+    hostname = get(main, "machine.network.hostname") or get_from_kind(others, "HostnameConfig", "hostname")
+    endpoint = get(main, "cluster.controlPlane.endpoint") or get_from_kind(others, "KubeClusterConfig", "endpoint")
+    image = get(main, "machine.install.image") or get_from_kind(others, _INSTALL_KIND, "installer.image")
     subnets = {
-        "cluster.etcd.advertisedSubnets": _get(main, "cluster.etcd.advertisedSubnets"),
-        "cluster.etcd.listenSubnets": _get(main, "cluster.etcd.listenSubnets"),
-        "machine.kubelet.nodeIP.validSubnets": _get(main, "machine.kubelet.nodeIP.validSubnets"),
-        "nodeIP.validSubnets in KubeNodeConfig": _get_from_kind(others, "KubeNodeConfig", "nodeIP.validSubnets"),
+        "cluster.etcd.advertisedSubnets": get(main, "cluster.etcd.advertisedSubnets"),
+        "cluster.etcd.listenSubnets": get(main, "cluster.etcd.listenSubnets"),
+        "machine.kubelet.nodeIP.validSubnets": get(main, "machine.kubelet.nodeIP.validSubnets"),
+        "nodeIP.validSubnets in KubeNodeConfig": get_from_kind(others, "KubeNodeConfig", "nodeIP.validSubnets"),
     }
-    has_disk_selector = bool(_get(main, "machine.install.diskSelector"))  # A selector takes precedence over a disk.
+    disk_expression = str(get_from_kind(others, _INSTALL_KIND, "provisioning.diskSelector.match") or "").strip()
+    kinds = {str(document.get("kind")) for document in others}
     return MachineConfig(
-        machine_type=str(_get(main, "machine.type") or ""),
+        machine_type=str(get(main, "machine.type") or ""),
         hostname=str(hostname or "").partition(".")[0],
         addresses=frozenset(_parse_addresses(_static_addresses(devices, others))),
+        enables_dhcp="DHCPv4Config" in kinds or any(device.get("dhcp") for device in devices),
         link_names=_physical_link_names(devices, others),
         link_selectors=tuple(_link_selectors(devices, others)),
-        subnets={setting: _strings(cidrs) for setting, cidrs in subnets.items() if cidrs},
-        certificate_names=frozenset(_strings(_get(main, "machine.certSANs"))),
-        install_disk="" if has_disk_selector else str(_get(main, "machine.install.disk") or ""),
+        subnets={setting: strings(cidrs) for setting, cidrs in subnets.items() if cidrs},
+        certificate_names=frozenset(strings(get(main, "machine.certSANs"))),
+        install_disk=_install_disk(main, disk_expression),
+        follows_disk_symlinks="dev_path" not in disk_expression,
+        has_disk_expression=bool(disk_expression),
         install_image=str(image or ""),
-        etcd_image=str(_get(main, "cluster.etcd.image") or ""),
-        forces_new_cluster=forces_new_cluster(_get(main, "cluster.etcd")),
+        etcd_image=str(get(main, "cluster.etcd.image") or ""),
+        required_release=_required_release(main, kinds),
+        firewall=parse_firewall(main, others),
+        forces_new_cluster=forces_new_cluster(get(main, "cluster.etcd")),
         endpoint_host=url_host_port(str(endpoint or ""))[0],
     )
 
 
-def read_authority(body: bytes) -> tuple[str, str]:
-    """Return the certificate and the private key of the Talos CA as PEM. Raises ValueError if they are unreadable."""
-    main, _ = _read_documents(body)
-    try:
-        certificate = base64.b64decode(str(_get(main, "machine.ca.crt") or "")).decode("ascii")
-        key = base64.b64decode(str(_get(main, "machine.ca.key") or "")).decode("ascii")
-    except ValueError:
-        raise ValueError("machine.ca is not base64-encoded PEM") from None
-    return certificate, key
+def _install_disk(main: Document, expression: str) -> str:
+    if match := _DISK_PATH.fullmatch(expression):
+        return match[1] or match[2]
+    has_selector = expression or get(main, "machine.install.diskSelector")  # It takes precedence over a disk.
+    return "" if has_selector else str(get(main, "machine.install.disk") or "")
 
 
-def redact_error(message: str, body: bytes) -> str:
-    """Remove the configuration's values from an error that Talos reported about the configuration.
-
-    Talos prints unknown keys as YAML on the following lines, and its parser quotes the start of a value in backticks.
-    Validation errors are listed on lines that start with an asterisk.
-    """
-    first, *others = message.splitlines() or [""]
-    text = " ".join([first, *(line for line in others if line.startswith("\t* "))])
-    main, documents = _read_documents(body)
-    values = {line.strip() for value in _scalars([main, *documents]) for line in value.splitlines()}
-    for value in sorted(values, key=len, reverse=True):
-        if len(value) >= _MIN_SECRET_LENGTH:
-            text = text.replace(value, "...")
-    return collapse_whitespace(re.sub(r"`[^`]*`", "...", text))
-
-
-def _read_documents(body: bytes) -> tuple[Document, list[Document]]:
-    """Return the `v1alpha1` document and the other documents."""
-    try:
-        documents = [mapping_or_empty(document) for document in load_documents(body)]
-    except yaml.YAMLError as error:
-        raise ValueError(f"the file is not valid YAML{exceeded_limit(error)}") from None
-    main = next((document for document in documents if "machine" in document), None)
-    if main is None:
-        raise ValueError("the file has no `machine` section")
-    return main, [document for document in documents if document is not main]
-
-
-def _get(document: object, path: str) -> Any:
-    for key in path.split("."):
-        document = mapping_or_empty(document).get(key)
-    return document
-
-
-def _get_from_kind(documents: Iterable[Document], kind: str, path: str) -> Any:
-    return next((_get(document, path) for document in documents if document.get("kind") == kind), None)
-
-
-def _strings(value: object) -> tuple[str, ...]:
-    return tuple(map(str, items_or_empty(value)))
-
-
-def _scalars(value: object) -> Iterator[str]:
-    if isinstance(value, dict):
-        value = list(value.values())
-    if isinstance(value, list):
-        for item in value:
-            yield from _scalars(item)
-    else:
-        yield str(value)
+def _required_release(main: Document, kinds: Collection[str]) -> tuple[int, int] | None:
+    for release, settings in reversed(_SETTINGS_BY_RELEASE.items()):
+        if any(setting in kinds or get(main, setting) is not None for setting in settings):
+            return release
+    return None
 
 
 def _static_addresses(devices: Sequence[Document], documents: Sequence[Document]) -> Iterator[object]:
@@ -189,11 +181,11 @@ def _static_addresses(devices: Sequence[Document], documents: Sequence[Document]
         if device.get("dummy") or device.get("interface") == "lo":
             continue
         for link in (device, *items_or_empty(device.get("vlans"))):
-            yield from items_or_empty(_get(link, "addresses"))
-            yield _get(link, "cidr")
+            yield from items_or_empty(get(link, "addresses"))
+            yield get(link, "cidr")
     for document in documents:
         if document.get("kind") != "DummyLinkConfig" and document.get("name") != "lo":
-            yield from (_get(entry, "address") for entry in items_or_empty(document.get("addresses")))
+            yield from (get(entry, "address") for entry in items_or_empty(document.get("addresses")))
 
 
 def _parse_addresses(values: Iterable[object]) -> Iterator[str]:
@@ -208,7 +200,7 @@ def _physical_link_names(devices: Sequence[Document], documents: Sequence[Docume
     for device in devices:
         is_virtual = any(device.get(key) for key in _VIRTUAL_LINK_KEYS)
         (created if is_virtual else names).append(device.get("interface"))
-        names += [*items_or_empty(_get(device, "bond.interfaces")), *items_or_empty(_get(device, "bridge.interfaces"))]
+        names += [*items_or_empty(get(device, "bond.interfaces")), *items_or_empty(get(device, "bridge.interfaces"))]
     for document in documents:
         if document.get("kind") in (*_VIRTUAL_LINK_KINDS, "LinkAliasConfig"):
             created.append(document.get("name"))
@@ -224,11 +216,11 @@ def _physical_link_names(devices: Sequence[Document], documents: Sequence[Docume
 
 def _link_selectors(devices: Sequence[Document], documents: Sequence[Document]) -> Iterator[Mapping[str, str]]:
     for device in devices:
-        for selector in (device.get("deviceSelector"), *items_or_empty(_get(device, "bond.deviceSelectors"))):
+        for selector in (device.get("deviceSelector"), *items_or_empty(get(device, "bond.deviceSelectors"))):
             if patterns := {key: value for key, value in mapping_or_empty(selector).items() if isinstance(value, str)}:
                 yield patterns
     for document in documents:
         # The selector is a CEL expression. Only the comparison with a single MAC address is recognized.
-        addresses = _MAC_ADDRESS.findall(str(_get(document, "selector.match")))
+        addresses = _MAC_ADDRESS.findall(str(get(document, "selector.match")))
         if document.get("kind") == "LinkAliasConfig" and len(addresses) == 1:
             yield {"hardwareAddr": addresses[0]}

@@ -7,18 +7,17 @@ still apply a configuration with talosctl.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from ipaddress import ip_address, ip_interface, ip_network
+from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface, ip_network
 from typing import Any
 
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.bundled_etcd import TALOS_RELEASES
 from etcd_dr.domain.nodes.talos import EPHEMERAL, ETCD_VOLUME, ResourceKind, TalosVersion, items_or_empty
-from etcd_dr.domain.nodes.talos_config import MachineConfig, StoredConfig
+from etcd_dr.domain.nodes.talos_config import MachineConfig, StoredConfig, image_tag
 
 ADDRESSES = ResourceKind("network", "AddressStatuses.net.talos.dev")
 LINKS = ResourceKind("network", "LinkStatuses.net.talos.dev")
@@ -26,7 +25,6 @@ DISKS = ResourceKind("runtime", "Disks.block.talos.dev")
 SYSTEM_DISKS = ResourceKind("runtime", "SystemDisks.block.talos.dev")
 DISCOVERED_VOLUMES = ResourceKind("runtime", "DiscoveredVolumes.block.talos.dev")
 
-_IMAGE_TAG = re.compile(r":(v\d+\.\d+\.\d+)")
 _NOT_DATA = ("", "gpt", "iso9660")
 """The probe results for a blank device, a partition table and a boot medium."""
 
@@ -43,7 +41,7 @@ class MaintenanceMachine:
         fingerprint: The fingerprint of its certificate, in the format that the machine prints on its console.
         release: The tag is empty before Talos 1.13, which does not report its version in maintenance mode.
         is_installed: Whether Talos is already on a disk, as with a cloud image. If so, the installer does not run.
-        stored_configs: The cluster's stored configurations, newest first.
+        stored_configs: The user's configuration files, or else the cluster's stored configurations, newest first.
         store_problem: The reason why no configuration could be read from the store.
     """
 
@@ -60,12 +58,23 @@ class MaintenanceMachine:
 
     @property
     def addresses(self) -> frozenset[str]:
-        addresses = set()
+        return frozenset(str(interface.ip) for interface in self._interfaces())
+
+    def is_on_network_of(self, address: str) -> bool:
+        """Return whether an address is in the subnet through which the machine was reached."""
+        interfaces = list(self._interfaces())
+        reached = [interface for interface in interfaces if str(interface.ip) == self.host]
+        return any(ip_address(address) in interface.network for interface in reached or interfaces)
+
+    def _interfaces(self) -> Iterator[IPv4Interface | IPv6Interface]:
         for spec in self.address_specs.values():
             with suppress(ValueError):
                 if spec.get("scope") == "global":
-                    addresses.add(str(ip_interface(str(spec.get("address"))).ip))
-        return frozenset(addresses)
+                    yield ip_interface(str(spec.get("address")))
+
+    def release_with(self, config: MachineConfig) -> TalosVersion:
+        """Return the Talos version that the configured machine would run."""
+        return config.installer_release if self.runs_installer and config.install_image else self.release
 
     @property
     def runs_installer(self) -> bool:
@@ -89,32 +98,59 @@ class MaintenanceMachine:
         )
 
 
-def find_misfits(config: MachineConfig, machine: MaintenanceMachine, *, is_at_old_address: bool) -> Iterator[str]:
+def predict_address(config: MachineConfig, machine: MaintenanceMachine, *, old_address: str = "") -> str:
+    """Return the address at which the configured machine would respond, or an empty string if it is ambiguous.
+
+    A machine boots with DHCP, and Talos stops using DHCP on an interface that gets a static address. `old_address` is
+    the address of the node that used the configuration.
+    """
+    if not config.addresses or machine.host in (*config.addresses, old_address):
+        return machine.host
+    if old_address in config.addresses:
+        return old_address
+    if local := sorted(filter(machine.is_on_network_of, config.addresses)):
+        return local[0]
+    if config.enables_dhcp:
+        return machine.host
+    return min(config.addresses) if len(config.addresses) == 1 else ""
+
+
+def predict_peer_addresses(config: MachineConfig, machine: MaintenanceMachine, *, address: str) -> list[str]:
+    """Return the addresses from which the member on the configured machine may connect to its peers."""
+    cidrs = config.subnets.get("cluster.etcd.advertisedSubnets", ())
+    return sorted(own for own in _configured_addresses(config, machine, address) if _is_selected(own, cidrs))
+
+
+def _configured_addresses(config: MachineConfig, machine: MaintenanceMachine, address: str) -> frozenset[str]:
+    released = {machine.host} - {address}
+    return config.addresses | (machine.addresses - released)
+
+
+def find_misfits(config: MachineConfig, machine: MaintenanceMachine, *, old_address: str = "") -> Iterator[str]:
     """Yield the reasons why the configuration does not fit the machine.
 
-    `is_at_old_address` is true if the machine has the address of the node that used the configuration. That address is
-    known to work with the configuration, even if it comes from DHCP.
+    `old_address` is known to work with the configuration, even if it comes from DHCP.
     """
     if config.machine_type != "controlplane":
         yield f"it has machine type {config.machine_type or 'worker'} instead of controlplane"
     if config.forces_new_cluster:
         yield "it sets force-new-cluster in cluster.etcd.extraArgs"
-    if not is_at_old_address:
-        yield from _address_misfits(config, machine)
+    address = predict_address(config, machine, old_address=old_address)
+    if not address:
+        yield f"none of its static addresses ({', '.join(sorted(config.addresses))}) is in the machine's network"
+    elif address != old_address:
+        yield from _address_misfits(config, machine, address)
     yield from _link_misfits(config, machine)
     if machine.runs_installer:
         yield from _disk_misfits(config, machine)
 
 
-def _address_misfits(config: MachineConfig, machine: MaintenanceMachine) -> Iterator[str]:
-    if config.addresses and machine.host not in config.addresses:
-        yield f"it sets the static address {', '.join(sorted(config.addresses))}"
-        return
-    addresses = machine.addresses | config.addresses
-    if machine.host not in addresses | config.certificate_names:
-        yield f"the node's certificate would not be valid for {machine.host}, which is not in machine.certSANs"
+def _address_misfits(config: MachineConfig, machine: MaintenanceMachine, address: str) -> Iterator[str]:
+    addresses = _configured_addresses(config, machine, address)
+    if address not in addresses | config.certificate_names:
+        yield f"the node's certificate would not be valid for {address}, which is not in machine.certSANs"
     for setting, cidrs in config.subnets.items():
-        if not any(_is_selected(address, cidrs) for address in addresses):
+        if not any(_is_selected(own, cidrs) for own in addresses):
             yield f"{setting} ({', '.join(cidrs)}) matches none of the machine's addresses"
 
 
@@ -150,13 +186,14 @@ def _disk_misfits(config: MachineConfig, machine: MaintenanceMachine) -> Iterato
         yield "the machine reports no writable disk (Talos 1.8 or later is required)"
         return
     if not config.install_disk:
-        # Talos checks that the selector matches a disk, but does not report which one.
+        # Talos does not report which disk the selector matches.
         if used := [f"/dev/{name}" for name in disks if machine.has_data_on(name)]:
             yield f"its install disk selector could match {', '.join(used)}, which contains data"
         return
 
     for name, disk in disks.items():
-        if config.install_disk in (f"/dev/{name}", *items_or_empty(disk.get("symlinks"))):
+        symlinks = items_or_empty(disk.get("symlinks")) if config.follows_disk_symlinks else ()
+        if config.install_disk in (f"/dev/{name}", *symlinks):
             if machine.volumes.get(name, {}).get("name") == "iso9660":
                 yield f"it installs Talos on {config.install_disk}, which is the boot medium"
             elif machine.has_data_on(name):
@@ -166,19 +203,32 @@ def _disk_misfits(config: MachineConfig, machine: MaintenanceMachine) -> Iterato
     yield f"it installs Talos on {config.install_disk}, but the machine has only {available}"
 
 
-def predict_etcd_version(config: MachineConfig, machine: MaintenanceMachine) -> EtcdVersion | None:
-    """Return the etcd version that the configured machine would run, or None if it is unknown.
+def find_version_misfits(
+    config: MachineConfig, release: TalosVersion, *, talos_version: str, etcd_version: str
+) -> Iterator[str]:
+    """Yield the reasons why a machine with this Talos release cannot replace a node that ran the other two versions.
 
-    `talosctl upgrade` does not update the installer image in the configuration, so that image can be outdated.
+    `talosctl upgrade` does not update the installer image in the configuration, so that image is often outdated.
     """
+    installed = release.major_minor
+    current = TalosVersion(talos_version).major_minor
+    required = config.required_release
+    if installed and current and installed < current:
+        yield f"the machine would run Talos {release.tag}, but the cluster runs Talos {current[0]}.{current[1]}"
+    elif installed and required and installed < required:
+        yield f"the machine would run Talos {release.tag}, but the settings require Talos {required[0]}.{required[1]}"
+    data = EtcdVersion.parse(etcd_version)
+    predicted = predict_etcd_version(config, release)
+    if data is not None and predicted is not None and predicted.minor - data.minor not in (0, 1):
+        yield (
+            f"the machine would run etcd {predicted.major}.{predicted.minor}, but the cluster's data is from etcd "
+            f"{data.major}.{data.minor}"
+        )
+
+
+def predict_etcd_version(config: MachineConfig, release: TalosVersion) -> EtcdVersion | None:
     if config.etcd_image:
-        return EtcdVersion.parse(_image_tag(config.etcd_image).removeprefix("v"))
-    uses_image = machine.runs_installer and config.install_image
-    numbers = (TalosVersion(_image_tag(config.install_image)) if uses_image else machine.release).numbers
+        return EtcdVersion.parse(image_tag(config.etcd_image).removeprefix("v"))
+    numbers = release.numbers
     releases = TALOS_RELEASES.get(numbers[1], ()) if numbers is not None and numbers[0] == 1 else ()
     return EtcdVersion.parse(releases[0][1]) if releases else None
-
-
-def _image_tag(image: str) -> str:
-    match = _IMAGE_TAG.search(image)
-    return match[1] if match else ""

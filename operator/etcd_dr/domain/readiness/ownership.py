@@ -23,6 +23,7 @@ MISMATCH_HINT = hint(
     "If the store and the cluster's current data are both correct, back up that data:",
     ShellCommand("etcd-dr snapshot save --accept-new-cluster-id"),
 )
+_SMALL_DATABASE_BYTES = 16_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +38,15 @@ class RunningCluster:
     """The result of comparing the cluster's data with the snapshot's fingerprint."""
 
 
+def may_be_recreated(snapshot: Snapshot | None, *, applied_index: int, size_bytes: int) -> bool:
+    """Return whether to download a running Talos cluster's data, which is the only way to compare it with a snapshot.
+
+    A bootstrap starts a new Raft log. That log can overtake the log of a young cluster, whose database is still small.
+    """
+    snapshot_index = (snapshot.summary.consistent_index if snapshot is not None else None) or 0
+    return applied_index < snapshot_index or size_bytes <= _SMALL_DATABASE_BYTES
+
+
 def describe_mismatch(snapshot: Snapshot, running: RunningCluster) -> str:
     """Return the evidence that the snapshot is not a backup of the running cluster, or an empty string."""
     evidence = _find_evidence(snapshot, running)
@@ -44,7 +54,7 @@ def describe_mismatch(snapshot: Snapshot, running: RunningCluster) -> str:
 
 
 def _find_evidence(snapshot: Snapshot, running: RunningCluster) -> str:
-    stored_id = snapshot.summary.cluster_id
+    stored_id = snapshot.summary.cluster_id or snapshot.summary.talos_ca
     running_id = format_etcd_id(running.cluster_id)
     if stored_id != running_id and not running.is_registered:
         is_elsewhere = _has_other_addresses(snapshot, running)

@@ -14,6 +14,8 @@ from enum import StrEnum
 
 from etcd_dr.domain.findings import Finding, Severity, worst_first, worst_severity
 from etcd_dr.domain.nodes.expectations import RebuildProblem
+from etcd_dr.domain.snapshots.file_coverage import FileCoverage, machine_config_host
+from etcd_dr.domain.snapshots.file_sources import describe_node_changes, describe_secret_changes, find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
 from etcd_dr.domain.snapshots.rebuild_files import KUBERNETES_DIRECTORY
@@ -22,7 +24,6 @@ from etcd_dr.domain.snapshots.static_pod_files import is_below
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.hints import ShellCommand, hint
 
-_MACHINE_CONFIG = "/system/state/config.yaml"
 _NEW_SNAPSHOT = hint("Then take a new snapshot:", ShellCommand("etcd-dr snapshot save"))
 _ENABLE_FILES = "With Helm, set `kubeadm: true`. Otherwise, set `control_plane_files.kubeadm: true` in etcd-dr.yaml."
 _NEXT_STEPS: dict[str, str] = {
@@ -51,12 +52,41 @@ _NEXT_STEPS: dict[str, str] = {
     ),
     RebuildCode.EXTERNAL_ETCD: "Keep the means to install etcd, its certificates and the control plane on new "
     "machines outside the cluster. etcd-dr can then restore the data.",
+    RebuildCode.NOT_CHECKED: hint(
+        "Check them on a machine that has the key:", ShellCommand("etcd-dr drill run --identity KEYFILE")
+    ),
     RebuildCode.EXTERNAL_CA: "Make sure that the CA can issue certificates while the cluster is down.",
     RebuildCode.KMS: "Make sure that the KMS, its key and its plugin are available without this cluster's machines.",
     RebuildCode.MANIFESTS_MISSING: hint(_ENABLE_FILES, _NEW_SNAPSHOT),
     RebuildCode.NOT_KUBEADM: "Keep the files that your distribution needs, such as its CA keys or its server token, "
     "outside the cluster, or list them under `control_plane_files`.",
 }
+_SAVE_CONFIGS = hint(
+    "To store the current machine configurations, take a snapshot on a workstation, with encryption and a talosconfig "
+    "that has the os:admin role:",
+    ShellCommand("etcd-dr snapshot save"),
+)
+_TALOS_NEXT_STEPS: dict[str, str] = {
+    RebuildCode.FILES_UNREADABLE: _SAVE_CONFIGS,
+    RebuildCode.CA_MISMATCH: hint("Check that the nodes have this cluster's CAs.", _SAVE_CONFIGS),
+    RebuildCode.SECRETS_UNREADABLE: hint("Check that the nodes have this cluster's encryption key.", _SAVE_CONFIGS),
+    RebuildCode.VERSION_CONFLICT: hint(
+        "Set the installer image in each node's configuration to the Talos version that the node runs.", _SAVE_CONFIGS
+    ),
+}
+_DATA_CODES = (
+    RebuildCode.SETTINGS_UNREADABLE,
+    RebuildCode.VERSION_CONFLICT,
+    RebuildCode.EXTERNAL_ETCD,
+    RebuildCode.KMS,
+    RebuildCode.NOT_KUBEADM,
+)
+"""The problems of a kubeadm snapshot that do not depend on which files are used."""
+_NOT_CHECKED = RebuildProblem(
+    code=RebuildCode.NOT_CHECKED,
+    summary="the files that a rebuild needs have not been checked for this snapshot",
+    is_unknown=True,
+)
 
 
 class RebuildAnswer(StrEnum):
@@ -94,15 +124,21 @@ def without_usable_snapshot(*, is_certain: bool) -> RebuildStatus:
     return RebuildStatus((_unknown(RebuildCode.NO_SNAPSHOT, summary),))
 
 
-def evaluate_rebuild(snapshot: Snapshot, *, remote_stores: frozenset[str]) -> RebuildStatus:
-    """Evaluate a restorable snapshot. `remote_stores` names the stores that do not appear to be on the machines."""
-    reasons = list(_check_files(snapshot))
-    holders = {place.store for place in snapshot.locations if not (place.damage or place.read_failure)}
-    if not (holders & remote_stores if snapshot.locations else remote_stores):
+def evaluate_rebuild(
+    snapshot: Snapshot, snapshots: Sequence[Snapshot] = (), *, remote_stores: frozenset[str]
+) -> RebuildStatus:
+    """Evaluate a restorable snapshot. If it lacks control-plane files, they are looked for in `snapshots`.
+
+    `remote_stores` names the stores that do not appear to be on the machines.
+    """
+    files = find_files_snapshot(snapshot, snapshots)
+    reasons = list(_check_files(snapshot, files, snapshots))
+    if local := next((needed for needed in (snapshot, files) if not _is_remote(needed, remote_stores)), None):
+        subject = "the snapshot" if local is snapshot else f"snapshot {files.id}, which has the control-plane files,"
         reasons.append(
             _unknown(
                 RebuildCode.STORE_LOCATION,
-                "the snapshot is only in a directory or at a cluster-local address, so it may be lost with the machines",
+                f"{subject} is only in a directory or at a cluster-local address, so it may be lost with the machines",
                 hint(
                     "If the store depends on the cluster's machines, add a copy elsewhere. See:",
                     ShellCommand("etcd-dr docs copy-to-a-second-store"),
@@ -112,11 +148,16 @@ def evaluate_rebuild(snapshot: Snapshot, *, remote_stores: frozenset[str]) -> Re
     return RebuildStatus(worst_first(reasons))
 
 
+def _is_remote(snapshot: Snapshot, remote_stores: frozenset[str]) -> bool:
+    holders = {place.store for place in snapshot.locations if not (place.damage or place.read_failure)}
+    return bool(holders & remote_stores if snapshot.locations else remote_stores)
+
+
 def _unknown(code: str, summary: str, next_step: str = "") -> Finding:
     return Finding(code, Severity.UNKNOWN, summary, next_step)
 
 
-def _check_files(snapshot: Snapshot) -> Iterator[Finding]:
+def _check_files(snapshot: Snapshot, files: Snapshot, snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
     expects = snapshot.expects
     manifest = snapshot.manifest
     if expects is not None and expects.is_kubernetes is False:
@@ -130,41 +171,92 @@ def _check_files(snapshot: Snapshot) -> Iterator[Finding]:
             "another tool took the snapshot, so etcd-dr has none of the control plane's keys",
             "Keep the cluster's CA keys and its service account key outside the cluster.",
         )
-    elif manifest.source.kind == "talos":
-        yield from _check_machine_configs(manifest.companions)
-        unreadable = (problem for problem in _problems(snapshot) if problem.code == RebuildCode.FILES_UNREADABLE)
-        yield from map(_to_reason, unreadable)
-    elif expects is None or expects.rebuild is None:
-        yield _unknown(
-            RebuildCode.NOT_CHECKED,
-            "the files that a rebuild needs have not been checked for this snapshot",
-            hint("Check them on a machine that has the key:", ShellCommand("etcd-dr drill run --identity KEYFILE")),
-        )
-    else:
-        yield from map(_to_reason, expects.rebuild)
-        yield from _check_uncollected(manifest.companions, reported=expects.rebuild)
+        return
+    is_talos = _is_talos(snapshot)
+    if is_talos:
+        yield from _check_machine_configs(files)
+        if not files.summary.machine_config_hosts:
+            return
+    problems = _recorded_problems(snapshot, files)
+    changes = list(describe_node_changes(snapshot, files))
+    if problems is None and files is not snapshot:
+        problems = _inherited_problems(snapshot, files, snapshots)
+        changes += describe_secret_changes(snapshot, files)
+    for problem in (_NOT_CHECKED,) if problems is None else problems:
+        yield _to_reason(problem, is_talos=is_talos)
+    if problems is not None and not is_talos:
+        yield from _check_uncollected(files.manifest.companions, reported=problems)
+    if files is not snapshot:
+        yield _describe_older_files(files, changes)
 
 
-def _problems(snapshot: Snapshot) -> Sequence[RebuildProblem]:
-    return (snapshot.expects.rebuild if snapshot.expects is not None else None) or ()
+def _is_talos(snapshot: Snapshot) -> bool:
+    return snapshot.summary.source_kind == "talos"
 
 
-def _check_machine_configs(companions: CompanionsFacts | None) -> Iterator[Finding]:
-    stored = [file for file in companions.files if file.name.endswith(_MACHINE_CONFIG)] if companions else []
-    missing = [file for file in companions.missing if file.name.endswith(_MACHINE_CONFIG)] if companions else []
+def _recorded_problems(snapshot: Snapshot, files: Snapshot) -> Sequence[RebuildProblem] | None:
+    """Return the result of checking the data of `snapshot` with the files of `files`, or None if there is none."""
+    for expects in (snapshot.expects, snapshot.manifest.expects):
+        if expects is None or (expects.rebuild_files_from or snapshot.summary.id) != files.summary.id:
+            continue
+        if _is_talos(snapshot) and expects.control_plane is None:  # The machine configurations were not compared.
+            return [problem for problem in expects.rebuild or () if problem.code != RebuildCode.NOT_KUBEADM] or None
+        return expects.rebuild
+    return None
+
+
+def _inherited_problems(
+    snapshot: Snapshot, files: Snapshot, snapshots: Sequence[Snapshot]
+) -> Sequence[RebuildProblem] | None:
+    """Combine the snapshot's own result with the latest result for the files, or return None if either is missing."""
+    checked = [other for other in snapshots if other.order > files.order and other.decrypted_at is not None]
+    checked = sorted([files, *checked], key=lambda other: other.decrypted_at or other.taken_at, reverse=True)
+    results = (_recorded_problems(other, files) for other in checked)
+    file_problems = next((result for result in results if result is not None), None)
+    own_problems = _recorded_problems(snapshot, snapshot)
+    if file_problems is None or own_problems is None:
+        return None
+    if _is_talos(snapshot):
+        return list(dict.fromkeys((*own_problems, *file_problems)))
+    data_problems = [problem for problem in own_problems if problem.code in _DATA_CODES]
+    if snapshot.control_plane is None:
+        return data_problems or None
+    return [*data_problems, *(problem for problem in file_problems if problem.code not in _DATA_CODES)]
+
+
+def _describe_older_files(files: Snapshot, changes: Sequence[str]) -> Finding:
+    summary = f"a rebuild would use the control-plane files of snapshot {files.id}"
+    if not changes:
+        return Finding(RebuildCode.OLDER_FILES, Severity.INFO, f"{summary}, which lack any later edits")
+    return _unknown(
+        RebuildCode.FILES_OUTDATED,
+        escape_unprintable(f"{summary}, but {', and '.join(changes)}"),
+        _SAVE_CONFIGS if _is_talos(files) else hint(_ENABLE_FILES, _NEW_SNAPSHOT),
+    )
+
+
+def _check_machine_configs(files: Snapshot) -> Iterator[Finding]:
+    companions = files.manifest.companions
+    stored = files.summary.machine_config_hosts
+    missing = [file for file in companions.missing if machine_config_host(file.name)] if companions else []
     if missing:
         yield Finding(
             RebuildCode.FILE_MISSING,
             Severity.UNKNOWN if stored else Severity.CRITICAL,
-            f"the machine configuration of {missing[0].name.partition('/')[0]} is not stored: {missing[0].reason}",
-            hint("Check that the node responds and that the talosconfig has the role os:admin.", _NEW_SNAPSHOT),
+            f"the machine configuration of {machine_config_host(missing[0].name)} is not stored: {missing[0].reason}",
+            hint("Check that the node responds.", _SAVE_CONFIGS),
         )
     elif not stored:
         yield _unknown(
             RebuildCode.KEPT_ELSEWHERE,
-            "the machine configurations, which hold the cluster's secrets, are not stored with the snapshot",
-            "Keep them or their secrets bundle outside the cluster. To store them with each snapshot, set "
-            "`talos.machine_configs: true`, which requires the role os:admin.",
+            "the store has no machine configuration with the cluster's current secrets",
+            _SAVE_CONFIGS,
+        )
+    elif files.summary.file_coverage != FileCoverage.COMPLETE:
+        yield _unknown(
+            RebuildCode.FILE_MISSING,
+            f"the machine configurations of only {len(stored)} of {len(files.manifest.topology)} members are stored",
+            hint("Specify all control-plane nodes.", _SAVE_CONFIGS),
         )
 
 
@@ -186,9 +278,11 @@ def _path_of(companion_name: str) -> str:
     return f"/{companion_name.partition('/')[2]}"
 
 
-def _to_reason(problem: RebuildProblem) -> Finding:
+def _to_reason(problem: RebuildProblem, *, is_talos: bool) -> Finding:
     next_step = _NEXT_STEPS.get(problem.code, "")
-    if problem.code == RebuildCode.FILE_MISSING:
+    if is_talos:
+        next_step = _TALOS_NEXT_STEPS.get(problem.code, next_step)
+    elif problem.code == RebuildCode.FILE_MISSING:
         next_step = _missing_files_hint(problem.paths)
     elif problem.code == RebuildCode.IDENTITY_MISSING:
         next_step = hint(_ENABLE_FILES, _mount_hint(problem.paths), _NEW_SNAPSHOT)

@@ -200,13 +200,13 @@ def _effect_on_restore(finding: Finding, codes: Collection[str]) -> Severity:
 
 
 def rebuild_status(
-    source: Snapshot | None, reasons: Sequence[Finding], *, remote_stores: frozenset[str]
+    source: Snapshot | None, catalog: Catalog, reasons: Sequence[Finding], *, remote_stores: frozenset[str]
 ) -> RebuildStatus:
     # Access to the current nodes is irrelevant after they are lost.
     severity = worst_severity(reason for reason in reasons if reason.code != "nodes.no_access")
     if source is None or severity in (Severity.CRITICAL, Severity.UNKNOWN):
         return without_usable_snapshot(is_certain=severity is Severity.CRITICAL)
-    return evaluate_rebuild(source, remote_stores=remote_stores)
+    return evaluate_rebuild(source, catalog.snapshots, remote_stores=remote_stores)
 
 
 def estimate_recovery_time(source: Snapshot, rto: RtoStatus, *, platform: str) -> RecoveryTimeEstimate | None:

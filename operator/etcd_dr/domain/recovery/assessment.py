@@ -388,6 +388,7 @@ class Assessment:
     regression: RevisionRegression | None = None
     server: DistributionServer | None = None
     committed_revision: int = 0
+    talos_version: str = ""
     is_store_unrelated: bool = False
     store_ownership: StoreOwnership = StoreOwnership()
     uncompared_members: tuple[str, ...] = ()

@@ -101,6 +101,7 @@ def assess(inputs: AssessmentInput) -> Assessment:
         reason=verdict.reason,
         diagnostic_steps=verdict.diagnostic_steps,
         etcd_version=most_common_version([member.version for member in members]) or next(versions, None),
+        talos_version=_talos_version(inputs, members),
         highest_observed_revision=_highest_observed_revision(inputs, members),
         last_alive_at=inputs.at if cluster.has_quorum else _last_alive_at(inputs, members),
         notes=(
@@ -154,6 +155,15 @@ def assess(inputs: AssessmentInput) -> Assessment:
         data_conflict=inputs.comparison.conflict or cluster.divergence.conflict or data_problem,
         committed_revision=highest_committed_revision(inputs, assessment),
     )
+
+
+def _talos_version(inputs: AssessmentInput, members: Sequence[MemberAssessment]) -> str:
+    """Return the oldest Talos version on the nodes that have data, or else the version in the newest snapshot."""
+    releases = [m.talos.release for m in members if m.talos is not None and m.has_data and m.talos.release.numbers]
+    if releases:
+        return min(releases, key=lambda release: release.numbers or ()).tag
+    facts = inputs.snapshots[-1].control_plane if inputs.snapshots else None
+    return facts.talos_version if facts is not None else ""
 
 
 def _members_to_compare(

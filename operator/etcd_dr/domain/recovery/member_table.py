@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
@@ -20,7 +20,9 @@ from etcd_dr.domain.recovery.assessment import (
     MemberVerdict,
     NodeInspection,
 )
+from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember, StoredMembers, correct_members
 
 _K3S_NAME_SUFFIX = re.compile(r"-[0-9a-f]{8}$", re.ASCII)
@@ -80,7 +82,7 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
     removed = tuple(entry for entry in misrecorded if entry.actual_role is ActualRole.REMOVED and entry.id in ids)
     members = correct_members(members, removed if view.members is not None else misrecorded)
 
-    matches = _match_nodes(members, inputs.inspections, cluster_id)
+    matches = _match_nodes(members, inputs.inspections, cluster_id, talos_addresses(inputs.snapshots))
     rows = [_build_row(member, matches.get(member.id), view, is_voter=not member.is_learner) for member in members]
     matched_nodes = {inspection.node for inspection in matches.values()}
     for inspection in inputs.inspections:
@@ -180,8 +182,26 @@ def _manifest_members(manifest: Manifest) -> tuple[Member, ...]:
     return tuple(members)
 
 
+def talos_addresses(snapshots: Sequence[Snapshot]) -> dict[str, str]:
+    """Map member names to the addresses of the Talos API, for members whose etcd uses another address.
+
+    The newest snapshot lacks the address of a node that was down, so the last one with all configurations is read too.
+    """
+    if not snapshots or snapshots[-1].summary.source_kind != "talos":
+        return {}
+    addresses: dict[str, str] = {}
+    for snapshot in (find_files_snapshot(snapshots[-1], snapshots), snapshots[-1]):
+        addresses |= {
+            member.name: member.talos_address for member in snapshot.manifest.topology if member.talos_address
+        }
+    return addresses
+
+
 def _match_nodes(
-    members: Sequence[Member], inspections: Sequence[NodeInspection], cluster_id: int | None
+    members: Sequence[Member],
+    inspections: Sequence[NodeInspection],
+    cluster_id: int | None,
+    api_addresses: Mapping[str, str],
 ) -> dict[int, NodeInspection]:
     matches: dict[int, NodeInspection] = {}
     matched_nodes: set[str] = set()
@@ -189,7 +209,11 @@ def _match_nodes(
         for member in members:
             unmatched = (inspection for inspection in inspections if inspection.node not in matched_nodes)
             inspection = next(
-                (inspection for inspection in unmatched if _match_criteria(member, inspection, cluster_id)[criterion]),
+                (
+                    inspection
+                    for inspection in unmatched
+                    if _match_criteria(member, inspection, cluster_id, api_addresses)[criterion]
+                ),
                 None,
             )
             if member.id not in matches and inspection is not None:
@@ -199,7 +223,7 @@ def _match_nodes(
 
 
 def _match_criteria(
-    member: Member, inspection: NodeInspection, cluster_id: int | None
+    member: Member, inspection: NodeInspection, cluster_id: int | None, api_addresses: Mapping[str, str]
 ) -> tuple[bool, bool, bool, bool, bool]:
     """Return the result of each check for matching a member to a node, most reliable first.
 
@@ -209,6 +233,7 @@ def _match_criteria(
     launch = inspection.launch
     data = inspection.data
     hosts = {urlsplit(url).hostname for url in (*member.peer_urls, *member.client_urls)}
+    hosts.add(api_addresses.get(member.name))
     has_name_suffix = launch is not None and launch.server is not None
     node_name = _K3S_NAME_SUFFIX.sub("", member.name) if has_name_suffix else member.name
     matches_by_name = not inspection.is_new

@@ -18,6 +18,7 @@ The steps are for nodes that provide shell access.
 from __future__ import annotations
 
 import hashlib
+import shlex
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -132,6 +133,9 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
         obstacle = _find_obstacle(assessment, members)
     else:
         obstacle = combine_problems(f"{name}: {reason}" for name, reason in excluded.items())
+        if assessment.platform not in ("local", "pods"):
+            flags = " ".join(f"--new-node {shlex.quote(name)}=ADDRESS" for name in excluded)
+            obstacle = hint(obstacle, f"If the machines are lost, specify a blank machine for each member: `{flags}`")
     replaced = frozenset(pair_machines(assessment).values())
     return NewMembers(tuple(members), excluded, Preconditions(obstacle), founder, tuple(blank), replaced)
 
@@ -269,12 +273,7 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
         return
     for instruction in spec.manual_steps:  # These come after the fetch, because they may stop the survivor.
         plan.add(steps.ManualStep, instruction=instruction)
-    if spec.replaced_cluster_id:
-        plan.take_snapshot(
-            title="take and verify a safety snapshot of the current data",
-            why="the safety snapshot preserves the writes that the restore discards",
-            cluster_id=spec.replaced_cluster_id,
-        )
+    add_safety_snapshot(plan, spec)
 
     # 2. Stop the clients.
     plan.start_phase()
@@ -312,6 +311,15 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     _start_members(plan, nodes)
     _verify(plan, spec)
     _start_clients(plan, spec)
+
+
+def add_safety_snapshot(plan: StepList, spec: NewClusterSpec) -> None:
+    if spec.replaced_cluster_id:
+        plan.take_snapshot(
+            title="take and verify a safety snapshot of the current data",
+            why="the safety snapshot preserves the writes that the restore discards",
+            cluster_id=spec.replaced_cluster_id,
+        )
 
 
 def _check_blank_machines(plan: StepList, spec: NewClusterSpec) -> None:

@@ -62,7 +62,7 @@ from etcd_dr.domain.recovery.losses import (
     with_missing_data,
 )
 from etcd_dr.domain.recovery.new_cluster import NewMembers, QuotaUsage, choose_new_members, quota_increase_steps
-from etcd_dr.domain.recovery.new_machines import JOIN_EFFECT, find_files_snapshot, new_identity_warning
+from etcd_dr.domain.recovery.new_machines import JOIN_EFFECT, new_identity_warning
 from etcd_dr.domain.recovery.old_members import check_old_members
 from etcd_dr.domain.recovery.past_failures import PastRecovery, find_repeated_failure
 from etcd_dr.domain.recovery.source_choice import (
@@ -80,6 +80,7 @@ from etcd_dr.domain.recovery.source_choice import (
 from etcd_dr.domain.recovery.start_and_repair import start_candidate
 from etcd_dr.domain.recovery.versions import VersionCompatibility, check_restore_tools, check_version_compatibility
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.mass_deletion import has_only_plain_keys
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_per_second
@@ -177,13 +178,12 @@ class RecoverySituation:
     @property
     def has_start_failed(self) -> bool:
         """Whether the members could regain quorum in principle, but starting them has already failed."""
-        if (
-            self.assessment.quorum is not QuorumStatus.MAY_RETURN
-            or self.assessment.is_talos
-            or not self.past_recoveries
-        ):
+        if self.assessment.quorum is not QuorumStatus.MAY_RETURN or not self.past_recoveries:
             return False
-        start = start_candidate(self.assessment, self.rates)
+        if self.assessment.is_talos:
+            start = talos.start_candidate(self.assessment)
+        else:
+            start = start_candidate(self.assessment, self.rates)
         return bool(find_repeated_failure(start, self.assessment, self.past_recoveries))
 
     def estimate_seconds(self, *, source_seconds: float, plain_bytes: int, keys: int | None = None) -> float | None:
@@ -258,7 +258,7 @@ def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCand
     return NewClusterCandidates(
         rebuild=_rebuild_candidate(situation, survivors, choice),
         restore=restore,
-        diverged_rebuilds=() if assessment.is_talos else tuple(_diverged_rebuild_candidates(situation)),
+        diverged_rebuilds=tuple(_diverged_rebuild_candidates(situation)),
         is_survivor_newer=is_survivor_newer,
         has_unreadable_data=bool(survivors.unreadable_members),
     )
@@ -554,8 +554,6 @@ def _unmounted_disk_warnings(assessment: Assessment) -> Iterator[str]:
 def _discard_warning(assessment: Assessment, *, is_point_in_time: bool = False) -> str:
     if assessment.has_quorum:
         return _DISCARDS_RUNNING_CLUSTER
-    if assessment.is_talos:
-        return ""
     if assessment.regression:
         return _DISCARDS_INCOMPLETE_DATA
     return _DISCARDS_STOPPED_CLUSTER if is_point_in_time and assessment.quorum is QuorumStatus.MAY_RETURN else ""
@@ -571,11 +569,6 @@ def _check_old_cluster(
     """
     if assessment.access_problem:
         return Preconditions(assessment.access_problem)
-    if assessment.has_quorum and assessment.is_talos:
-        return Preconditions(
-            "the cluster has quorum. etcd-dr does not wipe the nodes of a running Talos cluster, because a wipe "
-            "cannot be undone"
-        )
     if discard_warning := _discard_warning(assessment, is_point_in_time=is_point_in_time):
         return (
             NO_PRECONDITIONS if allow_data_loss else Preconditions.require_flags("--allow-data-loss", discard_warning)
@@ -603,8 +596,8 @@ def _is_survivor_newer(
 ) -> bool:
     """Return whether the surviving member's data is at least as recent as the restore point in the store.
 
-    If the revision is unknown, as on Talos, the data is assumed to be newer, unless the member is down and its last
-    write predates the restore point. The actual revision is checked before any node is wiped.
+    On Talos, the revision is unknown if the database could not be copied. The data is then assumed to be newer, unless
+    the member is down and its last write predates the restore point. The revision is checked before any node is wiped.
     """
     if survivor is None or snapshot_choice.revision is None or snapshot_choice.at is None:
         return survivor is not None

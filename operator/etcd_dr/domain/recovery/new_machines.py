@@ -6,11 +6,10 @@ be empty, and its name has to be free. `kubeadm_steps.py` plans the setup of mac
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from etcd_dr.domain.recovery import talos_machines
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, DEFAULT_CERTIFICATES_DIRECTORY, IDENTITY_FILES
+from etcd_dr.domain.snapshots.file_coverage import missing_identity_files
+from etcd_dr.domain.snapshots.rebuild_files import DEFAULT_CERTIFICATES_DIRECTORY
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import combine_problems, hint
 
@@ -89,37 +88,9 @@ def _obstacle(assessment: Assessment, machine: MemberAssessment) -> str:
     return ""
 
 
-def find_files_snapshot(restored: Snapshot, snapshots: Sequence[Snapshot]) -> Snapshot:
-    """Return the snapshot whose control-plane files are used to restore `restored` on blank machines.
-
-    Snapshots that include the cluster's keys and the API server's manifest are preferred. The manifest is missing if it
-    was moved away during an outage. The files are verified against the restored data before they are used.
-    """
-
-    def missing_parts(snapshot: Snapshot) -> tuple[bool, bool]:
-        has_manifest = any(name.endswith(API_SERVER_MANIFEST) for name in _companion_names(snapshot))
-        return bool(missing_identity_files(snapshot)), not has_manifest
-
-    return min([restored, *reversed(snapshots)], key=missing_parts)
-
-
-def missing_identity_files(snapshot: Snapshot) -> list[str]:
-    names = _companion_names(snapshot)
-
-    def is_stored(file: str) -> bool:
-        return any(name.endswith(f"/{file}") and not name.endswith(f"/etcd/{file}") for name in names)
-
-    return [file for file in IDENTITY_FILES if not is_stored(file)]
-
-
-def _companion_names(snapshot: Snapshot) -> list[str]:
-    companions = snapshot.manifest.companions
-    return [entry.name for entry in companions.files] if companions is not None else []
-
-
 def new_identity_warning(files_snapshot: Snapshot, node: str) -> str:
     """Describe what stops working if the cluster's keys are not stored, or return an empty string."""
-    missing = missing_identity_files(files_snapshot)
+    missing = missing_identity_files(files_snapshot.manifest)
     if not missing:
         return ""
     effects = []

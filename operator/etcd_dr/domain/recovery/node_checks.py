@@ -12,12 +12,13 @@ from datetime import datetime
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.environment import ENCRYPTION_FLAG_REMOVED, ENCRYPTION_KEYS_MISSING
+from etcd_dr.domain.nodes.environment import ENCRYPTION_FLAG_REMOVED, ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.needs import CHECKED_FINDINGS, PEER_CERTIFICATES, Needs
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.snapshots.talos_comparison import BLOCKING_CODES
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -33,7 +34,7 @@ _CODES_BY_REPAIR: Mapping[str, tuple[str, ...]] = {
 }
 """The findings that the manual step of a repair must remove."""
 IGNORABLE_CHECKS = CHECKED_FINDINGS.union(
-    (_PROGRAMS, _READ_ONLY, _IMAGES), _UNREADABLE_DATA, *_CODES_BY_REPAIR.values()
+    (_PROGRAMS, _READ_ONLY, _IMAGES), _UNREADABLE_DATA, BLOCKING_CODES, *_CODES_BY_REPAIR.values()
 )
 
 
@@ -55,11 +56,15 @@ def with_override(check: Finding, plan: Plan) -> Finding:
     return replace(check, severity=Severity.WARNING, summary=f"{check.summary} (ignored with --ignore-check)")
 
 
-def check_environment(plan: Plan) -> Iterator[Finding]:
-    """Yield a check for each difference between the snapshot's environment and the nodes that hinders the cluster."""
-    for difference in plan.surroundings:
+def check_environment(plan: Plan, differences: Iterable[EnvironmentDifference] | None = None) -> Iterator[Finding]:
+    """Yield a check for each difference between the snapshot's environment and the nodes that hinders the cluster.
+
+    By default, the differences are those that were found during planning.
+    """
+    for difference in plan.surroundings if differences is None else differences:
         if difference.hinders:
             is_fatal = plan.method is RecoveryMethod.RESTORE and difference.code in _UNREADABLE_DATA
+            is_fatal |= plan.platform == "talos" and difference.code in BLOCKING_CODES
             severity = Severity.CRITICAL if is_fatal else Severity.WARNING
             advice = difference.before or difference.after
             yield with_override(Finding(difference.code, severity, difference.summary, advice), plan)

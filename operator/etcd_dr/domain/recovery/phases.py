@@ -50,6 +50,7 @@ ACTIVITIES: Mapping[str, Activity] = {
     "fetch-survivor": Activity(Purpose.PREPARE, "download and verify the surviving data"),
     "check-machines": Activity(Purpose.PREPARE, _TITLE),
     "talos-check-config": Activity(Purpose.PREPARE, "check the machine configurations"),
+    "talos-compare-configs": Activity(Purpose.PREPARE, "check the machine configurations"),
     "check-volumes": Activity(Purpose.INSTALL, _TITLE),
     "renew-certificates": Activity(Purpose.PREPARE, "renew the certificates on {nodes}"),
     "move-duplicates": Activity(Purpose.STOP, "move the duplicate manifests aside"),

@@ -22,10 +22,16 @@ from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, UserDeclaration
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    MemberAssessment,
+    MemberVerdict,
+    QuorumStatus,
+    UserDeclaration,
+)
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.losses import RecoveryRecord
-from etcd_dr.domain.recovery.steps import Step
+from etcd_dr.domain.recovery.steps import Step, TalosApplyConfig
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 
 SHORT_DIGEST_LENGTH = 8
@@ -215,6 +221,20 @@ class Plan(RecoveryRecord):
     def safety_snapshot_step(self) -> Step | None:
         """The step that saves the cluster's current data before a restore discards it."""
         return next((step for step in self.steps if isinstance(step, steps.TakeSnapshot) and step.cluster_id), None)
+
+    @property
+    def replaces_viable_cluster(self) -> bool:
+        """Whether the plan creates a new cluster although the old one has quorum or could regain it."""
+        return self.expected is not None and self.facts.standing != QuorumStatus.LOST_FOR_GOOD
+
+    @property
+    def config_steps(self) -> list[TalosApplyConfig]:
+        return [step for step in self.steps if isinstance(step, TalosApplyConfig)]
+
+    @property
+    def moves(self) -> dict[str, str]:
+        """The node of each new Talos machine that takes a static address, by its address in maintenance mode."""
+        return {step.moves_from: step.node for step in self.config_steps if step.moves_from}
 
     def step(self, step_id: str) -> Step:
         for step in self.steps:

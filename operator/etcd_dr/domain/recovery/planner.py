@@ -42,7 +42,7 @@ from etcd_dr.domain.recovery.new_cluster_candidates import (
     RecoverySituation,
     build_new_cluster_candidates,
 )
-from etcd_dr.domain.recovery.new_machines import find_files_snapshot, new_machine_obstacle, pair_machines
+from etcd_dr.domain.recovery.new_machines import new_machine_obstacle, pair_machines
 from etcd_dr.domain.recovery.past_failures import find_repeated_failure
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
@@ -71,6 +71,7 @@ from etcd_dr.domain.recovery.steps import (
     UpdateEndpoint,
 )
 from etcd_dr.domain.recovery.volumes import VolumeReservation, unsupported_reserve_candidate
+from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.snapshots.revision_bump import bump_for
 from etcd_dr.domain.snapshots.verification import VerificationLevel
@@ -94,17 +95,15 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
     rates = situation.rates
     new_cluster = build_new_cluster_candidates(situation)
     if assessment.is_talos:
-        candidates = [*talos.existing_cluster_candidates(assessment, options), new_cluster.rebuild, new_cluster.restore]
+        candidates = list(talos.existing_cluster_candidates(assessment, options))
     else:
         candidates = [
             no_action_candidate(assessment),
             start_candidate(assessment, rates),
             *repair_candidates(assessment, rates),
             *replacement_candidates(assessment, rates, options),
-            new_cluster.rebuild,
-            *new_cluster.diverged_rebuilds,
-            new_cluster.restore,
         ]
+    candidates += [new_cluster.rebuild, *new_cluster.diverged_rebuilds, new_cluster.restore]
 
     candidates = [_block_if_uncertain(candidate, assessment) for candidate in candidates]
     candidates = [_block_if_wrong_store(candidate, assessment.store_ownership, options) for candidate in candidates]

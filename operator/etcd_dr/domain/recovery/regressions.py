@@ -257,6 +257,8 @@ def _regression_from_store(
             "its original "
             "PVC. If a member still has the data, use --method rebuild to rebuild the cluster from that member."
         )
+    elif assessment.is_talos:
+        advice = "If a node still has the data, use --method rebuild to rebuild the cluster from that node."
     cause = "The cluster was bootstrapped again with empty data, or restored outside etcd-dr."
     if assessment.is_store_unrelated:
         cause = (
@@ -517,8 +519,10 @@ def is_unresponsive_member_ahead(view: ClusterView, inspections: Sequence[NodeIn
 
 
 def snapshots_for_cluster(snapshots: Sequence[Snapshot], cluster_ids: Collection[int]) -> list[Snapshot]:
+    """Return the snapshots with one of the IDs, and those from Talos, which does not report etcd's cluster ID."""
     hex_ids = {format_etcd_id(cluster_id) for cluster_id in cluster_ids}
-    return [s for s in snapshots if s.summary.source_kind != "import" and s.summary.cluster_id in hex_ids]
+    own = (snapshot for snapshot in snapshots if snapshot.summary.source_kind != "import")
+    return [s for s in own if s.summary.cluster_id in hex_ids or s.summary.source_kind == "talos"]
 
 
 def highest_restore_point(

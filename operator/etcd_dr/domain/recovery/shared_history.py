@@ -41,6 +41,8 @@ def _snapshots_to_compare(inputs: AssessmentInput, cluster_id: int | None) -> li
 
 def _has_cluster_id(snapshot: Snapshot, cluster_id: int | None) -> bool:
     summary = snapshot.summary
+    if summary.source_kind == "talos":  # Talos does not report etcd's cluster ID.
+        return True
     return cluster_id is not None and not summary.is_imported and summary.cluster_id == format_etcd_id(cluster_id)
 
 

@@ -535,6 +535,8 @@ def _unreadable_data_advice(member: MemberAssessment) -> str:
             f"Do not stop etcd on {member.node}. Its data files were deleted and exist only while etcd keeps them "
             "open. To retry reading them, create the plan again."
         )
+    if member.talos is not None:
+        return "Check that the talosconfig has the os:admin role, and that the scratch directory has enough space."
     return f"Stop etcd on {member.node}, then create the plan again."
 
 

@@ -688,6 +688,16 @@ class TalosPreflight(PlanStep):
     etcdutl_minor: str | None = None
 
 
+class TalosCompareConfigs(PlanStep):
+    """Compare the current or planned machine configurations with each other and the data. This step is read-only."""
+
+    kind: Literal["talos-compare-configs"] = "talos-compare-configs"
+    title: str = "check the secrets and the firewall in the machine configurations"
+    why: str = "with other secrets, etcd would be healthy, but Kubernetes could not use its data"
+    check: str = "every node has the cluster's CAs and keys, and admits the other nodes to etcd's ports"
+    peer_addresses: dict[str, tuple[str, ...]] = Field(description="the addresses of the member on each node")
+
+
 class TalosCopyData(NodeStep):
     """Copy each file in /var/lib/etcd from a node to this machine, and inspect the database."""
 
@@ -701,27 +711,40 @@ class TalosCopyData(NodeStep):
 
 
 class TalosConfigStep(NodeStep):
-    """A step that sends a stored machine configuration to a machine in maintenance mode."""
+    """A step that sends a machine configuration to a machine in maintenance mode."""
 
     fingerprint: str = Field(min_length=1, description="the certificate that the machine must present")
-    snapshot_id: str
-    file: str = Field(description="the name of the configuration in the snapshot's control-plane files")
+    snapshot_id: str = Field(description="the snapshot that has the configuration; empty for a file of the user")
+    file: str = Field(description="the name of the configuration in the snapshot's control-plane files, or its path")
     digest: str = Field(description="the digest of that file")
+    moves_from: str = Field(
+        default="",
+        exclude_if=lambda value: not value,
+        description="the machine's address in maintenance mode, if `node` is a static address in the configuration",
+    )
+
+    @property
+    def maintenance_address(self) -> str:
+        return self.moves_from or self.node
+
+    def placeholder_values(self) -> dict[str, Any]:
+        source = f"{self.file} in snapshot {self.snapshot_id}" if self.snapshot_id else self.file
+        return super().placeholder_values() | {"source": source, "machine": self.maintenance_address}
 
 
 class TalosCheckConfig(TalosConfigStep):
     """Let Talos validate the configuration in a dry run. This step is read-only."""
 
     kind: Literal["talos-check-config"] = "talos-check-config"
-    title: str = "check that {node} accepts the stored machine configuration"
+    title: str = "check that {machine} accepts the machine configuration"
     why: str = "Talos validates the configuration against its version and the machine before any node is changed"
     check: str = "the machine's certificate has the fingerprint {fingerprint}, and a dry run succeeds"
 
 
 class TalosApplyConfig(TalosConfigStep):
     kind: Literal["talos-apply-config"] = "talos-apply-config"
-    title: str = "apply the stored machine configuration to {node} and wait for it to boot"
-    why: str = "{file} in snapshot {snapshot_id} makes the machine a control-plane node of this cluster"
+    title: str = "apply the machine configuration to {machine} and wait for it to boot"
+    why: str = "{source} makes the machine a control-plane node of this cluster"
     check: str = "the node authenticates with the cluster's CA, and its etcd service has started or waits for a cluster"
 
 
@@ -1030,7 +1053,7 @@ _TalosStep = (
 _TalosMemberStep = (
     TalosRemoveMember | TalosCompactHistory | TalosDefragmentMember | TalosDisarmAlarms | TalosVerifyCluster
 )
-_TalosMachineStep = TalosCheckConfig | TalosApplyConfig
+_TalosMachineStep = TalosCompareConfigs | TalosCheckConfig | TalosApplyConfig
 _KubernetesStep = (
     RemoveAddresses | RestartKubelet | StartFirstApiServer | AwaitApiServer | VerifyKubernetes | AwaitNodes
 )

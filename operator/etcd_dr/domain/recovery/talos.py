@@ -2,7 +2,7 @@
 
 - Starting etcd requires a reboot, and data is wiped instead of moved aside. To create a cluster, one node is
   bootstrapped from a snapshot, and the others join automatically.
-- A wipe cannot be undone, so all data is backed up first. A cluster that has quorum is never wiped.
+- A wipe cannot be undone, so every check, download, installation and backup comes before the first wipe.
 - `init` machines are rejected, because Talos would ignore the snapshot and bootstrap an empty cluster. Workers are
   rejected because they do not run etcd.
 - Talos restores with an empty cluster token, so IDs depend only on the peer URLs. All old member data must therefore be
@@ -22,9 +22,15 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES, find_disk_shortages, required_free_bytes
-from etcd_dr.domain.nodes.talos import EPHEMERAL
-from etcd_dr.domain.recovery import steps, talos_machines
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, UserDeclaration
+from etcd_dr.domain.nodes.talos import EPHEMERAL, TalosReport
+from etcd_dr.domain.recovery import source_choice, steps, talos_machines
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    MemberAssessment,
+    MemberVerdict,
+    QuorumStatus,
+    UserDeclaration,
+)
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
     Candidate,
@@ -42,6 +48,7 @@ from etcd_dr.domain.recovery.new_cluster import (
     add_alarm_steps,
     add_build_steps,
     add_fetch_step,
+    add_safety_snapshot,
 )
 from etcd_dr.domain.recovery.plan import NewMember
 from etcd_dr.domain.recovery.replacement import (
@@ -97,7 +104,7 @@ def existing_cluster_candidates(assessment: Assessment, options: PlanOptions) ->
     if obstacle and assessment.has_quorum:
         no_action = no_action.model_copy(update={"obstacle": obstacle})
     yield no_action
-    yield _start_candidate(assessment)
+    yield start_candidate(assessment)
     yield from _repair_candidates(assessment)
     yield from _replacement_candidates(assessment, options)
 
@@ -106,7 +113,7 @@ def _members_to_reboot(assessment: Assessment) -> list[MemberAssessment]:
     return [m for m in assessment.members if m.verdict is MemberVerdict.DOWN and m.node]
 
 
-def _start_candidate(assessment: Assessment) -> Candidate:
+def start_candidate(assessment: Assessment) -> Candidate:
     members = _members_to_reboot(assessment)
     available = [m for m in assessment.voters if m.verdict.is_reachable or m in members]
     regains_quorum = bool(assessment.voters) and len(available) >= quorum_size(len(assessment.voters))
@@ -192,9 +199,11 @@ def _replacement_candidates(assessment: Assessment, options: PlanOptions) -> Ite
 def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorChoice:
     """Choose the member whose data is used to rebuild the cluster.
 
-    Responding members are preferred, because on Talos a stopped member's database cannot be inspected until it has been
-    copied from the node.
+    If the assessment could not copy the databases, responding members are preferred, because they report their index.
     """
+    revisions = [member.revision for member in assessment.members if member.can_be_source]
+    if revisions and None not in revisions:
+        return source_choice.choose_survivor(assessment, options)
     survivors = [
         m
         for m in assessment.members
@@ -215,11 +224,11 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
 def check_new_cluster_preconditions(assessment: Assessment, planned: NewMembers, source_bytes: int) -> Preconditions:
     if obstacle := talos_machines.find_obstacle(assessment):
         return Preconditions(obstacle)
-    containers = _check_can_wipe([m for m in assessment.members if m.node in planned.nodes and m.has_data])
+    containers = _check_can_wipe(_members_to_wipe(assessment, planned))
     obstacles = [
         assessment.split_brain_problem,
         *_machine_type_obstacles(assessment),
-        *_uninspected_data_obstacles(assessment),
+        *(_uninspected_data_obstacles(assessment) if planned.members else ()),
         planned.preconditions.obstacle,
     ]
     if planned.members and not containers.obstacle:
@@ -227,7 +236,13 @@ def check_new_cluster_preconditions(assessment: Assessment, planned: NewMembers,
     return Preconditions(combine_problems(obstacles)) + containers
 
 
-def local_bytes_needed(source_bytes: int, copied: Sequence[MemberAssessment]) -> int:
+def _members_to_wipe(assessment: Assessment, planned: NewMembers) -> list[MemberAssessment]:
+    """Return the members with data, and those that could still join the old cluster before it is wiped."""
+    can_join = assessment.quorum in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN)
+    return [member for member in assessment.members if member.node in planned.nodes and (member.has_data or can_join)]
+
+
+def _local_bytes_needed(source_bytes: int, copied: Sequence[MemberAssessment]) -> int:
     return 4 * source_bytes + 2 * WAL_BYTES + sum((member.database_bytes or 0) + 4 * WAL_BYTES for member in copied)
 
 
@@ -240,7 +255,8 @@ def choose_bootstrap_member(
     """
     problems = []
     for member in _sort_for_bootstrap(planned.members):
-        problem = _bootstrap_obstacle(member_on_node(assessment, member.node), source_bytes=source_bytes)
+        talos = member_on_node(assessment, member.node).talos
+        problem = bootstrap_obstacle(talos, source_bytes=source_bytes) if talos is not None else ""
         if not problem:
             return member, ""
         problems.append(problem)
@@ -284,6 +300,8 @@ def new_cluster_effects(assessment: Assessment, planned: NewMembers) -> tuple[No
             )
         if setup := talos_machines.describe_setup(assessment, member.node):
             effect = f"{setup}. Its member then starts with the recovered data"
+        if not member.has_data and member in _members_to_wipe(assessment, planned):
+            effect += f". If the node joins the old cluster first, {_describe_wipe(member)}"
         effects.append(NodeEffect(node=new_member.node, effect=effect))
     return tuple(effects)
 
@@ -305,19 +323,21 @@ def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
         nodes=[node for node in nodes if member_on_node(assessment, node).maintenance is None],
         target=target.node,
         target_bytes_needed=required_free_bytes(source_bytes),
-        local_bytes_needed=local_bytes_needed(source_bytes, with_data),
+        local_bytes_needed=_local_bytes_needed(source_bytes, with_data),
         etcdutl_minor=new_cluster.etcdutl_minor,
     )
     talos_machines.add_steps(plan, steps.TalosCheckConfig, nodes)
     add_fetch_step(plan, new_cluster)
+    talos_machines.add_comparison(plan, nodes)
     plan.start_phase()
     add_build_steps(plan, new_cluster)
-    plan.add_on_nodes(steps.TalosCopyData, [member.node for member in with_data])
-    # An installation can fail, so it comes before the wipes. Without quorum, the old cluster cannot add the machines.
     talos_machines.add_steps(plan, steps.TalosApplyConfig, nodes)
+    # Talos cannot stop the clients, so the backups come last, when they miss the fewest writes.
+    add_safety_snapshot(plan, new_cluster)
+    plan.add_on_nodes(steps.TalosCopyData, [member.node for member in with_data])
 
     plan.start_phase()
-    for member in with_data:
+    for member in _members_to_wipe(assessment, new_cluster.membership):
         plan.add(steps.TalosWipe, node=member.node, labels=_wipe_labels(member))
     plan.add(steps.TalosAwaitReady, nodes=nodes, deadline_seconds=_READY_TIMEOUT_SECONDS)
 
@@ -372,6 +392,7 @@ def _plan_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> No
     new_nodes = [member.node for member in new_machines]
     plan.add(steps.TalosPreflight, nodes=[m.node for m in (*members, *others) if m.maintenance is None])
     talos_machines.add_steps(plan, steps.TalosCheckConfig, new_nodes)
+    talos_machines.add_comparison(plan, [member.node for member in (*others, *members)])
     snapshot_before_replacement(plan, members)
     plan.add_on_nodes(steps.TalosCopyData, [member.node for member in members if member.has_data])
     for lost_member in (*lost_voters_to_remove(assessment, members), *new_machines):
@@ -443,7 +464,7 @@ def _machine_type_obstacles(assessment: Assessment) -> Iterator[str]:
         if machine_type == "worker":
             yield hint(
                 f"{member.node} is a worker node and does not run etcd",
-                f"Remove {member.node} from --talos-nodes or talos.nodes.",
+                "List only the control-plane nodes in --talos-nodes or talos.nodes.",
             )
 
 
@@ -489,24 +510,21 @@ def restart_containers_hint(names: Iterable[str]) -> str:
     )
 
 
-def _bootstrap_obstacle(member: MemberAssessment, *, source_bytes: int) -> str:
-    talos = member.talos
-    if talos is None:
-        return ""
+def bootstrap_obstacle(talos: TalosReport, *, source_bytes: int) -> str:
     if len(talos.advertised_addresses) > 1 and not talos.release.can_restore_with_multiple_addresses:
         return hint(
-            f"Talos {talos.release.tag} on {member.node} cannot restore a snapshot with multiple advertised "
+            f"Talos {talos.release.tag} on {talos.address} cannot restore a snapshot with multiple advertised "
             "addresses (siderolabs/talos#11257)",
             "Narrow cluster.etcd.advertisedSubnets so that it matches only one address of the node, or upgrade Talos.",
         )
-    when = " after the wipe" if member.has_data else ""
+    when = " after the wipe" if talos.has_data else ""
     return "; ".join(
         (
-            f"not enough disk space in {shortage.mounted_on} on {member.node} "
+            f"not enough disk space in {shortage.mounted_on} on {talos.address} "
             f"({format_size_estimate(shortage.free_bytes)} "
             f"free{when}, {format_size_estimate(shortage.needed_bytes)} required)"
         )
-        for shortage in find_disk_shortages(talos, source_bytes=source_bytes, is_wiped=member.has_data)
+        for shortage in find_disk_shortages(talos, source_bytes=source_bytes, is_wiped=bool(talos.has_data))
     )
 
 

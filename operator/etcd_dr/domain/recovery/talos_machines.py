@@ -1,6 +1,7 @@
-"""Plans the setup of new Talos machines, each of which receives the stored configuration of a lost node.
+"""Plans the setup of new Talos machines, each of which receives the configuration of a lost node.
 
 - A configuration is applied unchanged. If it does not fit the machine, the recovery is blocked.
+- A machine that takes a static address with its configuration is planned as the node at that address.
 - A configuration is rejected if its host name or a static address belongs to a node that is not lost. When a node
   joins, Talos removes any member with the same host name (services/etcd.go in the Talos source).
 - A new machine that already has this cluster's configuration is an ordinary node. The user can therefore edit and apply
@@ -12,25 +13,39 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from pathlib import PurePosixPath
 
-from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos_config import StoredConfig, companion_host
-from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine, find_misfits, predict_etcd_version
+from etcd_dr.domain.nodes.talos import node_at
+from etcd_dr.domain.nodes.talos_config import MachineConfig, StoredConfig, companion_host
+from etcd_dr.domain.nodes.talos_maintenance import (
+    MaintenanceMachine,
+    find_misfits,
+    find_version_misfits,
+    predict_address,
+    predict_peer_addresses,
+)
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, UserDeclaration
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    MemberAssessment,
+    MemberVerdict,
+    NodeInspection,
+    UserDeclaration,
+)
 from etcd_dr.domain.recovery.candidate import Candidate
 from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.errors import Failure, NodeFault, TlsRefused
 from etcd_dr.hints import ShellCommand, combine_problems, hint
 
 NO_STORED_CONFIG_HINT = hint(
-    "Snapshots include the machine configurations only if they were taken with the os:admin role. Apply your own copy "
-    "of the control-plane configuration to each new machine:",
-    ShellCommand("talosctl apply-config --insecure --nodes ADDRESS --file controlplane.yaml"),
-    "Then run the command again with --talosconfig FILE.",
+    "Snapshots include the machine configurations only if they were taken with the os:admin role. Specify your own "
+    "copy with --machine-config FILE. If you have only the secrets bundle, generate a configuration from it, with the "
+    "cluster's original endpoint, versions and patches:",
+    ShellCommand("talosctl gen config --with-secrets secrets.yaml NAME https://ENDPOINT:6443"),
 )
 
 
@@ -43,11 +58,29 @@ class MachineSetup:
     config: StoredConfig | None
 
     @property
+    def old_address(self) -> str:
+        """The address of the node that used the configuration, or an empty string if it is unknown."""
+        if self.config is None:
+            return ""
+        addresses = (self.machine.host, *self.config.settings.addresses)
+        return next((address for address in addresses if companion_host(address) == self.config.host), "")
+
+    @property
+    def address(self) -> str:
+        """The machine's address after it has received the configuration."""
+        if self.config is None:
+            return self.machine.host
+        return predict_address(self.config.settings, self.machine, old_address=self.old_address) or self.machine.host
+
+    @property
+    def moves(self) -> bool:
+        return self.address != self.machine.host
+
+    @property
     def misfits(self) -> list[str]:
         if self.config is None:
             return []
-        is_at_old_address = self.config.host == companion_host(self.node)
-        return list(find_misfits(self.config.settings, self.machine, is_at_old_address=is_at_old_address))
+        return list(find_misfits(self.config.settings, self.machine, old_address=self.old_address))
 
 
 def skip_if_declared_lost(row: MemberAssessment, declarations: Mapping[str, UserDeclaration]) -> MemberAssessment:
@@ -72,15 +105,72 @@ def plan_setups(assessment: Assessment) -> list[MachineSetup]:
     return [setup for setup in setups if setup is not None]
 
 
+def plan_moves(assessment: Assessment) -> dict[str, str]:
+    """Map the node of each new machine that takes a static address to the node at that address.
+
+    The address must be free, which only the user can confirm for an unreachable member. A machine may also have moved
+    already, in an earlier attempt.
+    """
+    setups = plan_setups(assessment)
+    moves = {}
+    for setup in setups:
+        if setup.moves and not _undeclared_owner(assessment, setup) and not any(_conflicts(assessment, setup, setups)):
+            moves[setup.node] = node_at(setup.address)
+    for new in assessment.new_machines:
+        failure = new.node_state.failure
+        if failure is None or failure.code == TlsRefused.code:
+            continue
+        for member in assessment.members:
+            if _is_named_after(new, member) and member.talos is not None and member.is_empty:
+                moves[new.node] = member.node
+    return moves
+
+
+def with_moves(inspections: Sequence[NodeInspection], moves: Mapping[str, str]) -> tuple[NodeInspection, ...]:
+    """Return the inspections as if each machine in `moves` already had its static address."""
+    by_node = {inspection.node: inspection for inspection in inspections}
+    for source, target in moves.items():
+        new = by_node.get(source)
+        occupant = by_node.get(target)
+        if new is None:
+            continue
+        if occupant is not None and occupant.node_state.is_known:
+            if not new.node_state.is_known:
+                by_node[target] = replace(occupant, is_new=True, given_name=by_node.pop(source).given_name)
+        elif new.maintenance is not None:
+            report = NodeReport.from_maintenance(target, new.maintenance, is_moved=True)
+            by_node[target] = replace(
+                by_node.pop(source),
+                node=target,
+                location=f"talos {target}",
+                node_state=ProbeResult(report),
+                is_new=True,
+            )
+    return tuple(by_node.values())
+
+
+def _undeclared_owner(assessment: Assessment, setup: MachineSetup) -> MemberAssessment | None:
+    """Return the member or node that may still use the static address."""
+    others = (member for member in assessment.members if member.node != setup.node and setup.address in _hosts(member))
+    return next((member for member in others if member.verdict is not MemberVerdict.SAID_LOST), None)
+
+
 def _replaced_members(assessment: Assessment) -> dict[str, MemberAssessment | None]:
     """Choose the lost member that each new machine replaces.
 
     The name in `--new-node` comes first, then the address, then the host name. The remaining machines take the remaining
-    members, preferring a member whose configuration fits.
+    members, preferring a member whose configuration fits and keeps the address.
     """
     lost = [member for member in assessment.members if _is_lost(member)]
     replaced: dict[str, MemberAssessment] = {}
-    for is_match in (_is_named_after, _is_on_same_node, _has_same_hostname, _fits_config_of, lambda *_: True):
+    for is_match in (
+        _is_named_after,
+        _is_on_same_node,
+        _has_same_hostname,
+        _keeps_address_with,
+        _fits_config_of,
+        lambda *_: True,
+    ):
         for new in assessment.new_machines:
             if new.node not in replaced and (member := next((m for m in lost if is_match(new, m)), None)):
                 replaced[new.node] = member
@@ -90,7 +180,7 @@ def _replaced_members(assessment: Assessment) -> dict[str, MemberAssessment | No
 
 def _setup(new: MemberAssessment, replaced: MemberAssessment | None) -> MachineSetup | None:
     machine = new.maintenance
-    return MachineSetup(new.node, machine, _find_config(machine, replaced)) if machine is not None else None
+    return MachineSetup(new.node, machine, _find_config(new, machine, replaced)) if machine is not None else None
 
 
 def _is_lost(member: MemberAssessment) -> bool:
@@ -116,21 +206,44 @@ def _fits_config_of(new: MemberAssessment, member: MemberAssessment) -> bool:
     return setup is not None and setup.config is not None and not setup.misfits
 
 
+def _keeps_address_with(new: MemberAssessment, member: MemberAssessment) -> bool:
+    setup = _setup(new, member)
+    return setup is not None and not setup.moves and _fits_config_of(new, member)
+
+
 def _hosts(member: MemberAssessment) -> set[str]:
     urls = (*member.peer_urls, *member.client_urls, f"//{member.node}")
     return {url_host_port(url)[0] for url in urls} - {""}
 
 
-def _find_config(machine: MaintenanceMachine, member: MemberAssessment | None) -> StoredConfig | None:
-    """Return the newest configuration of the member, or else one that is not tied to any node."""
-    if member is not None:
-        hosts = _hosts(member)
-        for config in machine.stored_configs:
-            settings = config.settings
-            is_from_node = config.host in map(companion_host, (*hosts, member.name))
-            if is_from_node or settings.hostname == member.name or settings.addresses & hosts:
+def _find_config(
+    new: MemberAssessment, machine: MaintenanceMachine, old: MemberAssessment | None
+) -> StoredConfig | None:
+    """Return the configuration of the old member or of the new machine, or else one that is not tied to any node."""
+    configs = machine.stored_configs
+    given_name = new.inspection.given_name if new.inspection is not None else ""
+    identities = [(old.name, _hosts(old))] if old is not None else []
+    for name, hosts in (*identities, (given_name, _hosts(new))):
+        for is_match in (_belongs_to, _is_filed_under):
+            if config := next((config for config in configs if is_match(config, name, hosts)), None):
                 return config
-    return next((config for config in machine.stored_configs if config.settings.is_generic), None)
+    if len(configs) == 1 and configs[0].path:
+        return configs[0]
+    generic = [config for config in configs if config.settings.is_generic]
+    return min(generic, key=lambda config: bool(MachineSetup(new.node, machine, config).misfits), default=None)
+
+
+def _belongs_to(config: StoredConfig, name: str, hosts: set[str]) -> bool:
+    is_from_node = bool(config.host) and config.host in map(companion_host, (*hosts, name))
+    has_name = bool(name) and name in (config.member, config.settings.hostname)
+    return is_from_node or has_name or bool(config.settings.addresses & hosts)
+
+
+def _is_filed_under(config: StoredConfig, name: str, hosts: set[str]) -> bool:
+    """Recognize `NAME.yaml`, talhelper's `CLUSTER-NAME.yaml`, and the files that `snapshot download` extracts."""
+    extracted = config.path.removesuffix(MACHINE_CONFIG_PATH)
+    label = PurePosixPath(extracted).name if extracted != config.path else PurePosixPath(config.path).stem
+    return any(f"-{label}".endswith(f"-{companion_host(own)}") for own in (name, *hosts) if own)
 
 
 def find_obstacle(assessment: Assessment) -> str:
@@ -153,6 +266,7 @@ def _access_obstacle(new: MemberAssessment) -> str:
     return hint(
         f"cannot inspect the new machine {new.node}: {failure.message}",
         "Boot the machine into Talos maintenance mode, and check that port 50000 is reachable from this machine.",
+        "If the machine already has its configuration, specify its current address.",
     )
 
 
@@ -170,8 +284,10 @@ def _setup_obstacle(assessment: Assessment, setup: MachineSetup, setups: Sequenc
     if partitions := setup.machine.old_data_partitions:
         return hint(
             f"{setup.node} is not blank: /dev/{partitions[0]} may contain the etcd data of an earlier installation",
-            "Talos would start etcd with that data. If you do not need the data, wipe it:",
+            "Talos would start etcd with that data. If you do not need the data, wipe it. This command requires "
+            "Talos 1.11 or later:",
             ShellCommand(f"talosctl wipe disk --insecure --nodes {setup.machine.host} {shlex.join(partitions)}"),
+            "On an older Talos, boot the machine once with the kernel argument talos.experimental.wipe=system.",
         )
     config = setup.config
     if config is None:
@@ -180,28 +296,35 @@ def _setup_obstacle(assessment: Assessment, setup: MachineSetup, setups: Sequenc
         if not setup.machine.stored_configs:
             return hint("the store has no machine configuration of this cluster", NO_STORED_CONFIG_HINT)
         return hint(
-            f"the store has no machine configuration for {setup.node}, because each one has the static host name or "
+            f"there is no machine configuration for {setup.node}, because each one has the static host name or "
             "address of another node",
-            _manual_setup_hint(setup, setup.machine.stored_configs[0]),
+            "Name the machine after the host name or the file of its configuration, with --new-node NAME=ADDRESS.",
+            _edit_hint(setup.machine.stored_configs[0]),
         )
-    reasons = [*setup.misfits, *_conflicts(assessment, setup, setups), *_version_misfits(assessment, setup)]
-    if not reasons:
-        return ""
-    return hint(
-        f"the stored configuration of {config.host} does not fit {setup.node}: {', and '.join(reasons)}",
-        _manual_setup_hint(setup, config),
-    )
+    if reasons := [*setup.misfits, *_conflicts(assessment, setup, setups), *_version_misfits(assessment, setup)]:
+        return hint(
+            f"{config.description} does not fit {setup.machine.host}: {', and '.join(reasons)}", _edit_hint(config)
+        )
+    if setup.moves and (owner := _undeclared_owner(assessment, setup)) is not None:
+        return hint(
+            f"{setup.node} would take the static address {setup.address}, which {owner.name} may still use",
+            f"If the old machine is permanently lost, add --assume-lost {owner.name}.",
+        )
+    return ""
 
 
-def _manual_setup_hint(setup: MachineSetup, config: StoredConfig) -> str:
+def _edit_hint(config: StoredConfig) -> str:
+    return edit_config_hint(config.snapshot_id, config.file)
+
+
+def edit_config_hint(snapshot_id: str, file: str) -> str:
+    """Explain how to recover with a changed configuration. `snapshot_id` is empty for a file of the user."""
+    if not snapshot_id:
+        return f"Correct {file}, and run the command again."
     return hint(
-        "To use this machine, extract the configuration:",
-        ShellCommand(f"etcd-dr snapshot download {config.snapshot_id} --control-plane-files companions"),
-        "Edit the file and apply it. Then run this command again:",
-        ShellCommand(
-            f"talosctl apply-config --insecure --nodes {setup.machine.host} "
-            f"--cert-fingerprint {setup.machine.fingerprint} --file companions/{config.file}"
-        ),
+        "To change the configuration, extract it:",
+        ShellCommand(f"etcd-dr snapshot download {snapshot_id} --control-plane-files configs"),
+        f"Edit configs/{file}. Then run the restore again with --machine-config configs.",
     )
 
 
@@ -211,7 +334,7 @@ def _conflicts(assessment: Assessment, setup: MachineSetup, setups: Sequence[Mac
     users = [
         (member.node or member.name, member.configured_name, _hosts(member))
         for member in assessment.members
-        if member.maintenance is None and not _is_lost(member)
+        if member.maintenance is None and not _is_lost(member) and member.verdict is not MemberVerdict.SAID_LOST
     ]
     users += [
         (other.node, other.config.settings.hostname, {other.machine.host, *other.config.settings.addresses})
@@ -227,13 +350,17 @@ def _conflicts(assessment: Assessment, setup: MachineSetup, setups: Sequence[Mac
 
 
 def _version_misfits(assessment: Assessment, setup: MachineSetup) -> Iterator[str]:
-    current = EtcdVersion.parse(assessment.etcd_version or "")
-    predicted = predict_etcd_version(setup.config.settings, setup.machine) if setup.config is not None else None
-    if current is not None and predicted is not None and predicted.minor - current.minor not in (0, 1):
-        yield (
-            f"the machine would run etcd {predicted.major}.{predicted.minor}, but the cluster's data is from etcd "
-            f"{current.major}.{current.minor} (check the Talos version in machine.install.image)"
-        )
+    if setup.config is None:
+        return
+    settings = setup.config.settings
+    source = "the installer image" if setup.machine.runs_installer and settings.install_image else "the boot image"
+    for misfit in find_version_misfits(
+        settings,
+        setup.machine.release_with(settings),
+        talos_version=assessment.talos_version,
+        etcd_version=assessment.etcd_version or "",
+    ):
+        yield f"{misfit} (check the version of {source})"
 
 
 def describe_setup(assessment: Assessment, node: str) -> str:
@@ -244,11 +371,20 @@ def describe_setup(assessment: Assessment, node: str) -> str:
     settings = setup.config.settings
     hostname = f", with the host name {settings.hostname}" if settings.hostname else ""
     disk = settings.install_disk or "the disk that the configuration selects"
-    installation = f", and install Talos on {disk}" if setup.machine.runs_installer else ""
-    return (
-        f"apply the machine configuration of {setup.config.host} from snapshot {setup.config.snapshot_id}{hostname}"
-        f"{installation}"
-    )
+    address = f", at the address {setup.address} instead of {setup.machine.host}" if setup.moves else ""
+    release = setup.machine.release_with(settings).tag or "(version unknown)"
+    installation = f", and install Talos {release} on {disk}" if setup.machine.runs_installer else ""
+    return f"apply {setup.config.description}{hostname}{address}{installation}"
+
+
+def add_comparison(plan: StepList, nodes: Sequence[str]) -> None:
+    """Add the step that compares the configurations of the nodes that will be members."""
+    members = plan.assessment.members
+    addresses: dict[str, Sequence[str]] = {m.node: m.talos.advertised_addresses for m in members if m.talos is not None}
+    for setup in plan_setups(plan.assessment):
+        if setup.config is not None:
+            addresses[setup.node] = predict_peer_addresses(setup.config.settings, setup.machine, address=setup.address)
+    plan.add(steps.TalosCompareConfigs, peer_addresses={node: addresses.get(node, ()) for node in nodes})
 
 
 def add_steps(
@@ -268,6 +404,7 @@ def add_steps(
             snapshot_id=setup.config.snapshot_id,
             file=setup.config.file,
             digest=setup.config.digest,
+            moves_from=node_at(setup.machine.host) if setup.moves else "",
         )
 
 
@@ -286,7 +423,7 @@ def _abandoned_endpoints(assessment: Assessment) -> list[str]:
     setups = plan_setups(assessment)
     abandoned = {host for member in assessment.members if _is_lost(member) for host in _hosts(member)}
     for setup in setups:
-        abandoned -= {setup.machine.host, *setup.machine.addresses}
+        abandoned -= {setup.address, *setup.machine.addresses}
     return sorted(abandoned & {setup.config.settings.endpoint_host for setup in setups if setup.config is not None})
 
 
@@ -299,6 +436,20 @@ def _warnings(assessment: Assessment) -> Iterator[str]:
             f"a machine configuration comes from the older snapshot {snapshot_id}, so it lacks any later changes, "
             "such as a Kubernetes upgrade or a new encryption key"
         )
+    for setup in plan_setups(assessment):
+        if setup.config is not None:
+            yield from _setup_warnings(setup, setup.config.settings)
+
+
+def _setup_warnings(setup: MachineSetup, settings: MachineConfig) -> Iterator[str]:
+    machine = setup.machine
+    if setup.moves and not machine.is_on_network_of(setup.address):
+        yield f"{machine.host} takes the address {setup.address} in another subnet, where it may be unreachable"
+    if machine.runs_installer and settings.has_disk_expression and not settings.install_disk:
+        yield f"cannot evaluate the disk selector for {machine.host}. If it matches no disk, the installation times out"
+    installed = machine.release_with(settings)
+    if installed.major_minor and machine.release.major_minor and installed.major_minor < machine.release.major_minor:
+        yield f"{machine.host} has booted Talos {machine.release.tag}, but would install the older {installed.tag}"
 
 
 def follow_up_tasks(assessment: Assessment) -> Iterator[str]:

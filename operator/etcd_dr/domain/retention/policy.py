@@ -6,6 +6,7 @@ These snapshots are kept regardless of the policy:
 - Every snapshot taken after the latest verified snapshot. If no snapshot is verified, nothing is removed.
 - The snapshots used by the last successful drill, the last complete drill, the last decryption and the last dry run.
   Their records are the only evidence that a recovery works.
+- The snapshots with the newest control-plane files that a rebuild needs (`domain/snapshots/file_sources.py`).
 - Pinned snapshots, and snapshots whose manifest belongs to a different cluster.
 - The snapshot with the history of a mass deletion, while the pin of that deletion exists.
 - Future-dated snapshots, and imported snapshots with an incorrect date. They do not count toward any limit.
@@ -47,6 +48,7 @@ from etcd_dr.domain.changes.retention import RetainedLog, bases_to_keep
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry, find_misdated
+from etcd_dr.domain.snapshots.file_sources import snapshots_with_needed_files
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.timeline import BreakCause, Timeline
 from etcd_dr.domain.snapshots.verification import VerificationLevel
@@ -70,6 +72,7 @@ class RetentionReasonCode(StrEnum):
     RESTORE_POINT = "safety.restore_point"
     NEWER_THAN_VERIFIED = "safety.newer_than_proven"
     EVIDENCE = "safety.evidence"
+    REBUILD_FILES = "safety.rebuild_files"
     PINNED = "safety.pinned"
     OTHER_CLUSTER = "safety.other_cluster"
     FUTURE = "safety.future"
@@ -299,7 +302,21 @@ def _decide_group(
         rules.append(_change_log_rule(changes, eligible, policy))
     for snapshot in eligible:
         reasons[snapshot.summary.id] += [reason for rule in rules if (reason := rule(snapshot))]
-    return [_decision(snapshot, reasons[snapshot.summary.id]) for snapshot in reversed(snapshots)]
+    decisions = [_decision(snapshot, reasons[snapshot.summary.id]) for snapshot in reversed(snapshots)]
+    return _with_rebuild_files(decisions, eligible[::-1])
+
+
+def _with_rebuild_files(
+    decisions: Sequence[RetentionDecision], eligible: Sequence[Snapshot]
+) -> list[RetentionDecision]:
+    needed = snapshots_with_needed_files(
+        eligible, kept=(decision.snapshot for decision in decisions if decision.is_kept)
+    )
+    needed -= {decision.snapshot.summary.id for decision in decisions if decision.is_kept}
+    reason = RetentionReason(RetentionReasonCode.REBUILD_FILES, "has the newest control-plane files for a rebuild")
+    return [
+        _with_reason(decision, reason if decision.snapshot.summary.id in needed else None) for decision in decisions
+    ]
 
 
 def _decision(snapshot: Snapshot, reasons: Sequence[RetentionReason]) -> RetentionDecision:

@@ -2,15 +2,17 @@
 
 If a key file is overwritten, the problem goes unnoticed until the API server restarts and can no longer read Secrets.
 To detect this earlier, each node's key file is tested against encrypted values from the snapshot. Values encrypted with
-a KMS are not tested.
+a KMS are not tested. On Talos, the machine configuration is the key file.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
 
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, companion_name, parse_name
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
@@ -32,7 +34,20 @@ def is_key_file(file: CompanionFile) -> bool:
 
 
 def has_key_file_name(path: str) -> bool:
-    return _KEY_FILE_NAME.search(path) is not None
+    return _KEY_FILE_NAME.search(path) is not None or path.endswith(MACHINE_CONFIG_PATH)
+
+
+def key_entries(encryption_config: object) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    """Yield the provider and the entry of each key in a parsed EncryptionConfiguration."""
+    for resource in _mappings_in(encryption_config, "resources"):
+        for entry in _mappings_in(resource, "providers"):
+            for provider in PROVIDERS:
+                yield from ((provider, key) for key in _mappings_in(entry.get(provider), "keys"))
+
+
+def _mappings_in(document: object, name: str) -> list[Mapping[str, Any]]:
+    items = document.get(name) if isinstance(document, dict) else None
+    return [item for item in items if isinstance(item, dict)] if isinstance(items, list) else []
 
 
 def key_files_in_use(files: Iterable[CompanionFile]) -> frozenset[str]:

@@ -179,6 +179,8 @@ class TopologyMember(StoredRecord):
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
     is_learner: bool = False
+    talos_address: str = Field(default="", exclude_if=lambda value: not value)
+    """The address at which the member's Talos API responded, if it is not the host of the first client URL."""
 
 
 def membership_options(topology: Sequence[TopologyMember], token: str) -> dict[str, tuple[str, ...]]:
@@ -236,6 +238,8 @@ class SourceFacts(StoredRecord):
     platform: str = "etcd"
     original_name: str | None = None
     """The name of the imported file."""
+    talos_ca: str | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The ID of the node's Talos CA, which `cluster.json` lists as the cluster ID."""
 
 
 class ExternalBackupLocation(StoredRecord):

@@ -31,6 +31,7 @@ from etcd_dr.errors import RecoveryError
 
 CLUSTER_INFO = b"/configmaps/kube-public/cluster-info"
 EXTENSION_AUTHENTICATION = b"/configmaps/kube-system/extension-apiserver-authentication"
+ROOT_CA = b"/configmaps/kube-system/kube-root-ca.crt"
 SETTINGS_KEYS = {name: f"/configmaps/{name}".encode() for name in SETTINGS_CONFIG_MAPS}
 """The end of the etcd key of each ConfigMap with kubeadm's settings."""
 _KUBERNETES_MINOR = re.compile(r"v?1\.(\d+)")
@@ -56,7 +57,7 @@ class RebuildCode(StrEnum):
     SETTINGS_UNREADABLE = "rebuild.settings_unreadable"
     VERSION_CONFLICT = "rebuild.version_conflict"
     NO_SNAPSHOT = "rebuild.no_snapshot"
-    # The remaining codes always leave the answer unknown.
+    # These codes always leave the answer unknown.
     CA_NOT_COMPARED = "rebuild.ca_not_compared"
     EXTERNAL_CA = "rebuild.external_ca"
     EXTERNAL_ETCD = "rebuild.external_etcd"
@@ -66,6 +67,9 @@ class RebuildCode(StrEnum):
     KEPT_ELSEWHERE = "rebuild.kept_elsewhere"
     STORE_LOCATION = "rebuild.store_location"
     NOT_CHECKED = "rebuild.not_checked"
+    FILES_OUTDATED = "rebuild.files_outdated"
+    # This code is a note, which does not change the answer.
+    OLDER_FILES = "rebuild.older_files"
 
 
 def check_stored_settings(
@@ -212,6 +216,21 @@ def check_authorities(files: RebuildFiles, config_maps: Mapping[bytes, bytes]) -
             )
 
 
+def published_authorities(config_maps: Mapping[bytes, bytes]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the key fingerprints of the cluster's CAs and of the front proxy's CAs. Talos has no `cluster-info`."""
+    cluster_cas = (
+        _config_map_entry(config_maps, ROOT_CA, "ca.crt").encode()
+        or _cluster_info_cas(_config_map_entry(config_maps, CLUSTER_INFO, "kubeconfig"))
+        or _config_map_entry(config_maps, EXTENSION_AUTHENTICATION, "client-ca-file").encode()
+    )
+    proxy_cas = _config_map_entry(config_maps, EXTENSION_AUTHENTICATION, "requestheader-client-ca-file").encode()
+    return _key_fingerprints(cluster_cas), _key_fingerprints(proxy_cas)
+
+
+def _key_fingerprints(pem: bytes) -> tuple[str, ...]:
+    return tuple(sorted({block.key for block in fingerprint_pem(pem)}))
+
+
 def _config_map_entry(config_maps: Mapping[bytes, bytes], suffix: bytes, entry: str) -> str:
     # If several clusters share etcd, it is unknown which one the files belong to.
     is_unique = sum(key.endswith(suffix) for key in config_maps) == 1
@@ -247,13 +266,22 @@ def check_encryption(
             summary="the snapshot's Secrets are encrypted at rest, but the API server's EncryptionConfiguration is "
             "not stored",
         )
-    elif path is not None and trial is not None and not trial.decrypts_all:
+    elif path is not None and trial is not None:
+        yield from check_key_file(path, trial)
+    yield from check_kms(uses_kms=uses_kms)
+
+
+def check_key_file(path: str, trial: KeyFileTrial) -> Iterator[RebuildProblem]:
+    if not trial.decrypts_all:
         yield RebuildProblem(
             code=RebuildCode.SECRETS_UNREADABLE,
             summary=f"the stored {path} decrypts {trial.opened} of {trial.tried} sampled encrypted objects "
             f"({trial.problem})",
             paths=(path,),
         )
+
+
+def check_kms(*, uses_kms: bool) -> Iterator[RebuildProblem]:
     if uses_kms:
         yield RebuildProblem(
             code=RebuildCode.KMS,

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from etcd_dr.domain.snapshots.companions import CompanionFile, parse_name
+from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
 from etcd_dr.domain.snapshots.key_files import is_key_file
 from etcd_dr.domain.snapshots.static_pod_files import (
     StaticPod,
@@ -24,17 +25,6 @@ from etcd_dr.domain.snapshots.static_pod_files import (
 KUBERNETES_DIRECTORY = "/etc/kubernetes"
 MANIFESTS_DIRECTORY = f"{KUBERNETES_DIRECTORY}/manifests"
 DEFAULT_CERTIFICATES_DIRECTORY = f"{KUBERNETES_DIRECTORY}/pki"
-IDENTITY_FILES = (
-    "ca.crt",
-    "ca.key",
-    "sa.key",
-    "sa.pub",
-    "front-proxy-ca.crt",
-    "front-proxy-ca.key",
-    "etcd/ca.crt",
-    "etcd/ca.key",
-)
-"""The files that are the same on every control-plane node, relative to the certificates directory."""
 KUBEADM_COMPONENTS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler")
 KUBEADM_MANIFESTS = tuple(f"{MANIFESTS_DIRECTORY}/{component}.yaml" for component in KUBEADM_COMPONENTS)
 ETCD_MANIFEST, API_SERVER_MANIFEST, _CONTROLLER_MANAGER_MANIFEST = KUBEADM_MANIFESTS[:3]

@@ -12,13 +12,13 @@ from typing import Protocol, TypeVar
 
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.nodes.expectations import Expectations
+from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck
 from etcd_dr.domain.snapshots.archived import ARCHIVED
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.pin import Pin
-from etcd_dr.domain.snapshots.summary import SnapshotSummary, VerificationSummary
+from etcd_dr.domain.snapshots.summary import SnapshotSummary, VerificationSummary, newest_expectations
 from etcd_dr.domain.snapshots.verification import (
     HIGHEST_FIRST,
     FailedDryRun,
@@ -93,6 +93,7 @@ class Snapshot:
     Unlike damage, it is not recorded, and does not affect retention or the choice of a snapshot.
     """
     companions_failure: Failure | None = None
+    """Why the control-plane files for this snapshot cannot be read. They may be stored with another snapshot."""
     """The same for the control-plane files."""
 
     @classmethod
@@ -189,12 +190,11 @@ class Snapshot:
 
     @property
     def expects(self) -> Expectations | None:
-        newest = max(
-            (verification for verification in self.verifications if verification.expects),
-            key=lambda verification: verification.at,
-            default=None,
-        )
-        return newest.expects if newest is not None else self.manifest.expects
+        return newest_expectations(self.manifest, self.verifications)
+
+    @property
+    def control_plane(self) -> ControlPlaneFacts | None:
+        return self.expects.control_plane if self.expects is not None else None
 
     @property
     def content(self) -> ClusterFingerprint | None:

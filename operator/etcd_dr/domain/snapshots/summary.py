@@ -14,6 +14,8 @@ from typing import NamedTuple
 
 from pydantic import AwareDatetime
 
+from etcd_dr.domain.nodes.expectations import Expectations
+from etcd_dr.domain.snapshots.file_coverage import machine_config_hosts, rate_files
 from etcd_dr.domain.snapshots.manifest import (
     SAFETY_LABEL,
     ComparedChanges,
@@ -71,6 +73,12 @@ class SnapshotSummary(NamedTuple):
     database_bytes: int
     stored_size_bytes: int
     companions_bytes: int | None
+    file_coverage: int
+    """A value of `FileCoverage`."""
+    has_file_problem: bool
+    """Whether a control-plane file could not be collected or has failed a check."""
+    machine_config_hosts: tuple[str, ...]
+    talos_ca: str | None
     is_encrypted: bool
     recipients: tuple[str, ...]
     companions_recipients: tuple[str, ...]
@@ -110,6 +118,10 @@ class SnapshotSummary(NamedTuple):
             database_bytes=database.size_bytes,
             stored_size_bytes=manifest.stored_size_bytes,
             companions_bytes=companions.stored_size_bytes if companions else None,
+            file_coverage=rate_files(manifest).value,
+            has_file_problem=_has_file_problem(manifest, verifications),
+            machine_config_hosts=machine_config_hosts(manifest),
+            talos_ca=manifest.source.talos_ca,
             is_encrypted=manifest.is_encrypted,
             recipients=tuple(sorted(recipients_of(manifest.stages))),
             companions_recipients=tuple(sorted(recipients_of(companions.stages))) if companions else (),
@@ -134,3 +146,17 @@ class SnapshotSummary(NamedTuple):
     @property
     def is_safety_snapshot(self) -> bool:
         return SAFETY_LABEL in self.labels
+
+
+def newest_expectations(manifest: Manifest, verifications: Sequence[Verification]) -> Expectations | None:
+    with_expectations = (verification for verification in verifications if verification.expects)
+    newest = max(with_expectations, key=lambda verification: verification.at, default=None)
+    return newest.expects if newest is not None else manifest.expects
+
+
+def _has_file_problem(manifest: Manifest, verifications: Sequence[Verification]) -> bool:
+    if manifest.companions is None:
+        return False
+    expects = newest_expectations(manifest, verifications)
+    problems = (expects.rebuild if expects is not None else None) or ()
+    return bool(manifest.companions.missing) or any(not problem.is_unknown for problem in problems)

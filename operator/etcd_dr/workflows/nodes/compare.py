@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.config.target import Target
+from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.nodes.environment import (
     EnvironmentDifference,
     LoginIdentity,
@@ -37,9 +38,11 @@ from etcd_dr.domain.nodes.keys import (
     fingerprint_node_files,
     read_flags,
 )
+from etcd_dr.domain.nodes.talos_secrets import fingerprint_machine_config
 from etcd_dr.domain.snapshots.companions import CompanionFile, find_companion, parse_name
 from etcd_dr.domain.snapshots.key_files import has_key_file_name, is_key_file
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.talos_comparison import compare_secrets
 from etcd_dr.domain.stale_state import StaleKubernetesState
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NodeError, NodeUnreachable
 from etcd_dr.ports.codec import Decoder
@@ -47,7 +50,8 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane, InspectableNode, Node
 from etcd_dr.ports.encryption_at_rest import ListKeys
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import read_companions
+from etcd_dr.workflows.companions import try_read_companions
+from etcd_dr.workflows.nodes.talos_configs import read_expected_secrets
 
 _INSPECT_TIMEOUT_SECONDS = 10.0
 _DEFAULT_API_SERVER_MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"
@@ -94,7 +98,7 @@ def describe_companions(files: Iterable[CompanionFile], context: Context) -> tup
         origin, path = parse_name(file.name)
         by_origin.setdefault(origin, {})[path] = file.body
     try:
-        summaries = [fingerprint_node_files(origin, bodies) for origin, bodies in sorted(by_origin.items())]
+        summaries = [_fingerprint(origin, bodies) for origin, bodies in sorted(by_origin.items())]
     except Exception as error:  # noqa: BLE001 - optional metadata must not fail a snapshot
         context.events.emit(
             "companions.not_described", level="warning", reason=f"{type(error).__name__}: {error}"[:200]
@@ -105,9 +109,21 @@ def describe_companions(files: Iterable[CompanionFile], context: Context) -> tup
     )
 
 
+def _fingerprint(node: str, files: Mapping[str, bytes]) -> NodeFingerprints:
+    if MACHINE_CONFIG_PATH in files:
+        return fingerprint_machine_config(node, files[MACHINE_CONFIG_PATH])
+    return fingerprint_node_files(node, files)
+
+
 def compare_nodes(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterator[EnvironmentDifference]:
     control_plane = environment.control_plane
     manifest = snapshot.manifest
+    if environment.machine_configs:
+        snapshots = environment.read_snapshots()
+        secrets = read_expected_secrets(snapshot, snapshots, environment.archive, decoder=environment.decoder)
+        yield from compare_secrets(
+            {parse_name(file.name)[0]: file.body for file in environment.machine_configs}, secrets
+        )
     if control_plane is None:
         return
     expected = manifest.expects.nodes if manifest.expects is not None else None
@@ -116,7 +132,7 @@ def compare_nodes(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterat
         ENCRYPTION_CONFIG_FLAG in node.flags for node in expected or ()
     )
     files = (
-        _try_read_companions(snapshot, environment)
+        try_read_companions(environment.archive, snapshot, decoder=environment.decoder)
         if expected is None or manifest.key_files or may_use_encryption
         else ()
     )
@@ -142,18 +158,6 @@ def compare_nodes(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterat
 def _is_api_server_manifest(path: str) -> bool:
     name = PurePosixPath(path)
     return "apiserver" in name.name and name.suffix not in (".crt", ".key", ".pem", ".conf")
-
-
-def _try_read_companions(snapshot: Snapshot, environment: RestoreEnvironment) -> tuple[CompanionFile, ...]:
-    companions = snapshot.manifest.companions
-    if companions is None:
-        return ()
-    try:
-        return read_companions(environment.archive, snapshot.id, companions, decoder=environment.decoder())
-    except Cancelled:
-        raise
-    except EtcdDrError:  # Snapshot verification reports these errors.
-        return ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -271,6 +275,9 @@ class RestoreEnvironment:
     archive: Archive
     decoder: Callable[[], Decoder]
     control_plane: ControlPlane | None = None
+    machine_configs: Sequence[CompanionFile] = ()
+    """The current configurations of the nodes on Talos."""
+    read_snapshots: Callable[[], Sequence[Snapshot]] = tuple
     restores_database: bool = True
     replaced_files: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     list_keys: ListKeys | None = None

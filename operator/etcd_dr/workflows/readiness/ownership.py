@@ -5,27 +5,40 @@ The data is compared because clusters with the same member URLs have the same cl
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import AbstractContextManager, closing, suppress
 from typing import Protocol
 
-from etcd_dr.domain.cluster import Member, format_etcd_id
-from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint, ClusterMatch
+from etcd_dr import boltdb
+from etcd_dr.domain.cluster import Member, MemberStatus, format_etcd_id
+from etcd_dr.domain.cluster_fingerprint import EMPTY_FINGERPRINT, ClusterFingerprint, ClusterMatch
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.object_keys import KUBE_SYSTEM_SUFFIX
 from etcd_dr.domain.objects.stored import read_object
-from etcd_dr.domain.readiness.ownership import RunningCluster
+from etcd_dr.domain.readiness.ownership import RunningCluster, may_be_recreated
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import ConfigError, EtcdError, FileUnreadable, KubernetesError, ManifestInvalid, StoreError
+from etcd_dr.errors import (
+    ConfigError,
+    EtcdError,
+    FileUnreadable,
+    KubernetesError,
+    LocalStorageFull,
+    ManifestInvalid,
+    SnapshotDamaged,
+    StoreError,
+)
 from etcd_dr.ports.etcd import EtcdConnector
+from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.ports.keys import KeyClient
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.health.observe_members import observe_members
 from etcd_dr.workflows.markers import read_combined_marker
+from etcd_dr.workflows.snapshots.expectations import find_expectations
+from etcd_dr.workflows.transfer import receive_stream
 
 _CONNECTION_ERRORS = (ConfigError, EtcdError, FileUnreadable, KubernetesError)
 _KUBE_SYSTEM = KeyRange(b"/registry" + KUBE_SYSTEM_SUFFIX, is_single_key=True)
@@ -44,6 +57,9 @@ class OwnershipDependencies(Protocol):
     @property
     def limits(self) -> SnapshotLimits: ...
 
+    @property
+    def scratch(self) -> ScratchSpace: ...
+
     def open_key_client(self) -> AbstractContextManager[KeyClient]: ...
 
 
@@ -57,7 +73,8 @@ def identify_running_cluster(snapshot: Snapshot, *, dependencies: OwnershipDepen
     if len(live.cluster_ids) != 1:
         return None
     [cluster_id] = live.cluster_ids
-    return _compare(snapshot, cluster_id, members, live.quorum_revision, dependencies)
+    statuses = {member.endpoint: member.status for member in live.members}
+    return _compare(snapshot, cluster_id, members, live.quorum_revision, statuses, dependencies=dependencies)
 
 
 def identify_observed_cluster(
@@ -65,8 +82,8 @@ def identify_observed_cluster(
 ) -> RunningCluster | None:
     """Return the same result as `identify_running_cluster`, but reuse the responses of a health check."""
     view = ClusterView.of(observation)
-    statuses = [endpoint.latest_status for endpoint in observation.endpoints if endpoint.is_configured]
-    cluster_ids = {status.cluster_id for status in statuses if status is not None}
+    statuses = {e.endpoint: e.latest_status for e in observation.endpoints if e.is_configured}
+    cluster_ids = {status.cluster_id for status in statuses.values() if status is not None}
     if len(cluster_ids) != 1:
         return None
     [cluster_id] = cluster_ids
@@ -76,7 +93,7 @@ def identify_observed_cluster(
         # The snapshot may have been taken after the health check, so only a later read can show a mismatch.
         return identify_running_cluster(snapshot, dependencies=dependencies)
     members = view.members.members if view.members is not None else ()
-    return _compare(snapshot, cluster_id, members, quorum_revision, dependencies)
+    return _compare(snapshot, cluster_id, members, quorum_revision, statuses, dependencies=dependencies)
 
 
 def _compare(
@@ -84,6 +101,8 @@ def _compare(
     cluster_id: int,
     members: Sequence[Member],
     quorum_revision: int | None,
+    statuses: Mapping[str, MemberStatus | None],
+    *,
     dependencies: OwnershipDependencies,
 ) -> RunningCluster:
     is_registered = format_etcd_id(cluster_id) in _registered_ids(dependencies.archive)
@@ -97,7 +116,39 @@ def _compare(
             match = _compare_kube_system(client, fingerprint, cluster=snapshot.summary.cluster)
             if match is ClusterMatch.UNKNOWN and not was_recovered:
                 match = _compare_history(client, snapshot, fingerprint, current_revision=revision)
+    elif quorum_revision == 0:  # Only the Talos API is available, which cannot read keys.
+        for endpoint, status in statuses.items():
+            if status is not None and status.is_leader:
+                with suppress(*_CONNECTION_ERRORS, LocalStorageFull, SnapshotDamaged):
+                    match = _compare_download(snapshot, endpoint, status, dependencies)
     return RunningCluster(cluster_id, [url for member in members for url in member.peer_urls], is_registered, match)
+
+
+def _compare_download(
+    snapshot: Snapshot, endpoint: str, status: MemberStatus, dependencies: OwnershipDependencies
+) -> ClusterMatch:
+    size_bytes = status.db_size_bytes
+    stored = snapshot.content
+    if stored is None or not may_be_recreated(snapshot, applied_index=status.raft_applied_index, size_bytes=size_bytes):
+        return ClusterMatch.UNKNOWN
+    context = dependencies.archive.context
+    limits = dependencies.limits
+    cluster = snapshot.summary.cluster
+    with (
+        closing(dependencies.connector.connect(endpoint)) as member,
+        dependencies.scratch.create(expected_bytes=size_bytes) as file,
+    ):
+        with member.snapshot(
+            stall_deadline=limits.call_deadline, total_deadline=limits.stream_deadline(size_bytes)
+        ) as stream:
+            receive_stream(stream, file.append, subject=endpoint, context=context)
+        running = find_expectations(file.path, cluster=cluster, login=None, context=context).content
+        if running is None:
+            return ClusterMatch.UNKNOWN
+        if running == EMPTY_FINGERPRINT != stored:
+            return ClusterMatch.DIFFERENT
+        with boltdb.open_versions(file.path, in_place=False) as versions:
+            return stored.compare(running, cluster=cluster, records_at=versions.records_at)
 
 
 def _registered_ids(archive: Archive) -> Collection[str]:

@@ -126,6 +126,8 @@ class RecoveryPorts:
     Attributes:
         etcd: The etcd API, which is optional on Talos.
         control_plane: Controls the nodes, unless `talos` does.
+        read_config_files: Returns the user's Talos machine configurations by their paths.
+        confirmed_fingerprints: The certificates that the user has confirmed in place of those in the plan, by node.
         kubernetes: Connects to a node's kube-apiserver. If it is None, Kubernetes is not queried.
         volumes: Opens the StatefulSet's volumes. It is None unless the members run in pods.
         confirm_manual_step: Shows a manual step and returns whether the user has completed it. It is None if the
@@ -145,6 +147,8 @@ class RecoveryPorts:
     workspaces: Workspaces
     control_plane: ControlPlane | None = None
     talos: TalosFleet | None = None
+    read_config_files: Callable[[], Mapping[str, bytes]] = dict
+    confirmed_fingerprints: Mapping[str, str] = field(default_factory=dict)
     kubernetes: Callable[[ApiAccess], ApiServer] | None = None
     volumes: Callable[[], Volumes] | None = None
     confirm_manual_step: Callable[[ManualStep], bool] | None = None
@@ -162,6 +166,15 @@ class RecoveryPorts:
     @property
     def connector(self) -> EtcdConnector:
         return self.tools.connector if self.talos is not None or self.etcd is None else self.etcd
+
+    def require_talos(self) -> TalosFleet:
+        if self.talos is None:
+            raise UsageError(
+                "the plan is for Talos, but the configuration does not specify how to connect to Talos",
+                next_step="Resume with the configuration that was used to create the plan, or specify --talosconfig "
+                "FILE --talos-nodes IP,IP,IP.",
+            )
+        return self.talos
 
     @property
     def shared_archive(self) -> Archive | None:
@@ -310,20 +323,9 @@ class RecoveryExecution:
             raise _missing_requirement_error(KubeadmNode)
         return node
 
-    @property
-    def talos_fleet(self) -> TalosFleet:
-        if self.ports.talos is None:
-            raise UsageError(
-                "the plan is for Talos, but the configuration does not specify how to connect to Talos",
-                subject=f"recovery {self.recovery_id}",
-                next_step="Resume with the configuration that was used to create the plan, or specify --talosconfig "
-                "FILE --talos-nodes IP,IP,IP.",
-            )
-        return self.ports.talos
-
     @contextmanager
     def talos(self, name: str) -> Iterator[TalosAdmin]:
-        with closing(self.talos_fleet.open(name)) as node:
+        with closing(self.ports.require_talos().open(name)) as node:
             yield node
 
     @contextmanager

@@ -28,6 +28,8 @@ from etcd_dr.workflows.recovery import (
     node_steps,
     preflight,
     source_data,
+    talos_backup,
+    talos_config_check,
     talos_machines,
     talos_steps,
     volume_steps,
@@ -115,7 +117,8 @@ _HANDLERS = (
     ),
     # Talos
     _handler(steps.TalosPreflight, talos_steps.preflight),
-    _handler(steps.TalosCopyData, talos_steps.copy_data),
+    _handler(steps.TalosCompareConfigs, talos_config_check.compare_configs),
+    _handler(steps.TalosCopyData, talos_backup.copy_data),
     _handler(steps.TalosCheckConfig, talos_machines.check_config),
     _handler(steps.TalosApplyConfig, talos_machines.apply_config),
     _handler(steps.TalosWipe, talos_steps.wipe),

@@ -44,6 +44,9 @@ def check_inputs(selection: Selection, request: RestoreRequest, checks: CheckRes
         checks.add(*_check_node_access(selection), _check_etcd_api(assessment))
     if method.way in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD) and assessment.server is None:
         _check_tools(selection, checks)
+        if assessment.is_talos:
+            with checks.attempt("talosconfig", passed="the credentials have the os:admin role"):
+                session.toolset().fleet.raise_if_not_admin()
 
 
 def _check_backup(selection: Selection, checks: CheckResults) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import TypeVar
 
 from etcd_dr.concurrency import run_all
@@ -18,6 +19,8 @@ from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import ConfigError, NodeError
 from etcd_dr.ports.control_plane import ComparableNode, InspectableControlPlane
 
+ReadRecords = Callable[[Collection[int]], RecordSample]
+_NodeT = TypeVar("_NodeT")
 _ArgumentT = TypeVar("_ArgumentT")
 _ResultT = TypeVar("_ResultT")
 
@@ -32,7 +35,11 @@ def read_member_data(
     nodes = {
         node.name: node for node in control_plane.nodes if node.name in inspected and isinstance(node, ComparableNode)
     }
-    samples = _read_samples(nodes, inputs, assessment)
+    samples = read_samples(
+        {name: partial(node.read_records, deadline=_READ_TIMEOUT_SECONDS) for name, node in nodes.items()},
+        inputs,
+        assessment,
+    )
     positions = _read_wal_positions(nodes, assessment)
     return tuple(
         replace(inspection, records=samples.get(inspection.node, {}), wal=positions.get(inspection.node))
@@ -40,11 +47,11 @@ def read_member_data(
     )
 
 
-def _read_samples(
-    nodes: Mapping[str, ComparableNode], inputs: AssessmentInput, assessment: Assessment
+def read_samples(
+    nodes: Mapping[str, ReadRecords], inputs: AssessmentInput, assessment: Assessment
 ) -> dict[str, RecordSample]:
-    def read(node: ComparableNode, revisions: Collection[int]) -> RecordSample:
-        return node.read_records(revisions, deadline=_READ_TIMEOUT_SECONDS)
+    def read(read_records: ReadRecords, revisions: Collection[int]) -> RecordSample:
+        return read_records(revisions)
 
     samples = _read_concurrently(nodes, plan_record_reads(inputs, assessment), read)
     missing = {}
@@ -70,9 +77,9 @@ def _read_wal_positions(nodes: Mapping[str, ComparableNode], assessment: Assessm
 
 
 def _read_concurrently(
-    nodes: Mapping[str, ComparableNode],
+    nodes: Mapping[str, _NodeT],
     arguments: Mapping[str, _ArgumentT],
-    read: Callable[[ComparableNode, _ArgumentT], _ResultT],
+    read: Callable[[_NodeT, _ArgumentT], _ResultT],
 ) -> dict[str, _ResultT]:
     def try_read(name: str) -> _ResultT | None:
         try:

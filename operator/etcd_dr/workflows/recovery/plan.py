@@ -26,6 +26,7 @@ from etcd_dr.domain.layout import format_compact_time
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import may_be_electing
+from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.owners import pause_hints, resume_hints
 from etcd_dr.domain.nodes.platforms import get_platform
@@ -60,6 +61,7 @@ from etcd_dr.domain.recovery.source_choice import (
     LogReadResult,
     select_log_restore_point,
 )
+from etcd_dr.domain.recovery.talos_machines import plan_moves, with_moves
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -77,7 +79,7 @@ from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.member_data import read_member_data
 from etcd_dr.workflows.recovery.past_recoveries import JournalSource, read_past_recoveries
-from etcd_dr.workflows.recovery.talos_machines import with_stored_configs, without_maintenance_endpoints
+from etcd_dr.workflows.recovery.talos_config_files import with_stored_configs
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 ValueT = TypeVar("ValueT")
@@ -117,6 +119,7 @@ class AssessPorts:
     new_nodes: Collection[str] = ()
     given_names: Mapping[str, str] = field(default_factory=dict)
     read_talos_configs: Callable[[Catalog | None], Sequence[StoredConfig]] = lambda _: ()
+    read_talos_data: Callable[[AssessmentInput, Assessment], AssessmentInput] | None = None
     compare_members: CompareMembers | None = None
 
 
@@ -137,10 +140,12 @@ def assess_cluster(
     *,
     statements: Mapping[str, UserDeclaration] | None = None,
     apply_trust: Callable[[Catalog], Catalog] = lambda catalog: catalog,
+    moves: Mapping[str, str] | None = None,
 ) -> AssessmentResult:
     """Assess the state of the cluster.
 
     `apply_trust` receives the snapshot catalog and adds any snapshots that the user has explicitly chosen to trust.
+    `moves` is `Plan.moves`, if the assessment checks whether a plan is still valid.
     """
     clock = ports.context.clock
     control_plane = ports.control_plane
@@ -212,7 +217,7 @@ def assess_cluster(
     )
     if must_observe_again:
         observation = _observe(ports)
-    observation = without_maintenance_endpoints(observation, inspected_nodes)
+    observation = _without_hosts(observation, {node.maintenance.host for node in inspected_nodes if node.maintenance})
 
     gathered = AssessmentInput(
         cluster=cluster,
@@ -232,14 +237,32 @@ def assess_cluster(
         member_faults=find_member_faults(past_recoveries),
         foreign_catalogs=foreign_catalogs,
     )
+    if get_platform(gathered.platform).has_machine_api:
+        gathered = _with_static_addresses(gathered, moves or plan_moves(assess(gathered)))
     gathered, assessment = _assess_with_member_data(ports, gathered)
     return AssessmentResult(assessment, gathered, past_recoveries)
+
+
+def _without_hosts(observation: Observation, hosts: Collection[str]) -> Observation:
+    """Remove the endpoints of new Talos machines, whose errors would suggest members that reject etcd-dr."""
+    endpoints = tuple(
+        endpoint for endpoint in observation.endpoints if url_host_port(endpoint.endpoint)[0] not in hosts
+    )
+    return replace(observation, endpoints=endpoints)
+
+
+def _with_static_addresses(inputs: AssessmentInput, moves: Mapping[str, str]) -> AssessmentInput:
+    observation = _without_hosts(inputs.observation, {node.strip("[]") for node in moves})
+    return replace(inputs, inspections=with_moves(inputs.inspections, moves), observation=observation)
 
 
 def _assess_with_member_data(ports: AssessPorts, gathered: AssessmentInput) -> tuple[AssessmentInput, Assessment]:
     """Assess the cluster repeatedly, because each result determines which parts of the members' data are needed."""
     control_plane = ports.control_plane
     assessment = assess(gathered)
+    if ports.read_talos_data is not None:
+        gathered = ports.read_talos_data(gathered, assessment)
+        return gathered, assess(gathered)
     inspections = read_member_data(control_plane, gathered, assessment) if control_plane is not None else ()
     if inspections != gathered.inspections:
         gathered = replace(gathered, inspections=inspections)

@@ -13,21 +13,19 @@ from pathlib import Path
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.readiness.kit import failed_check, passed_check, skipped_check, warning_check
+from etcd_dr.domain.readiness.kit import passed_check, skipped_check, warning_check
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
-from etcd_dr.domain.recovery.new_cluster import choose_new_members
 from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.talos import choose_bootstrap_member, local_bytes_needed
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import ShellCommand, combine_problems, hint
 from etcd_dr.ports.context import Clock
 from etcd_dr.workflows.journal.store import JournalRecorder
-from etcd_dr.workflows.recovery import preflight, source_data
+from etcd_dr.workflows.recovery import preflight, source_data, talos_config_check
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.dialog import RecoveryDialog
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
@@ -38,6 +36,7 @@ from etcd_dr.workflows.recovery.session import RecoverySession
 
 _FRESH_SECONDS = 60.0
 """How long the result of checking a node can be used. The user may leave the confirmation prompt open for hours."""
+_SECRETS_CHECK = "secrets"
 _CHECKS: Mapping[type[steps.PlanStep], tuple[str, str]] = {
     steps.TalosPreflight: ("nodes", "every node is a control-plane node and accepts the os:admin role"),
     steps.FetchSnapshot: ("snapshot", "the checksum and all database pages are valid"),
@@ -69,11 +68,7 @@ class CheckedSteps:
 
 def make_plan(selection: Selection, checks: CheckResults, dialog: RecoveryDialog) -> Plan | None:
     """Return the plan, or None if an earlier check has failed or no plan can be made."""
-    assessment = selection.overview.assessment
     if checks.failures:
-        return None
-    if not checks.raises and assessment.is_talos and assessment.has_quorum and selection.refusal is not None:
-        _check_healthy_talos(selection, checks)
         return None
     with checks.attempt("plan"), dialog.waiting_for("compare the nodes with the plan"):
         if selection.refusal is not None:
@@ -119,6 +114,9 @@ def check_plan(
             for step in plan.steps:
                 if type(step) in _LATER_CHECKS:
                     checks.add(skipped_check(*_LATER_CHECKS[type(step)]))
+                elif isinstance(step, steps.TalosCompareConfigs):
+                    with dialog.waiting_for(step.title):
+                        _compare_configs(step, execution, checks)
                 elif isinstance(step, steps.Preflight) or (type(step) in _CHECKS and not checks.failures):
                     with dialog.waiting_for(step.title):
                         _run_check(step, execution, checks, cleanup)
@@ -141,6 +139,22 @@ def _run_check(step: steps.Step, execution: RecoveryExecution, checks: CheckResu
             if checks.raises and any(fault in error.context for fault in DataFault):
                 _remember_bad_data(execution, error)
             raise error
+    if isinstance(step, steps.TalosPreflight) and step.target and not checks.failures:
+        checks.add(passed_check("bootstrap", f"{step.target} can bootstrap etcd"))
+
+
+def _compare_configs(step: steps.TalosCompareConfigs, execution: RecoveryExecution, checks: CheckResults) -> None:
+    if checks.failures:
+        return
+    if execution.plan.method is RecoveryMethod.REBUILD:
+        checks.add(skipped_check(_SECRETS_CHECK, "the recovery tests the keys on the member's data before any wipe"))
+        return
+    with checks.attempt(_SECRETS_CHECK):
+        facts = talos_config_check.check_configs(step, execution, checks)
+        execution.recorder.write(EntryKind.DONE, step=step, facts=facts)
+        if not facts["differences"]:
+            tested = ", and they decrypt the sampled Secrets" if facts["sampled_secrets"] else ""
+            checks.add(passed_check(_SECRETS_CHECK, f"no difference was found in the nodes' CAs and keys{tested}"))
 
 
 def _remember_bad_data(execution: RecoveryExecution, error: EtcdDrError) -> None:
@@ -168,24 +182,3 @@ def _checked_steps(execution: RecoveryExecution) -> CheckedSteps:
     is_unmodified = download_id in entries and source and entries[download_id].facts["digest"] == source.plain_digest
     snapshot_file = source_data.source_file(execution) if is_unmodified else None
     return CheckedSteps(entries, download_id, snapshot_file, execution.context.clock.monotonic())
-
-
-def _check_healthy_talos(selection: Selection, checks: CheckResults) -> None:
-    """Check what can be checked without a plan. The planner refuses to wipe a Talos cluster that has quorum."""
-    session = selection.session
-    assessment = selection.overview.assessment
-    snapshot = selection.overview.restored_snapshot
-    if failures := [node.failure for node in session.node_access() if node.failure is not None]:
-        checks.add(failed_check("talosconfig", failures[0].message, failures[0].next_step))
-        return
-    checks.add(passed_check("talosconfig", "the talosconfig has the os:admin role"))
-    database_bytes = snapshot.summary.database_bytes if snapshot is not None else 0
-    with checks.attempt(preflight.LOCAL_SPACE_CHECK):
-        needed_bytes = local_bytes_needed(database_bytes, assessment.members)
-        checks.add(preflight.check_local_space(needed_bytes, session.ports().workspaces))
-    member, problem = choose_bootstrap_member(assessment, choose_new_members(assessment), database_bytes)
-    if member is None:
-        checks.add(failed_check("bootstrap", problem, hint("Check the nodes:", ShellCommand("etcd-dr doctor"))))
-    else:
-        checks.add(passed_check("bootstrap", f"{member.node} can bootstrap etcd from the snapshot"))
-    checks.add(skipped_check("plan", "not applicable on Talos while etcd has quorum"))

@@ -27,6 +27,7 @@ class RestoreChecks:
 
     checks: tuple[Finding, ...]
     verified: Snapshot | None
+    snapshots: tuple[Snapshot, ...]
 
 
 def restore_cluster(
@@ -52,7 +53,7 @@ def restore_cluster(
             checked = check_plan(selection.session, plan, checks, dialog, unless_started)
         if request.is_dry_run or plan is None:
             verified = record_dry_run(selection, checks, checked, dialog)
-            return RestoreChecks(checks.findings, verified)
+            return RestoreChecks(checks.findings, verified, selection.overview.result.gathered.snapshots)
         dialog.confirm_plan(plan, checks.warnings)
         unless_confirmed.pop_all()
         return _execute(selection.session, plan, checked, request, dialog, on_start=unless_started.pop_all)

@@ -16,7 +16,6 @@ from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import GONE_NODES, EnvironmentDifference, manual_comparison_hints
-from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.recovery.assessment import Assessment, CurrentClusterState, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import (
     DECRYPTABLE_SNAPSHOT,
@@ -31,11 +30,12 @@ from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice, recommended_candidate, restore_candidate
 from etcd_dr.domain.recovery.method_order import less_destructive_methods
 from etcd_dr.domain.recovery.needs import needs_by_node
-from etcd_dr.domain.recovery.new_machines import lost_members, missing_identity_files
+from etcd_dr.domain.recovery.new_machines import lost_members
 from etcd_dr.domain.recovery.node_fixes import with_node_fixes
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
-from etcd_dr.domain.recovery.steps import DeleteNodes, ManualStep, ReplaceFiles
+from etcd_dr.domain.recovery.steps import DeleteNodes, ManualStep, ReplaceFiles, TalosCompareConfigs
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.file_coverage import missing_identity_files
 from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.manifest import recipients_of
 from etcd_dr.domain.snapshots.selection import trust_snapshots
@@ -59,6 +59,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane, KubeletNode
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import EtcdPrograms, Restorer, find_restore_tools
+from etcd_dr.ports.talos import TalosFleet
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import choose_replacement_files, find_missing_companions, read_companions
 from etcd_dr.workflows.dependencies import ensure_configured
@@ -84,6 +85,7 @@ from etcd_dr.workflows.recovery.plan import (
     read_log,
     snapshot_with_companions,
 )
+from etcd_dr.workflows.recovery.talos_config_check import find_config_differences
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.encryption import derive_encryption
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
@@ -99,6 +101,9 @@ class BackupCheckDependencies(VerifyDependencies, OwnershipDependencies, Protoco
     @property
     def restorer(self) -> Restorer: ...
 
+    @property
+    def fleet(self) -> TalosFleet: ...
+
     def with_archive(self, archive: Archive) -> BackupCheckDependencies: ...
 
 
@@ -109,8 +114,6 @@ class SessionDependencies(Protocol):
     """
 
     def toolset(self, session: RecoverySession) -> BackupCheckDependencies: ...
-
-    def node_access(self, session: RecoverySession) -> Sequence[NodeAccess]: ...
 
     def decoder(self, target: Target) -> Decoder: ...
 
@@ -411,8 +414,24 @@ class RecoverySession:
         self.check_encryption(plan)
         if plan.new_machines:
             lost = tuple(m.node for m in lost_members(overview.assessment) if m.node and not m.is_new_machine)
-            plan = plan.model_copy(update={"addresses": self._node_addresses(), "lost_nodes": lost})
-        return self._with_node_fixes(self._with_environment_differences(plan, overview.result, old_nodes))
+            plan = plan.model_copy(
+                update={"addresses": self._node_addresses(plan, overview.assessment), "lost_nodes": lost}
+            )
+        plan = self._with_environment_differences(plan, overview.result, old_nodes)
+        return self._with_node_fixes(self._with_config_differences(plan))
+
+    def _with_config_differences(self, plan: Plan) -> Plan:
+        """Add what the comparison of the Talos machine configurations finds before the data is downloaded."""
+        step = next((step for step in plan.steps if isinstance(step, TalosCompareConfigs)), None)
+        if step is None:
+            return plan
+        try:
+            differences = find_config_differences(step, plan, self.ports())
+        except Cancelled:
+            raise
+        except EtcdDrError:
+            return plan  # The step reports the error. The plan may be run with other credentials.
+        return plan.model_copy(update={"surroundings": (*differences, *plan.surroundings)})
 
     def _with_node_fixes(self, plan: Plan) -> Plan:
         nodes = self.control_plane.nodes if self.control_plane is not None else ()
@@ -427,10 +446,11 @@ class RecoverySession:
         kept = {m.node for m in assessment.members if m.node_state.value is not None and not m.is_new_machine}
         return SelectedNodes(self.control_plane, kept)
 
-    def _node_addresses(self) -> dict[str, str]:
+    def _node_addresses(self, plan: Plan, assessment: Assessment) -> dict[str, str]:
         section = self.target.control_plane
         if section is None and self.target.talos is not None:
-            return {node: node for node in (address.removesuffix(":50000") for address in self.target.talos.nodes)}
+            addresses = {member.node: member.node for member in assessment.members if member.node}
+            return addresses | {node: address for address, node in plan.moves.items()}
         nodes = section.nodes if section is not None else self.target.new_nodes
         return {node.name: node.address or node.name for node in nodes}
 
@@ -458,6 +478,8 @@ class RecoverySession:
             for member in result.assessment.members
             if member.node and member.node_state.value is None and member.name not in replaced
         ]
+        if result.assessment.is_talos:
+            uninspected_nodes = []  # A step compares every node that takes part.
         manual_checks = manual_comparison_hints(
             snapshot.manifest.expects, uninspected_nodes, snapshot_id=str(snapshot.id)
         )
@@ -537,7 +559,7 @@ class RecoverySession:
         except StoreError:
             return False  # The step that takes the snapshot reports the error.
         regular = [snapshot for snapshot in snapshots if snapshot.summary.reason != "recovery"]
-        return bool(regular) and not missing_identity_files(regular[-1])
+        return bool(regular) and not missing_identity_files(regular[-1].manifest)
 
     def _takes_snapshot(self, plan: Plan) -> bool:
         return not self.no_store_writes and any(step.kind == "take-snapshot" for step in plan.steps)
@@ -573,7 +595,10 @@ class RecoverySession:
 
     def current_facts(self, plan: Plan) -> PlanFacts:
         return current_plan_facts(
-            plan, self._assess_cluster(plan.statements, lambda catalog: catalog.with_trusted(plan.trusted_unsigned))
+            plan,
+            self._assess_cluster(
+                plan.statements, lambda catalog: catalog.with_trusted(plan.trusted_unsigned), moves=plan.moves
+            ),
         )
 
     def require_nodes(self, plan: Plan) -> None:
@@ -597,9 +622,6 @@ class RecoverySession:
     def toolset(self) -> BackupCheckDependencies:
         return self.dependencies.toolset(self)
 
-    def node_access(self) -> Sequence[NodeAccess]:
-        return self.dependencies.node_access(self)
-
     def journal(self) -> JournalStore:
         return self.dependencies.journal(self)
 
@@ -607,6 +629,7 @@ class RecoverySession:
         self,
         statements: Mapping[str, UserDeclaration],
         apply_trust: Callable[[Catalog], Catalog] = lambda catalog: catalog,
+        moves: Mapping[str, str] | None = None,
     ) -> AssessmentResult:
         dependencies = self.dependencies.for_assessment(self)
-        return assess_cluster(dependencies, self.cluster, statements=statements, apply_trust=apply_trust)
+        return assess_cluster(dependencies, self.cluster, statements=statements, apply_trust=apply_trust, moves=moves)

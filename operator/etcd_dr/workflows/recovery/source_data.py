@@ -283,6 +283,8 @@ def fetch_survivor(step: FetchSurvivor, execution: RecoveryExecution) -> StepFac
     )
     is_equal = _compare_with_live_hash(step, execution, path, status) if streamed else None
     _compare_with_snapshot(step, execution, path, status)
+    if execution.ports.talos is not None:
+        _raise_if_unexpectedly_old(step, execution, status)
     if not examination.trailer.present:
         digest = _append_trailer(execution, path)
     facts = _fetched_facts(execution, path, examination, status, digest=digest)
@@ -357,6 +359,19 @@ def _compare_with_snapshot(
             f"the member's data differs from the newest snapshot at revision {promised.revision}",
             subject=f"member {step.member}",
             context=DataFault.DISPUTED_MEMBERS.record([step.member]),
+        )
+
+
+def _raise_if_unexpectedly_old(step: FetchSurvivor, execution: RecoveryExecution, status: DatabaseStatus) -> None:
+    """Stop if the plan could not state the loss, and the member turns out to lack known writes."""
+    source = execution.plan.source
+    highest = execution.plan.highest_revision_seen or 0
+    if source is not None and source.revision is None and status.current_revision < highest:
+        raise RecoveryError(
+            f"the member's data is at revision {status.current_revision}, but the cluster had reached {highest}",
+            subject=f"member {step.member}",
+            next_step="Abort this recovery, and start again to compare the member with the other sources. That "
+            "requires space for each member's database in the scratch directory.",
         )
 
 

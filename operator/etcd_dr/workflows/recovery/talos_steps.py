@@ -1,18 +1,18 @@
-"""Recovery steps that inspect, back up, wipe, reboot and bootstrap Talos nodes.
+"""Recovery steps that inspect, wipe, reboot and bootstrap Talos nodes.
 
 - Inspection is read-only and needs the os:reader role. It fails only if the node's services cannot be listed. If any
   other query fails, the reason is recorded in the node's report.
 - A wipe request always lists the partitions to erase. The wipe is confirmed by a change of the node's boot ID, because
   a brief outage does not prove that the node was reset. The preflight step records the original boot IDs, so that a
   resumed recovery can recognize an interrupted wipe.
-- A backup of a running member's files may be inconsistent, so the journal records whether the copied database is
-  intact. The source data for a restore is verified separately.
+- An empty node joins any cluster that has quorum. While such a cluster is being wiped, a node can therefore get data
+  again. That data is copied and wiped too.
 """
 
 from __future__ import annotations
 
 import hashlib
-import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -21,7 +21,6 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
-from etcd_dr import boltdb
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
@@ -61,13 +60,13 @@ from etcd_dr.errors import (
     VerificationFailed,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.talos import TalosAdmin, TalosFleet, TalosNode
+from etcd_dr.ports.talos import TalosFleet, TalosNode
 from etcd_dr.workflows.nodes.examine import TALOS_QUERIES
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.data_directories import built_directory
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
 from etcd_dr.workflows.recovery.preflight import check_this_machine
-from etcd_dr.workflows.recovery.source_data import save_talos_file
+from etcd_dr.workflows.recovery.talos_backup import copy_again, has_current_copy
 
 PLATFORM = "talos"
 _BASE_QUERIES = (
@@ -80,8 +79,7 @@ _BASE_QUERIES = (
     "machine_status",
     "time_status",
 )
-_MAX_COPY_ATTEMPTS = 3
-_PREALLOCATED_WAL = re.compile(r"wal/\d+\.tmp")
+_MAX_REPEATED_WIPES = 2
 # In Talos 1.12 and earlier, a bootstrap briefly puts the etcd service in the Failed state with this message.
 _BOOTSTRAP_RESTART_MESSAGE = "context canceled"
 _MAX_BOOTSTRAP_ATTEMPTS = 4
@@ -219,6 +217,14 @@ def _check_node(name: str, step: steps.TalosPreflight, execution: RecoveryExecut
     _check_container(name, talos, execution)
     if name == step.target:
         _check_disk_space(name, talos, execution)
+    if (step.target or _will_be_wiped(name, execution)) and is_time_synced(talos.time_status.value) is False:
+        raise NodeFault(
+            "the node's clock is not synchronized, so Talos would not start etcd",
+            subject=name,
+            next_step=hint(
+                "Make the node's time server reachable:", ShellCommand(f"talosctl -n {name} get timestatus")
+            ),
+        )
     raise_if_forces_new_cluster(talos.launch, node=name)
     return read_boot_id(execution, name)
 
@@ -255,63 +261,6 @@ def _preflight_boot_id(execution: RecoveryExecution, name: str) -> object:
     return (execution.facts_of(steps.TalosPreflight) or {}).get(f"boot_id of {name}")
 
 
-def copy_data(step: steps.TalosCopyData, execution: RecoveryExecution) -> StepFacts:
-    """Back up the files in the node's etcd data directory to the local workspace.
-
-    The preallocated WAL file is skipped, because its 64 MB contain no entries (wal/file_pipeline.go).
-    """
-    sizes: dict[str, int] = {}
-    with execution.talos(step.node) as node:
-        for subdirectory in ("snap", "wal"):
-            listing = node.list_directory(
-                f"{DATA_DIRECTORY}/member/{subdirectory}", deadline=execution.limits.call_deadline
-            )
-            for entry in listing or ():
-                name = f"{subdirectory}/{entry.name.rpartition('/')[2]}"
-                if not entry.is_directory and not _PREALLOCATED_WAL.fullmatch(name):
-                    sizes[name] = _copy_file(step, execution, node, name, min_bytes=entry.size_bytes)
-    database = execution.workspace.path("copies", step.node, "snap", "db")
-    digest = execution.workspace.digest(database)
-    if digest is None:
-        raise NodeFault(
-            "the node has no database to copy",
-            subject=step.node,
-            next_step=hint("Check the node:", ShellCommand("etcd-dr doctor")),
-        )
-    examination = boltdb.examine(database, live_keys=False)
-    return {
-        "digest": str(digest),
-        "size_bytes": sum(sizes.values()),
-        "files": len(sizes),
-        "copy": str(execution.workspace.path("copies", step.node)),
-        "database_is_whole": examination.is_intact,
-        "revision": examination.status.current_revision if examination.status else None,
-    }
-
-
-def _copy_file(
-    step: steps.TalosCopyData, execution: RecoveryExecution, node: TalosAdmin, name: str, *, min_bytes: int
-) -> int:
-    """Download one file from the node's etcd data directory, and return its size.
-
-    If fewer than `min_bytes` bytes are received, the download is retried, because Talos does not report truncated
-    reads.
-    """
-    path = execution.workspace.path("copies", step.node, *name.split("/"))
-    size_bytes = 0
-    for _ in range(_MAX_COPY_ATTEMPTS):
-        digest, size_bytes = save_talos_file(
-            execution, node, f"{DATA_DIRECTORY}/member/{name}", path, min_bytes=min_bytes
-        )
-        if size_bytes >= min_bytes:
-            if digest != execution.workspace.digest(path):
-                raise NodeFault(
-                    f"the local copy of {name} does not match the data read from the node", subject=step.node
-                )
-            return size_bytes
-    raise NodeFault(f"received only {size_bytes} of {min_bytes} bytes of {name}", subject=step.node)
-
-
 def wipe(step: steps.TalosWipe, execution: RecoveryExecution) -> StepFacts:
     """Reset the node to erase its etcd data, and wait for it to reboot.
 
@@ -321,7 +270,10 @@ def wipe(step: steps.TalosWipe, execution: RecoveryExecution) -> StepFacts:
     boot = read_boot_id(execution, step.node)
     if talos.has_data is False and talos.etcd.state != "Running":
         return {"boot_id": boot, "was_reset": boot != _preflight_boot_id(execution, step.node)}
-    return {"boot_id": reset_and_wait(step.node, step.labels, execution, boot=boot), "was_reset": True}
+    facts: StepFacts = {"was_reset": True}
+    if execution.plan.expected is not None and not has_current_copy(step.node, execution):
+        facts["copy"] = copy_again(step.node, execution)
+    return facts | {"boot_id": reset_and_wait(step.node, step.labels, execution, boot=boot)}
 
 
 def reset_and_wait(name: str, labels: tuple[str, ...], execution: RecoveryExecution, *, boot: str) -> str:
@@ -339,8 +291,10 @@ def reset_and_wait(name: str, labels: tuple[str, ...], execution: RecoveryExecut
     def check() -> str:
         current_boot = _require_new_boot_id(execution, name, previous=boot)
         talos = inspect_talos_node(execution, name)
-        if execution.plan.method is RecoveryMethod.REPLACE:
-            return current_boot
+        if execution.plan.method is RecoveryMethod.REPLACE or (
+            execution.plan.replaces_viable_cluster and talos.has_data
+        ):
+            return current_boot  # The node may already have joined the running cluster.
         if talos.etcd.state not in RECOVERABLE_STATES:
             raise ConditionNotMet(f"{name}: {describe_etcd_service(talos)}")
         if talos.has_data is not False:
@@ -367,10 +321,26 @@ def _require_new_boot_id(execution: RecoveryExecution, name: str, *, previous: o
 
 
 def await_ready(step: steps.TalosAwaitReady, execution: RecoveryExecution) -> StepFacts:
+    wipes = {planned.node: planned for planned in execution.plan.steps if isinstance(planned, steps.TalosWipe)}
+    repeated_wipes: Counter[str] = Counter()
+
+    def wipe_again(name: str) -> None:
+        if repeated_wipes[name] == _MAX_REPEATED_WIPES:
+            raise NodeFault(
+                "the node has etcd data again after each wipe",
+                subject=name,
+                next_step="Shut down any other control-plane node, and stop any automation that bootstraps the "
+                "cluster. Then resume the recovery.",
+            )
+        copy_again(name, execution)
+        repeated_wipes[name] += 1
+        reset_and_wait(name, wipes[name].labels, execution, boot=read_boot_id(execution, name))
 
     def check() -> StepFacts:
-        for name in step.nodes:
-            talos = inspect_talos_node(execution, name)
+        reports = {name: inspect_talos_node(execution, name) for name in step.nodes}
+        if execution.plan.replaces_viable_cluster:
+            run_all(wipe_again, [name for name in wipes if reports[name].has_data])
+        for name, talos in reports.items():
             if talos.etcd.state not in RECOVERABLE_STATES:
                 raise ConditionNotMet(f"{name}: {describe_etcd_service(talos)}")
             if talos.has_data is not False:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure, StoreError, StoreUnreachable
 from etcd_dr.workflows.archive import Archive, read_object_start
@@ -47,11 +48,12 @@ def with_access_checked(archive: Archive, catalog: Catalog) -> Catalog:
     if source is None:
         return catalog
     layout = archive.layout
-    has_companions = source.summary.companions_bytes is not None
+    files = find_files_snapshot(source, catalog.snapshots)
+    has_companions = files.summary.companions_bytes is not None
     is_external = source.summary.external_file is not None  # The files of other tools are read only once.
     checked = replace(
         source,
         read_failure=find_read_failure(archive, layout.data(source.id), opens=not is_external),
-        companions_failure=find_read_failure(archive, layout.companions(source.id)) if has_companions else None,
+        companions_failure=find_read_failure(archive, layout.companions(files.id)) if has_companions else None,
     )
     return replace(catalog, snapshots=tuple(checked if other is source else other for other in catalog.snapshots))

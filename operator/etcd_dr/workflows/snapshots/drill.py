@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import random
 import shutil
+from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
@@ -37,6 +38,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import format_log_excerpt
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.versions import server_version
+from etcd_dr.domain.snapshots.companions import CompanionFile
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
@@ -146,12 +148,14 @@ def drill_restore(
     record: bool = True,
     server: EtcdVersion | None = None,
     has_other_stores: bool = False,
+    node_files: Sequence[CompanionFile] = (),
 ) -> DrillOutcome:
     """Run a restore drill on a snapshot.
 
     `objective` is the recovery time objective (RTO). `scratch` is an unencrypted local copy to use instead of
     downloading the snapshot. If `server` is set, the drill uses that etcd version, and the result is never stored.
-    Set `has_other_stores` if the cluster has stores that the archive does not include.
+    Set `has_other_stores` if the cluster has stores that the archive does not include. The encryption keys in
+    `node_files` are tested too.
     """
     release = server or server_version(snapshot.manifest)
     has_copies = has_other_stores or bool(dependencies.archive.copies)
@@ -165,6 +169,7 @@ def drill_restore(
         restore_point,
         record and server is None,
         has_copies,
+        node_files,
     )
     return drill.run()
 
@@ -188,6 +193,7 @@ class _Drill:
     restore_point: DrillRestorePoint | None
     records_results: bool
     has_copies: bool
+    node_files: Sequence[CompanionFile]
     damaged_stores: set[str] = field(default_factory=set)
     damage_record_error: StoreError | None = None
     phases: list[Phase] = field(default_factory=list)
@@ -222,9 +228,11 @@ class _Drill:
                     context=dependencies.context,
                     known=self.snapshot.expects,
                 )
-                self.key_files = try_stored_key_files(plain, self.snapshot.manifest, dependencies=dependencies)
+                self.key_files = try_stored_key_files(
+                    plain, self.snapshot.manifest, dependencies=dependencies, node_files=self.node_files
+                )
                 self.expects = with_stored_rebuild_check(
-                    self.expects, plain, self.snapshot.manifest, trials=self.key_files, dependencies=dependencies
+                    self.expects, plain, self.snapshot, trials=self.key_files, dependencies=dependencies
                 )
                 data_dir = directory / f"{_MEMBER}.etcd"
                 self.restore(plain, data_dir)  # 3

@@ -66,6 +66,7 @@ class EncryptedSample:
     key: bytes
     value: bytes
     encryption_key: str
+    revision: int
 
 
 def try_key_files(
@@ -112,11 +113,12 @@ def try_key_files(
 
 
 def try_stored_key_files(
-    plain: Path, manifest: Manifest, *, dependencies: KeyFileDependencies
+    plain: Path, manifest: Manifest, *, dependencies: KeyFileDependencies, node_files: Sequence[CompanionFile] = ()
 ) -> tuple[KeyFileTrial, ...]:
     """Test whether the EncryptionConfiguration files stored with a snapshot can decrypt its values.
 
-    If the stored files cannot be read, the earlier test results from the manifest are returned.
+    If the stored files cannot be read, the earlier test results from the manifest are returned. `node_files` are
+    the current files of the nodes, which are tested in place of their stored versions.
     """
     files: Sequence[CompanionFile] = ()
     if dependencies.key_files is None:
@@ -131,7 +133,7 @@ def try_stored_key_files(
         except EtcdDrError:  # `verify_snapshot` reports problems with the control-plane files
             return manifest.key_files
     return (
-        try_key_files(plain, files, key_files=dependencies.key_files, context=dependencies.context)
+        try_key_files(plain, (*files, *node_files), key_files=dependencies.key_files, context=dependencies.context)
         or manifest.key_files
     )
 
@@ -145,7 +147,7 @@ def _sample_database(plain: Path, context: Context, *, is_quick: bool) -> Sequen
 def sample_encrypted_values(
     records: Iterable[tuple[bytes, bytes | memoryview]], context: Context, *, is_quick: bool = False
 ) -> Sequence[EncryptedSample]:
-    """Return a few values for each resource kind and encryption key. Values encrypted with a KMS are skipped."""
+    """Return the first few values for each resource kind and encryption key. Values encrypted with a KMS are skipped."""
     samples: list[EncryptedSample] = []
     counts: Counter[tuple[bytes, str]] = Counter()
     sampled_prefixes: dict[bytes, tuple[bytes, ...]] = {}
@@ -160,13 +162,14 @@ def sample_encrypted_values(
         start = head.find(b"k8s:enc:")
         if start < 0 or head.startswith(sampled_prefixes.get(kind, ()), start):
             continue
-        value = KeyVersion.parse(record).value or b""
+        version = KeyVersion.parse(record)
+        value = version.value or b""
         stored_object = read_object(key, value) if value.startswith(ENCRYPTED_PREFIXES) else None
         if stored_object is None:
             continue
         counts[kind, stored_object.encrypted] += 1
         if counts[kind, stored_object.encrypted] <= _SAMPLES_PER_KEY:
-            samples.append(EncryptedSample(key, value, stored_object.encrypted))
+            samples.append(EncryptedSample(key, value, stored_object.encrypted, version.revision))
         if counts[kind, stored_object.encrypted] == _SAMPLES_PER_KEY:
             prefix = f"k8s:enc:{stored_object.encrypted.replace(' ', ':v1:', 1)}:".encode()
             sampled_prefixes[kind] = (*sampled_prefixes.get(kind, ()), prefix)

@@ -8,53 +8,35 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
 
-from etcd_dr import boltdb
-from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem
 from etcd_dr.domain.snapshots.companions import CompanionFile
-from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
+from etcd_dr.domain.snapshots.file_coverage import FileCoverage, machine_config_host
+from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
+from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.rebuild_check import (
-    CLUSTER_INFO,
-    EXTENSION_AUTHENTICATION,
-    SETTINGS_KEYS,
     RebuildCode,
     check_authorities,
     check_completeness,
     check_encryption,
     check_key_pairs,
+    check_kms,
     check_stored_settings,
 )
 from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, ObjectMissing, SnapshotDamaged
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.encryption_at_rest import ReadKeys
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import read_companions
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.control_plane_data import ControlPlaneData, read_control_plane_data
 from etcd_dr.workflows.snapshots.key_files import (
-    EncryptedSample,
     KeyFileDependencies,
-    sample_encrypted_values,
     try_key_file,
 )
-
-_SECRETS = b"/secrets/"
-_KUBEADM_CONFIG = b"/configmaps/kube-system/kubeadm-config"
-_API_SERVER_POD = b"/pods/kube-system/kube-apiserver-"
-_KMS_PREFIX = b"k8s:enc:kms:"
-_HEAD_BYTES = 64  # enough for the fields of a record that precede its value
-
-
-@dataclass(slots=True)
-class _ClusterData:
-    """The parts of a database that the files are compared with."""
-
-    config_maps: dict[bytes, bytes] = field(default_factory=dict)
-    samples: Sequence[EncryptedSample] = ()
-    uses_kms: bool = False
-    has_kubeadm_config: bool = False
-    has_api_server_pod: bool = False
 
 
 def check_rebuild_files(
@@ -66,7 +48,7 @@ def check_rebuild_files(
     result means that every check ran and passed. A check that cannot be completed yields a problem with `is_unknown`
     set. `etcd_version` is the version that wrote the database, if it is known.
     """
-    data = _read_cluster_data(database, context, with_secrets=True)
+    data = read_control_plane_data(database, context)
     return tuple(_check(data, files, read_keys, trials=(), etcd_version=etcd_version))
 
 
@@ -75,6 +57,7 @@ def with_rebuild_check(
     database: Path,
     files: Sequence[CompanionFile],
     *,
+    is_talos: bool,
     etcd_version: str,
     trials: Sequence[KeyFileTrial],
     dependencies: KeyFileDependencies,
@@ -86,12 +69,14 @@ def with_rebuild_check(
     if not expects.is_kubernetes or dependencies.key_files is None:
         return expects
     try:
-        # Secrets can be most of a database, and without any files they cannot change the answer.
-        data = _read_cluster_data(database, dependencies.context, with_secrets=bool(files))
+        data = read_control_plane_data(database, dependencies.context)
+        if is_talos:
+            problems = _check_machine_configs(data, files, dependencies.key_files.read, etcd_version=etcd_version)
+            return expects.replace(rebuild=tuple(problems), control_plane=data.facts)
         # A hosted control plane can have kubeadm's ConfigMap, but its API server is not a pod of the same cluster.
         if data.has_kubeadm_config and (data.has_api_server_pod or select_rebuild_files(files).kubeadm_manifests):
             problems = _check(data, files, dependencies.key_files.read, trials=trials, etcd_version=etcd_version)
-            return expects.replace(rebuild=tuple(problems))
+            return expects.replace(rebuild=tuple(problems), control_plane=data.facts)
     except Cancelled:
         raise
     except Exception as error:  # noqa: BLE001 - a failure of this check must not fail the snapshot
@@ -105,59 +90,68 @@ def with_rebuild_check(
 def with_stored_rebuild_check(
     expects: Expectations,
     database: Path,
-    manifest: Manifest,
+    snapshot: Snapshot,
     *,
     trials: Sequence[KeyFileTrial],
     dependencies: KeyFileDependencies,
 ) -> Expectations:
-    """Like `with_rebuild_check`, but read the control-plane files from the store."""
+    """Like `with_rebuild_check`, but read the control-plane files that a rebuild would use from the store."""
+    if not expects.is_kubernetes:
+        return expects
     files: Sequence[CompanionFile] = ()
-    if manifest.companions is not None and expects.is_kubernetes:
-        try:
-            files = read_companions(
-                dependencies.archive, manifest.snapshot_id, manifest.companions, decoder=dependencies.decoder
-            )
-        except Cancelled:
-            raise
-        except EtcdDrError as error:
-            problem = RebuildProblem(
-                code=RebuildCode.FILES_UNREADABLE,
-                summary=f"cannot read the snapshot's control-plane files: {error.message}",
-                is_unknown=not isinstance(error, SnapshotDamaged | ObjectMissing),
-            )
-            earlier = [other for other in expects.rebuild or () if other.code != problem.code]
-            return expects.replace(rebuild=(problem, *earlier))
-    etcd_version = manifest.source.etcd_version or ""
+    try:
+        holder = _find_files(snapshot, dependencies.archive)
+        if holder is not snapshot:
+            expects = expects.replace(rebuild=None)  # An earlier result may refer to other files.
+        expects = expects.replace(rebuild_files_from=None if holder is snapshot else holder.summary.id)
+        if (companions := holder.manifest.companions) is not None:
+            files = read_companions(dependencies.archive, holder.id, companions, decoder=dependencies.decoder)
+    except Cancelled:
+        raise
+    except EtcdDrError as error:
+        problem = RebuildProblem(
+            code=RebuildCode.FILES_UNREADABLE,
+            summary=f"cannot read the snapshot's control-plane files: {error.message}",
+            is_unknown=not isinstance(error, SnapshotDamaged | ObjectMissing),
+        )
+        earlier = [other for other in expects.rebuild or () if other.code != problem.code]
+        return expects.replace(rebuild=(problem, *earlier))
     return with_rebuild_check(
-        expects, database, files, etcd_version=etcd_version, trials=trials, dependencies=dependencies
+        expects,
+        database,
+        files,
+        is_talos=snapshot.summary.source_kind == "talos",
+        etcd_version=snapshot.summary.etcd_version or "",
+        trials=trials,
+        dependencies=dependencies,
     )
 
 
-def _read_cluster_data(database: Path, context: Context, *, with_secrets: bool) -> _ClusterData:
-    data = _ClusterData()
-    # Only the start of each key is searched, which is too short for the full names of the ConfigMaps.
-    words = [b"/configmaps/kube-", _API_SERVER_POD]
-    if with_secrets:
-        words.append(_SECRETS)
+def _find_files(snapshot: Snapshot, archive: Archive) -> Snapshot:
+    if snapshot.summary.file_coverage == FileCoverage.COMPLETE or snapshot.summary.source_kind == "import":
+        return snapshot
+    return find_files_snapshot(snapshot, read_catalog(archive, with_hidden=False).snapshots)
 
-    def secrets() -> Iterator[tuple[bytes, memoryview]]:
-        for key, record in boltdb.records_with(
-            database, words, scratch=database.parent, stop=context.raise_if_cancelled
-        ):
-            data.has_kubeadm_config |= key.endswith(_KUBEADM_CONFIG)
-            data.has_api_server_pod |= _API_SERVER_POD in key
-            if key.endswith((CLUSTER_INFO, EXTENSION_AUTHENTICATION, *SETTINGS_KEYS.values())):
-                data.config_maps[key] = KeyVersion.parse(record).value or b""
-            elif _SECRETS in key:
-                data.uses_kms |= _KMS_PREFIX in bytes(record[: len(key) + _HEAD_BYTES])
-                yield key, record
 
-    data.samples = sample_encrypted_values(secrets(), context)
-    return data
+def _check_machine_configs(
+    data: ControlPlaneData, files: Sequence[CompanionFile], read_keys: ReadKeys, *, etcd_version: str
+) -> Iterator[RebuildProblem]:
+    """Yield the first problem of each kind. Readiness reports missing configurations from the manifest."""
+    # Imported here so that a snapshot on another platform does not load the Talos models.
+    from etcd_dr.domain.snapshots.talos_rebuild_check import check_machine_config  # noqa: PLC0415
+
+    problems: dict[str, RebuildProblem] = {}
+    for file in files:
+        if machine_config_host(file.name):
+            trial = try_key_file(file, data.samples, read_keys, is_in_use=True)
+            for problem in check_machine_config(file, data.facts, trial, etcd_version=etcd_version):
+                problems.setdefault(problem.code, problem)
+    yield from problems.values()
+    yield from check_kms(uses_kms=data.uses_kms)
 
 
 def _check(
-    data: _ClusterData,
+    data: ControlPlaneData,
     files: Sequence[CompanionFile],
     read_keys: ReadKeys,
     *,

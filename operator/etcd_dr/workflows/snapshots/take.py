@@ -186,6 +186,8 @@ class _SnapshotRun:
     expects: Expectations | None = None
     claim: PrefixClaim | None = None
     diverges_from: str | None = None
+    endpoints: Mapping[int, str] = field(default_factory=dict)
+    """The configured endpoint of each member that responded."""
 
     def run(self) -> SnapshotOutcome:
         ensure_configured(self.dependencies.connector, self.dependencies.encoder)
@@ -247,6 +249,7 @@ class _SnapshotRun:
                     self._compare_members(received, live)
                     self._warn_of_downgrade(received)
                     self._warn_if_stale(received, live)
+                    self.endpoints = {m.id: m.endpoint for m in live.members if m.id and m.is_configured}
                     return choice, live.member_list, received
 
     def _seconds_since(self, started: float) -> float:
@@ -345,6 +348,7 @@ class _SnapshotRun:
                 self.expects,
                 plain,
                 files,
+                is_talos=self.request.platform == "talos",
                 etcd_version=etcd_version,
                 trials=self.key_files,
                 dependencies=self.dependencies,
@@ -531,12 +535,14 @@ class _SnapshotRun:
                 endpoint=observed.endpoint,
                 etcd_version=status.version or None,
                 platform=request.platform,
+                talos_ca=format_etcd_id(status.cluster_id) if is_talos else None,
             ),
             topology=topology_of(
                 correct_members(
                     member_list.members if member_list and member_list.members else received.status.members,
                     self.misrecorded,
-                )
+                ),
+                talos_endpoints=self.endpoints if is_talos else {},
             ),
             database=database_facts(
                 received.status, size_bytes=received.checked.file_bytes, misrecorded=self.misrecorded

@@ -233,7 +233,7 @@ class _VerificationRun:
             plain, cluster=self.manifest.cluster, login=dependencies.login, context=dependencies.context, known=known
         )
         expectations = with_stored_rebuild_check(
-            expectations, plain, self.manifest, trials=self.key_files or (), dependencies=dependencies
+            expectations, plain, self.snapshot, trials=self.key_files or (), dependencies=dependencies
         )
         if expectations != self.manifest.expects or expectations != known:
             self.verifications[-1] = self.verifications[-1].replace(expects=expectations)

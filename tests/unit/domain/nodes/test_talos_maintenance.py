@@ -9,8 +9,15 @@ import pytest
 import yaml
 
 from etcd_dr.domain.nodes.talos import TalosVersion
-from etcd_dr.domain.nodes.talos_config import companion_host, parse_machine_config, redact_error
-from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine, find_misfits, predict_etcd_version
+from etcd_dr.domain.nodes.talos_config import companion_host, parse_machine_config
+from etcd_dr.domain.nodes.talos_documents import redact_error
+from etcd_dr.domain.nodes.talos_maintenance import (
+    MaintenanceMachine,
+    find_misfits,
+    find_version_misfits,
+    predict_address,
+    predict_etcd_version,
+)
 
 MAC = "52:54:00:12:34:56"
 MACHINE = MaintenanceMachine(
@@ -41,8 +48,8 @@ def alias(mac: str) -> dict[str, Any]:
     return {"kind": "LinkAliasConfig", "name": "net0", "selector": {"match": f'mac(link.permanent_addr) == "{mac}"'}}
 
 
-def misfits(body: bytes, machine: MaintenanceMachine = MACHINE, *, is_at_old_address: bool = False) -> list[str]:
-    return list(find_misfits(parse_machine_config(body), machine, is_at_old_address=is_at_old_address))
+def misfits(body: bytes, machine: MaintenanceMachine = MACHINE) -> list[str]:
+    return list(find_misfits(parse_machine_config(body), machine))
 
 
 @pytest.mark.parametrize(
@@ -70,10 +77,7 @@ def test_configuration_fits(body: bytes) -> None:
     [
         (config(type="init"), "init"),
         (config(cluster={"etcd": {"extraArgs": {"force-new-cluster": "true"}}}), "force-new-cluster"),
-        (with_interface(interface="eth0", addresses=["10.0.0.1/24"]), "10.0.0.1"),
-        (with_interface(interface="eth0", cidr="10.0.0.1/24"), "10.0.0.1"),
-        (with_interface(interface="eth0", vlans=[{"addresses": ["10.0.0.1/24"]}]), "10.0.0.1"),
-        (config(link_config("eth0", "10.0.0.1/24")), "10.0.0.1"),
+        (with_interface(interface="eth0", addresses=["10.0.0.1/24", "10.2.0.1/24"]), "10.0.0.1, 10.2.0.1"),
         (with_interface(interface="eno1", dhcp=True), "eno1"),
         (with_interface(interface="bond0", bond={"interfaces": ["eth0", "eth1"]}), "eth1"),
         (config({"kind": "BondConfig", "name": "bond0", "links": ["eth1"]}), "eth1"),
@@ -91,11 +95,69 @@ def test_configuration_does_not_fit(body: bytes, cause: str) -> None:
     assert cause in misfit
 
 
-def test_second_static_address_is_accepted_at_the_old_address() -> None:
-    body = with_interface(interface="eth0", dhcp=True, vlans=[{"addresses": ["192.168.0.1/24"]}])
+@pytest.mark.parametrize(
+    ("body", "old_address", "address"),
+    [
+        (config(), "", "10.1.0.1"),
+        (with_interface(interface="eth0", addresses=["10.0.0.1/24"]), "", "10.0.0.1"),
+        (with_interface(interface="eth0", cidr="10.0.0.1/24"), "", "10.0.0.1"),
+        (with_interface(interface="eth0", vlans=[{"addresses": ["10.0.0.1/24"]}]), "", "10.0.0.1"),
+        (config(link_config("eth0", "10.0.0.1/24")), "", "10.0.0.1"),
+        (with_interface(interface="eth0", addresses=["10.0.0.1/24", "10.1.0.7/24"]), "", "10.1.0.7"),
+        (with_interface(interface="eth0", addresses=["10.0.0.1/24", "10.1.0.7/24"]), "10.0.0.1", "10.0.0.1"),
+        (with_interface(interface="eth0", dhcp=True, vlans=[{"addresses": ["192.168.0.1/24"]}]), "", "10.1.0.1"),
+        (with_interface(interface="eth1", addresses=["192.168.0.1/24"]), "10.1.0.1", "10.1.0.1"),
+    ],
+)
+def test_predicts_the_address_after_the_installation(body: bytes, old_address: str, address: str) -> None:
+    assert predict_address(parse_machine_config(body), MACHINE, old_address=old_address) == address
 
-    assert misfits(body, is_at_old_address=True) == []
-    assert misfits(body) != []
+
+def unattended(expression: str) -> bytes:
+    install = {"kind": "UnattendedInstallConfig", "provisioning": {"diskSelector": {"match": expression}}}
+    return config(install, install=None)
+
+
+@pytest.mark.parametrize(
+    ("disk", "volumes", "cause"),
+    [
+        ("/dev/sda", {"sdb": {"name": "xfs"}}, ""),
+        ("/dev/vda", {}, "has only /dev/sda, /dev/sdb"),
+        ("/dev/sda", {"sda": {"name": "iso9660"}}, "boot medium"),
+        ("/dev/sda", EXT4_PARTITION, "contains data"),
+    ],
+)
+def test_both_formats_of_the_install_disk_are_checked_alike(disk: str, volumes: dict[str, Any], cause: str) -> None:
+    machine = replace(MACHINE, disks={"sda": {}, "sdb": {}}, volumes=volumes)
+
+    problems = misfits(unattended(f'disk.dev_path == "{disk}"'), machine)
+
+    assert problems == misfits(config(install={"disk": disk}), machine)
+    assert [cause in problem for problem in problems] == ([True] if cause else [])
+
+
+def test_device_path_in_an_expression_does_not_match_a_symbolic_link() -> None:
+    assert misfits(unattended('disk.dev_path == "/dev/disk/by-id/wwn-1"')) != []
+    assert misfits(unattended("'/dev/disk/by-id/wwn-1' in disk.symlinks")) == []
+
+
+@pytest.mark.parametrize(
+    ("body", "installed", "running", "cause"),
+    [
+        (config(), "v1.11.5", "1.13", "the cluster runs Talos 1.13"),
+        (config({"kind": "HostnameConfig"}), "v1.8.4", "", "require Talos 1.12"),
+        (config(install={"grubUseUKICmdline": False}), "v1.11.5", "", "require Talos 1.12"),
+        (config({"kind": "HostnameConfig"}), "v1.12.0", "v1.12.6", ""),
+        (config(), "v1.13.9", "1.12", ""),
+        (config(), "", "1.13", ""),
+    ],
+)
+def test_installer_must_not_downgrade_talos(body: bytes, installed: str, running: str, cause: str) -> None:
+    problems = find_version_misfits(
+        parse_machine_config(body), TalosVersion(installed), talos_version=running, etcd_version=""
+    )
+
+    assert [cause in problem for problem in problems] == ([True] if cause else [])
 
 
 def test_translated_address_must_be_in_the_certificate() -> None:
@@ -131,7 +193,9 @@ def test_installer_must_not_overwrite_the_boot_medium() -> None:
 def test_predicts_the_etcd_version(body: bytes, is_installed: bool, minor: int) -> None:
     machine = replace(MACHINE, release=TalosVersion("v1.13.9"), is_installed=is_installed)
 
-    version = predict_etcd_version(parse_machine_config(body), machine)
+    settings = parse_machine_config(body)
+
+    version = predict_etcd_version(settings, machine.release_with(settings))
 
     assert version is not None
     assert version.minor == minor

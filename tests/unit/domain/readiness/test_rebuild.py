@@ -13,7 +13,7 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
-from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem
+from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, RebuildProblem
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.readiness.rebuild import RebuildAnswer, evaluate_rebuild
 from etcd_dr.domain.readiness.verdict import ReadinessSettings
@@ -28,6 +28,7 @@ NOW = utc_time("2026-08-20 03:30")
 REMOTE = frozenset({"offsite"})
 PLAIN_ETCD = Expectations(events=0, content=ClusterFingerprint())
 KUBERNETES = Expectations(events=0, content=ClusterFingerprint(namespaces=("uid",)))
+TALOS = KUBERNETES.replace(rebuild=(), control_plane=ControlPlaneFacts())
 NO_IDENTITY = RebuildProblem(code="rebuild.identity_missing", summary="no keys")
 KMS = RebuildProblem(code="rebuild.kms", summary="a KMS", is_unknown=True)
 FAILURE = Failure("store.unreachable", "connection refused")
@@ -60,12 +61,18 @@ def checked(*problems: RebuildProblem) -> Expectations:
         pytest.param(backup(PLAIN_ETCD.replace(events=None)), "unknown", ["not_checked"], id="inspection failed"),
         pytest.param(backup(checked(NO_IDENTITY), kind="import"), "unknown", ["kept_elsewhere"], id="external backup"),
         pytest.param(backup(KUBERNETES, kind="talos"), "unknown", ["kept_elsewhere"], id="Talos by default"),
-        pytest.param(backup(KUBERNETES, kind="talos", stored=(f"a{CONFIG}",)), "yes", [], id="Talos"),
+        pytest.param(backup(TALOS, kind="talos", stored=(f"a{CONFIG}",)), "yes", [], id="Talos"),
+        pytest.param(
+            backup(KUBERNETES, kind="talos", stored=(f"a{CONFIG}",)),
+            "unknown",
+            ["not_checked"],
+            id="Talos, not compared",
+        ),
         pytest.param(
             backup(KUBERNETES, kind="talos", missing=(f"a{CONFIG}",)), "no", ["file_missing"], id="Talos denied"
         ),
         pytest.param(
-            backup(KUBERNETES, kind="talos", stored=(f"a{CONFIG}",), missing=(f"b{CONFIG}",)),
+            backup(TALOS, kind="talos", stored=(f"a{CONFIG}",), missing=(f"b{CONFIG}",)),
             "unknown",
             ["file_missing"],
             id="Talos node down",

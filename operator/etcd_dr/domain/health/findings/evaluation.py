@@ -186,7 +186,7 @@ def evaluate_readiness(facts: ReadinessFacts) -> Readiness:
         rto=rto,
         estimate=estimate,
         reasons=reasons,
-        rebuild=rebuild_status(source, reasons, remote_stores=settings.remote_stores),
+        rebuild=rebuild_status(source, facts.catalog, reasons, remote_stores=settings.remote_stores),
         redundancy=evaluate_redundancy(facts.catalog, source),
     )
 

@@ -387,17 +387,14 @@ def older_than_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     Revisions normally never decrease, so a cluster whose revision is lower than that of a snapshot has lost data. The
     finding remains even if another snapshot is taken or the cluster gets a new ID.
 
-    The rule is skipped if the cluster has no quorum, because an unreachable member may have the missing data. It is
-    also skipped if a revision is 0, which means that the Talos API did not report it.
+    The rule is skipped if the cluster has no quorum, because an unreachable member may have the missing data.
     """
     facts = check.snapshots
     statuses = [status for _, status in check.view.statuses]
-    if (
-        facts is None
-        or not statuses
-        or not all(status.revision for status in statuses)
-        or not check.quorum.verdict.has_quorum
-    ):
+    if facts is None or not statuses or not check.quorum.verdict.has_quorum:
+        return
+    if not all(status.revision for status in statuses):  # The Talos API reports no revision.
+        yield from _shorter_raft_log(facts, max(status.raft_applied_index for status in statuses), now=check.now)
         return
     leading = max(statuses, key=lambda status: (status.revision, status.raft_applied_index))
     revision = leading.revision
@@ -455,6 +452,27 @@ def older_than_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
                 "revision": revision,
             },
         )
+
+
+def _shorter_raft_log(facts: SnapshotFacts, applied_index: int, *, now: datetime) -> Iterator[RuleMatch]:
+    """Report a cluster that was bootstrapped after its last snapshot, which starts a new Raft log."""
+    snapshot = facts.baseline.summary if facts.baseline is not None else None
+    if snapshot is None or snapshot.source_kind != "talos" or not 0 < applied_index < (snapshot.consistent_index or 0):
+        return
+    age = time_since(snapshot.taken_at, now=now)
+    if (snapshot.consistent_index or 0) <= 2 * applied_index and age is not None and age < _MAX_FOLLOWER_LAG:
+        return
+    yield RuleMatch(
+        f"possible data loss: the cluster was bootstrapped again after snapshot {snapshot.id} (its Raft index is "
+        f"{applied_index}, and the snapshot's is {snapshot.consistent_index})",
+        hint(
+            "Compare the cluster's data with the backups. Nothing changes until you confirm:",
+            ShellCommand("etcd-dr restore"),
+            "If you have restored the cluster with talosctl, take a new snapshot:",
+            ShellCommand("etcd-dr snapshot save"),
+        ),
+        evidence={"store": facts.store, "snapshot_id": snapshot.id, "snapshot_revision": snapshot.revision},
+    )
 
 
 @rule.store(

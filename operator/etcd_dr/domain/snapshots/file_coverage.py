@@ -1,0 +1,71 @@
+"""Rates a snapshot's control-plane files by their names, which needs no decryption key."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
+from etcd_dr.domain.snapshots.manifest import Manifest
+
+IDENTITY_FILES = (
+    "ca.crt",
+    "ca.key",
+    "sa.key",
+    "sa.pub",
+    "front-proxy-ca.crt",
+    "front-proxy-ca.key",
+    "etcd/ca.crt",
+    "etcd/ca.key",
+)
+"""The files that are the same on every kubeadm control-plane node, relative to the certificates directory."""
+
+
+class FileCoverage(IntEnum):
+    """How much of a rebuild on blank machines the files cover."""
+
+    NONE = 0
+    OTHER_FILES = 1
+    SOME_KEYS = 2
+    """Some of kubeadm's keys. A cluster with an external CA or an external etcd does not have the others."""
+    KEYS = 3
+    """All of kubeadm's keys, or any Talos machine configuration."""
+    COMPLETE = 4
+    """Also the API server's manifest, or a machine configuration for each member."""
+
+
+def rate_files(manifest: Manifest) -> FileCoverage:
+    names = _file_names(manifest)
+    if not names:
+        return FileCoverage.NONE
+    if hosts := machine_config_hosts(manifest):
+        return FileCoverage.COMPLETE if len(hosts) >= len(manifest.topology) else FileCoverage.KEYS
+    if missing := missing_identity_files(manifest):
+        if manifest.expects is not None and manifest.expects.is_kubernetes is False:
+            return FileCoverage.NONE  # Without Kubernetes, the data does not depend on any file.
+        return FileCoverage.SOME_KEYS if len(missing) < len(IDENTITY_FILES) else FileCoverage.OTHER_FILES
+    # The manifest is missing if it was moved away during an outage.
+    has_manifest = any(name.endswith("/manifests/kube-apiserver.yaml") for name in names)
+    return FileCoverage.COMPLETE if has_manifest else FileCoverage.KEYS
+
+
+def machine_config_host(file_name: str) -> str:
+    """Return the node of a stored Talos machine configuration, or an empty string for any other file."""
+    host = file_name.partition("/")[0]
+    return host if file_name == f"{host}{MACHINE_CONFIG_PATH}" else ""
+
+
+def machine_config_hosts(manifest: Manifest) -> tuple[str, ...]:
+    return tuple(filter(None, map(machine_config_host, _file_names(manifest))))
+
+
+def missing_identity_files(manifest: Manifest) -> list[str]:
+    names = _file_names(manifest)
+
+    def is_stored(file: str) -> bool:
+        return any(name.endswith(f"/{file}") and not name.endswith(f"/etcd/{file}") for name in names)
+
+    return [file for file in IDENTITY_FILES if not is_stored(file)]
+
+
+def _file_names(manifest: Manifest) -> list[str]:
+    return [entry.name for entry in manifest.companions.files] if manifest.companions is not None else []

@@ -1,0 +1,81 @@
+"""Reads the parts of a Kubernetes database that control-plane files are compared with."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from etcd_dr import boltdb
+from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
+from etcd_dr.domain.snapshots.rebuild_check import (
+    CLUSTER_INFO,
+    EXTENSION_AUTHENTICATION,
+    ROOT_CA,
+    SETTINGS_KEYS,
+    published_authorities,
+)
+from etcd_dr.ports.context import Context
+from etcd_dr.workflows.snapshots.key_files import EncryptedSample, sample_encrypted_values
+
+_SECRETS = b"/secrets/"
+_NODES = b"/minions/"
+_KUBEADM_CONFIG = b"/configmaps/kube-system/kubeadm-config"
+_API_SERVER_POD = b"/pods/kube-system/kube-apiserver-"
+_CONFIG_MAPS = (CLUSTER_INFO, EXTENSION_AUTHENTICATION, ROOT_CA, *SETTINGS_KEYS.values())
+_KMS_PREFIX = b"k8s:enc:kms:"
+_HEAD_BYTES = 64  # enough for the fields of a record that precede its value
+_API_SERVER_IMAGE = re.compile(rb"kube-apiserver[\w-]*:v1\.(\d{1,3})\.")
+_TALOS_OS_IMAGE = re.compile(rb"Talos \(v1\.(\d{1,3})\.")
+_CONTROL_PLANE_LABEL = b"node-role.kubernetes.io/control-plane"
+
+
+@dataclass(slots=True)
+class ControlPlaneData:
+    config_maps: dict[bytes, bytes] = field(default_factory=dict)
+    samples: Sequence[EncryptedSample] = ()
+    """The oldest Secrets of each encryption key."""
+    uses_kms: bool = False
+    has_kubeadm_config: bool = False
+    has_api_server_pod: bool = False
+    kubernetes_minors: set[int] = field(default_factory=set)
+    talos_minors: set[int] = field(default_factory=set)
+
+    @property
+    def facts(self) -> ControlPlaneFacts:
+        cluster_cas, proxy_cas = published_authorities(self.config_maps)
+        first_uses = {sample.encryption_key: sample.revision for sample in reversed(self.samples)}
+        return ControlPlaneFacts(
+            cluster_cas=cluster_cas,
+            proxy_cas=proxy_cas,
+            encryption_keys_since=max(first_uses.values(), default=0),
+            kubernetes_version=f"1.{min(self.kubernetes_minors)}" if self.kubernetes_minors else "",
+            talos_version=f"1.{min(self.talos_minors)}" if self.talos_minors else "",
+        )
+
+
+def read_control_plane_data(database: Path, context: Context) -> ControlPlaneData:
+    data = ControlPlaneData()
+    # Only the start of each key is searched, which is too short for the full names of the ConfigMaps.
+    words = [b"/configmaps/kube-", _API_SERVER_POD, _SECRETS, _NODES]
+
+    def secrets() -> Iterator[tuple[bytes, memoryview]]:
+        for key, record in boltdb.records_with(
+            database, words, scratch=database.parent, stop=context.raise_if_cancelled
+        ):
+            if _SECRETS in key:
+                data.uses_kms |= _KMS_PREFIX in bytes(record[: len(key) + _HEAD_BYTES])
+                yield key, record
+            elif key.endswith(_CONFIG_MAPS):
+                data.has_kubeadm_config |= key.endswith(_KUBEADM_CONFIG)
+                data.config_maps[key] = KeyVersion.parse(record).value or b""
+            elif _API_SERVER_POD in key:
+                data.has_api_server_pod = True
+                data.kubernetes_minors.update(map(int, _API_SERVER_IMAGE.findall(bytes(record))))
+            elif _NODES in key and _CONTROL_PLANE_LABEL in bytes(record):
+                data.talos_minors.update(map(int, _TALOS_OS_IMAGE.findall(bytes(record))))
+
+    data.samples = sample_encrypted_values(secrets(), context)
+    return data
