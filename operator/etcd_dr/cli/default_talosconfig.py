@@ -46,12 +46,16 @@ def find_default_target(invocation: Invocation, target: Target, *, needs_admin: 
     except ConfigError as error:
         invocation.note(f"note: ignoring {escape_unprintable(str(error))}")
         return None
-    name = escape_unprintable(f"the Talos context {context.name!r} in {path}")
+    name = describe_context(context.name, path)
     if target.store is not None and not _may_own_store(invocation, target, cluster_id):
         invocation.note(f"note: ignoring {name}, because the store does not list its cluster")
         return None
     invocation.note(f"note: using {name}")
     return invocation.use_talosconfig(path)
+
+
+def describe_context(name: str, path: Path) -> str:
+    return escape_unprintable(f"the Talos context {name!r} in {path}")
 
 
 def _default_path(invocation: Invocation) -> Path | None:

@@ -41,8 +41,10 @@ def print_dry_run(invocation: Invocation, session: RecoverySession, result: Rest
 def _page(invocation: Invocation, report: RestoreDryRunDocument, rebuild: RebuildStatus | None) -> Page:
     rows = [(check.name, (check.result.value, STATUS_STYLES[check.result]), check.detail) for check in report.checks]
     yield table(("CHECK", "RESULT", "DETAIL"), rows)
+    printed: dict[str, str] = {}
     for check in report.checks:
-        if check.next_step:
+        if check.next_step and check.next_step not in printed.get(check.name, ""):
+            printed[check.name] = check.next_step
             yield ["", hint_block(check.next_step, label=f"next ({check.name}): ")]
     if rebuild is not None:
         yield ""

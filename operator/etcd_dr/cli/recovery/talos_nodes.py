@@ -13,7 +13,8 @@ from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import TalosApplyConfig
-from etcd_dr.errors import UsageError
+from etcd_dr.errors import Cancelled, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.talos_machines import connect_for_recovery, given_names
 from etcd_dr.workflows.archive import Archive
@@ -72,7 +73,11 @@ def confirm_new_fingerprints(
         return {}
     updated = [step.model_copy(update={"fingerprint": changed[step.node]}) for step in pending if step.node in changed]
     show_fingerprints(prompter.screen, updated)
-    answer = prompter.choose("These certificates differ from those in the plan. Accept them?", ("yes", "no"))
+    try:
+        answer = prompter.choose("These certificates differ from those in the plan. Accept them?", ("yes", "no"))
+    except Cancelled:
+        resume = hint("To continue, run:", ShellCommand(f"etcd-dr recover resume {plan.recovery_id}"))
+        raise Cancelled("the recovery was not resumed, and is still unfinished", next_step=resume) from None
     return changed if answer == "yes" else {}
 
 

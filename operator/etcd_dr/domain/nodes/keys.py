@@ -138,11 +138,12 @@ class PemFingerprint:
     is_authority: bool = False
 
 
-def fingerprint_pem(body: bytes) -> tuple[PemFingerprint, ...]:
-    return tuple(_fingerprint_blocks(body)) if b"-----BEGIN " in body else ()
+def fingerprint_pem(body: bytes, *, validate: bool = True) -> tuple[PemFingerprint, ...]:
+    """Fingerprint the readable blocks. `validate` also tests private RSA keys, which is slow for large keys."""
+    return tuple(_fingerprint_blocks(body, validate=validate)) if b"-----BEGIN " in body else ()
 
 
-def _fingerprint_blocks(body: bytes) -> Iterator[PemFingerprint]:
+def _fingerprint_blocks(body: bytes, *, validate: bool) -> Iterator[PemFingerprint]:
     # cryptography is slow to import, and most commands do not read keys.
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
     from cryptography.hazmat.primitives.serialization import (  # noqa: PLC0415
@@ -166,7 +167,9 @@ def _fingerprint_blocks(body: bytes) -> Iterator[PemFingerprint]:
                 key = parsed.public_key()
                 is_authority = _is_ca(parsed)
             elif kind.endswith(b"PRIVATE KEY"):
-                key = load_pem_private_key(text, password=None).public_key()
+                key = load_pem_private_key(
+                    text, password=None, unsafe_skip_rsa_key_validation=not validate
+                ).public_key()
             elif kind.endswith(b"PUBLIC KEY"):
                 key = load_pem_public_key(text)
             else:

@@ -91,7 +91,8 @@ def _trusted_certificates(main: Document, others: Sequence[Document], setting: s
 
 
 def _fingerprints(pem_blocks: Sequence[str]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(block.key for block in fingerprint_pem("\n".join(pem_blocks).encode(errors="replace"))))
+    blocks = fingerprint_pem("\n".join(pem_blocks).encode(errors="replace"), validate=False)
+    return tuple(dict.fromkeys(block.key for block in blocks))
 
 
 def _decode_pem(document: object, path: str) -> str:

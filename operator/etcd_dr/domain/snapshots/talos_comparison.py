@@ -36,7 +36,10 @@ BLOCKING_CODES = (
 """The differences that stop a recovery on Talos, where a wipe and a bootstrap cannot be undone."""
 _ETCD_PORTS = (2379, 2380)
 _CA_ID_DIGITS = 16
-_AFTER_NEW_SECRETS = "Give all nodes, including workers, the same secrets. Then restart all workloads."
+_USE_ORIGINAL_SECRETS = "Use machine configurations with the original secrets."
+_AFTER_NEW_SECRETS = (
+    "If you keep the new secrets, give them to all nodes, including workers, and restart all workloads."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,12 +69,15 @@ def compare_secrets(
         *(_failed_trials(trials) if trials else _missing_keys(configs, expected.config)),
         *compare_node_files([_combine(expected, current)], current, snapshot_id=expected.files_snapshot_id),
     ]
-    for difference in differences:
-        is_first = difference is differences[0]  # The same advice resolves all of them.
-        yield difference.replace(
-            before=_original_secrets_hint(expected.files_snapshot_id) if is_first else "",
-            after=_AFTER_NEW_SECRETS if is_first else "",
-        )
+    advised: set[str] = set()
+    for difference in differences:  # The same advice resolves all of them, so only the first has the details.
+        if not advised:
+            yield difference.replace(
+                before=_original_secrets_hint(expected.files_snapshot_id), after=_AFTER_NEW_SECRETS
+            )
+        else:
+            yield difference.replace(before="" if difference.code in advised else _USE_ORIGINAL_SECRETS, after="")
+        advised.add(difference.code)
 
 
 def _combine(expected: ExpectedSecrets, current: Sequence[NodeFingerprints]) -> NodeFingerprints:
@@ -115,9 +121,10 @@ def _unreadable_secrets(nodes: Iterable[str], problem: str) -> EnvironmentDiffer
 
 def _original_secrets_hint(files_snapshot_id: str) -> str:
     advice = hint(
-        "Check that the nodes and the store belong to the same cluster. If the configurations were generated from new "
-        "secrets, set up the machines again with the original secrets. For machines in maintenance mode, you can "
-        "specify the right files with --machine-config."
+        "Check that the nodes and the store belong to the same cluster. If they do, use machine configurations with the "
+        "original secrets. For machines in maintenance mode, specify the files with --machine-config. For configured "
+        "nodes, see:",
+        ShellCommand("etcd-dr docs recover-talos"),
     )
     if not files_snapshot_id:
         return advice
