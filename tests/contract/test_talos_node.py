@@ -28,6 +28,7 @@ from etcd_dr.domain.nodes.talos import (
     ServiceReport,
     etcd_quota_bytes,
 )
+from etcd_dr.domain.nodes.talos_config import parse_machine_config
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable
 from etcd_dr.ports.talos import TalosAdmin
 from fakes.talos import FakeFleet
@@ -270,6 +271,12 @@ class TalosNodeContract:
     def test_reading_the_machine_config_requires_the_admin_role(self, talos: TalosDriver) -> None:
         with _raises_missing_role(ADMIN):
             talos.open(READER).resource(MACHINE_CONFIG, "v1alpha1", deadline=TIMEOUT_SECONDS)
+        with _raises_missing_role(ADMIN):
+            talos.open(READER).machine_config(deadline=TIMEOUT_SECONDS)
+
+        assert (
+            parse_machine_config(talos.open().machine_config(deadline=TIMEOUT_SECONDS)).machine_type == "controlplane"
+        )
 
     def test_kubeconfig_requires_the_admin_role(self, talos: TalosDriver) -> None:
         with _raises_missing_role(ADMIN):

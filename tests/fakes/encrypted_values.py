@@ -44,4 +44,6 @@ def encryption_config(*keys: tuple[str, str, bytes]) -> bytes:
         {provider: {"keys": [{"name": name, "secret": b64encode(secret).decode()}]}} for provider, name, secret in keys
     ]
     resources = [{"resources": ["secrets"], "providers": [*providers, {"identity": {}}]}]
-    return json.dumps({"kind": "EncryptionConfiguration", "resources": resources}).encode()
+    return json.dumps(
+        {"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": resources}
+    ).encode()

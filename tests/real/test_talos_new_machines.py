@@ -9,91 +9,25 @@ from __future__ import annotations
 import base64
 import shutil
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
-from builders.command_line import CommandLine, CommandResult
 from etcd_dr.workflows.recovery import handlers
-from real.peers.talos import TalosSimulator
-from real.peers.talos.generation import static_address
+from real.peers.talos.generation import document, installer_image, static_address, unattended_install
+from real.peers.talos.kubernetes_data import write_kubernetes_data
 from real.peers.talos.maintenance import BlankMachine
-from real.talos_harness import LONG_TIMEOUT_FLAG, SAVED_VALUE, StartSimulator, step_kinds, verification
-
-
-@dataclass
-class Site:
-    """A Talos cluster and its backup. Calling it runs a command with the store and the key, but no talosconfig."""
-
-    simulator: TalosSimulator
-    directory: Path
-
-    def __post_init__(self) -> None:
-        self.cli = CommandLine(self.directory)
-        self.key = self.directory / "etcd-dr.key"
-        self.store = self.directory / "store"
-        self.state = self.directory / "state"
-        assert self.cli("config", "keygen", "--to", self.key).status == 0
-
-    def __call__(self, *arguments: object, stdin: str | None = None) -> CommandResult:
-        tools = Path(self.simulator.settings.binaries.etcdutl or "").parent
-        environment = {"ETCD_DR_TOOLS__DIRECTORIES": f'["{tools}"]', "ETCD_DR_STATE_DIR": str(self.state)}
-        options = ("--store", self.store, "--identity", self.key, LONG_TIMEOUT_FLAG)
-        return self.cli(*arguments, *options, stdin=stdin, environment=environment)
-
-    def back_up(self, *, role: str = "os:admin") -> None:
-        self.simulator.put(b"/kept", SAVED_VALUE)
-        recipient = self.cli("config", "keygen", "--show-public-key", self.key).out.strip()
-        talosconfig = self.simulator.talosconfig(roles=(role,))
-        options = ("--talosconfig", talosconfig, "--store", self.store, "--recipient", recipient, LONG_TIMEOUT_FLAG)
-        result = self.cli("snapshot", "save", *options)
-        assert result.status == 0, result.err
-
-    def write_config(self, **cluster: object) -> Path:
-        path = self.directory / "site.yaml"
-        stores = [{"name": "here", "directory": {"path": str(self.store)}}]
-        clusters = [{"name": "default", "store": "here", **cluster}]
-        path.write_text(yaml.safe_dump({"clusters": clusters, "stores": stores}))
-        return path
-
-    def lose_everything(self) -> None:
-        self.simulator.destroy(*self.simulator.machines)
-
-    def restore(self, *arguments: object) -> CommandResult:
-        return self("restore", "--yes", "-o", "json", *arguments)
-
-    def save_plan(self, *arguments: object) -> dict[str, Any]:
-        result = self("recover", "plan", "-o", "json", *arguments)
-        assert result.status == 0, result.err
-        (self.directory / "plan.json").write_text(result.out)
-        return dict(result.document)
-
-    def run_plan(self) -> CommandResult:
-        return self("recover", "run", "--plan", self.directory / "plan.json", "--yes", "-o", "json")
-
-    def assert_serves(self, key: bytes, *, members: int) -> None:
-        """Assert that every machine is a voting member and has the key, and that there is no other member."""
-        listed = self.simulator.members()
-        assert {member.peerURLs[0] for member in listed} == {m.node.peer_url for m in self.simulator.machines}
-        assert [member.isLearner for member in listed] == [False] * members
-        assert all(self.simulator.get(key, machine=machine) for machine in self.simulator.machines)
-
+from real.talos_harness import StartSimulator, step_kinds, verification
+from real.talos_site import Site, new_node
 
 StartSite = Callable[..., Site]
 
 
 @pytest.fixture
-def start_site(talos_simulator: StartSimulator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> StartSite:
-    monkeypatch.setenv("TALOS_HOME", str(tmp_path / "no-talosconfig"))
-    monkeypatch.delenv("TALOSCONFIG", raising=False)
+def start_site(talos_simulator: StartSimulator, tmp_path: Path) -> StartSite:
     return lambda **settings: Site(talos_simulator(**settings), tmp_path)
-
-
-def new_node(blank: BlankMachine, name: str = "") -> str:
-    return f"--new-node={name}={blank.address}" if name else f"--new-node={blank.address}"
 
 
 def stall_in_installation(site: Site, blank: BlankMachine, *, replaces: str, nodes: list[str]) -> None:
@@ -174,6 +108,7 @@ def test_machine_at_an_old_address_is_recognized_but_must_be_confirmed(start_sit
     site.back_up()
     [address] = site.simulator.addresses
     site.lose_everything()
+    assert "--new-node" in site.restore("--talos-nodes", address).error["next_step"]
     blank = site.simulator.add_blank_machine(address)
 
     without_nodes = site.restore()
@@ -193,7 +128,7 @@ def test_machine_at_an_old_address_is_recognized_but_must_be_confirmed(start_sit
     site.assert_serves(b"/kept", members=1)
 
 
-def test_configuration_is_not_sent_to_a_machine_with_another_certificate(start_site: StartSite) -> None:
+def test_configuration_is_sent_to_another_certificate_only_after_confirmation(start_site: StartSite) -> None:
     site = start_site(nodes=1)
     site.back_up()
     site.lose_everything()
@@ -202,13 +137,18 @@ def test_configuration_is_not_sent_to_a_machine_with_another_certificate(start_s
     site.simulator.run(blank.boot())
 
     result = site.run_plan()
-    aborted = site("recover", "abort", "--yes")
+    unconfirmed = site("recover", "resume")
 
     assert result.error["context"]["step"].startswith("02-talos-check-config")
     assert blank.fingerprint in result.error["message"]
     assert blank.received == []
-    assert aborted.status == 0, aborted.err
-    assert site.restore(new_node(blank, "talos-1")).status == 0
+    assert unconfirmed.status != 0
+    assert "still unfinished" in site("recover", "resume", stdin="q\n").err
+
+    confirmed = site("recover", "resume", stdin="yes\n")
+
+    assert blank.fingerprint in confirmed.err
+    assert confirmed.status == 0, confirmed.err
 
 
 def test_rejected_configuration_stops_the_recovery_before_any_change(start_site: StartSite) -> None:
@@ -243,19 +183,16 @@ def test_refuses_a_machine_of_another_cluster(start_site: StartSite, talos_simul
 
 
 def test_configuration_that_does_not_fit_can_be_applied_manually(start_site: StartSite) -> None:
-    site = start_site(nodes=1)
-    [old] = site.simulator.machines
-    portable_config = old.node.machine_config
-    site.simulator.patch_config(old, static_address(old.address))
+    site = start_site(nodes=1, release="1.14.0", patches=[unattended_install("/dev/sda")])
     site.back_up()
     site.lose_everything()
     blank = site.simulator.add_blank_machine()
 
     refused = site.restore(new_node(blank, "talos-1"))
-    assert f"static address {old.address}" in refused.error["message"]
+    assert "/dev/sda" in refused.error["message"]
     assert blank.received == []
 
-    site.simulator.apply_config(blank, portable_config)
+    site.simulator.apply_config(blank, site.simulator.generate_config(unattended_install(), hostname="talos-1"))
     plan = site.save_plan(new_node(blank, "talos-1"))
     result = site.run_plan()
 
@@ -264,16 +201,103 @@ def test_configuration_that_does_not_fit_can_be_applied_manually(start_site: Sta
     site.assert_serves(b"/kept", members=1)
 
 
-def test_explains_what_to_do_without_a_stored_configuration(start_site: StartSite) -> None:
-    site = start_site(nodes=1)
-    site.back_up(role="os:etcd:backup")
-    talosconfig = site.simulator.talosconfig()
-    site.lose_everything()
-    flag = new_node(site.simulator.add_blank_machine(), "talos-1")
+def start_with_static_addresses(start_site: StartSite, *, nodes: int) -> Site:
+    site = start_site(nodes=nodes)
+    for machine in site.simulator.machines:
+        site.simulator.patch_config(machine, static_address(machine.address, mac_address=machine.node.mac_address))
+    site.back_up()
+    return site
 
-    for result in (site.restore(flag), site.restore(flag, "--talosconfig", talosconfig)):
-        assert "no machine configuration" in result.error["message"]
-        assert "talosctl apply-config --insecure" in result.error["next_step"]
+
+@pytest.mark.parametrize(("nodes", "lost", "method"), [(2, 2, "restore"), (3, 1, "replace")])
+def test_machines_boot_with_dhcp_and_take_their_static_addresses(start_site: StartSite, nodes, lost, method) -> None:
+    site = start_with_static_addresses(start_site, nodes=nodes)
+    addresses = site.simulator.addresses
+    old = site.simulator.machines[:lost]
+    site.simulator.destroy(*old)
+
+    result = site.restore(*(new_node(site.simulator.add_blank_machine(), machine.hostname) for machine in old))
+
+    assert result.status == 0, result.err
+    assert result.document["way"] == method
+    assert sorted(site.simulator.addresses) == addresses
+    assert "Route the Kubernetes endpoint" not in result.out
+    site.assert_serves(b"/kept", members=nodes)
+
+
+def test_command_can_be_repeated_after_the_machine_has_left_its_dhcp_address(start_site: StartSite) -> None:
+    site = start_with_static_addresses(start_site, nodes=1)
+    config = site.simulator.machines[0].node.machine_config
+    site.lose_everything()
+    blank = site.simulator.add_blank_machine()
+    site.simulator.apply_config(blank, config)
+
+    result = site.restore(new_node(blank, "talos-1"))
+
+    assert result.status == 0, result.err
+    site.assert_serves(b"/kept", members=1)
+
+
+def etcd_firewall(*addresses: str) -> dict[str, Any]:
+    """Return the rule for etcd that Talos' guide to the ingress firewall recommends."""
+    ports = {"ports": ["2379-2380"], "protocol": "tcp"}
+    sources = [{"subnet": f"{address}/32"} for address in addresses]
+    return document("NetworkRuleConfig", name="etcd-ingress", portSelector=ports, ingress=sources)
+
+
+def test_survivor_is_wiped_only_after_the_installer_and_the_firewall_are_corrected(start_site: StartSite) -> None:
+    """The user follows the advice of each error."""
+    site = start_site(nodes=2, patches=[{"machine": {"install": {"image": installer_image("1.12.6")}}}])
+    survivor, lost = site.simulator.machines
+    for machine in (survivor, lost):
+        site.simulator.patch_config(machine, etcd_firewall(*site.simulator.addresses))
+    site.back_up()
+    site.simulator.put(b"/newer", b"than the snapshot")
+    site.simulator.destroy(lost)
+    blank = site.simulator.add_blank_machine()
+    boot_id = survivor.boot_id
+    configs = site.directory / "configs"
+
+    outdated = site.restore(new_node(blank, "talos-2"))
+    assert "installer image" in outdated.error["message"]
+    assert site("snapshot", "download", "latest", "--control-plane-files", configs).status == 0
+    file = configs / lost.address / "system/state/config.yaml"
+    file.write_text(file.read_text().replace(installer_image("1.12.6"), installer_image("1.13.9")))
+
+    blocked = site.restore(new_node(blank, "talos-2"), "--machine-config", configs)
+    assert f"{survivor.address} blocks {blank.address}" in blocked.error["message"]
+    assert (survivor.boot_id, blank.is_configured) == (boot_id, False)
+    site.simulator.patch_config(survivor, etcd_firewall(blank.address))
+
+    result = site.restore(new_node(blank, "talos-2"), "--machine-config", configs)
+    assert result.status == 0, result.err
+    site.assert_serves(b"/newer", members=2)
+
+
+def test_uses_the_files_of_the_user_if_no_configuration_is_stored(start_site: StartSite) -> None:
+    """The directory has the layout of talhelper. Files that were generated from new secrets are refused."""
+    site = start_site(nodes=1)
+    simulator = site.simulator
+    write_kubernetes_data(simulator)
+    site.back_up(role="os:etcd:backup")
+    talosconfig = simulator.talosconfig()
+    kept = site.write_file("clusterconfig/home-talos-1.yaml", simulator.machines[0].node.machine_config)
+    site.write_file("clusterconfig/home-worker.yaml", simulator.generate_config(machine_type="worker"))
+    regenerated = site.write_file("controlplane.yaml", simulator.generate_config(secrets=simulator.new_secrets()))
+    site.lose_everything()
+    blank = simulator.add_blank_machine()
+    flag = new_node(blank, "talos-1")
+
+    for missing in (site.restore(flag), site.restore(flag, "--talosconfig", talosconfig)):
+        assert "no machine configuration" in missing.error["message"]
+        assert "--machine-config FILE" in missing.error["next_step"]
+    assert "cluster.ca" in site.restore(flag, "--machine-config", regenerated).err
+    assert not blank.is_configured
+    result = site.restore(flag, "--machine-config", kept.parent)
+
+    assert result.status == 0, result.err
+    assert blank.received[-1] == kept.read_bytes()
+    site.assert_serves(b"/kept", members=1)
 
 
 def test_uses_the_configuration_of_an_older_snapshot(start_site: StartSite) -> None:
@@ -332,8 +356,7 @@ class Killed(BaseException):
 
 def test_resumes_after_being_killed_in_every_step(start_site: StartSite, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each step takes effect, but is killed before it is recorded. The last resume happens on another machine."""
-    site = start_site(nodes=1)
-    site.back_up()
+    site = start_with_static_addresses(start_site, nodes=1)
     site.lose_everything()
     blank = site.simulator.add_blank_machine()
     plan = site.save_plan(new_node(blank, "talos-1"))

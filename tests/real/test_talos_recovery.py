@@ -92,7 +92,7 @@ def test_restores_three_nodes_from_a_snapshot(
 def test_restores_to_a_point_in_time_with_direct_etcd_access(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """Direct access enables the change log, revision prediction, and a test write and read after the restore.
 
-    The restore is rejected while the cluster has quorum, because it would wipe running nodes.
+    The cluster has quorum, so the restore rolls it back.
     """
     harness = TalosHarness(talos_simulator(nodes=1), tmp_path)
     harness.add_etcd()
@@ -101,13 +101,10 @@ def test_restores_to_a_point_in_time_with_direct_etcd_access(talos_simulator: St
         before = write_and_record(harness, b"initial value")
         target = write_and_record(harness, SAVED_VALUE, after=before)
         write_and_record(harness, b"a mistake", after=target)
-        rejected = harness("recover", "plan", "--revision", target, "--allow-data-loss")
-    harness.wipe()
 
-    plan = harness.plan("--revision", target)
+    plan = harness.plan("--revision", target, "--allow-data-loss")
     result = harness.run_plan()
 
-    assert "does not wipe the nodes of a running Talos cluster" in rejected.err
     assert plan["chosen"]["moment"]["revision"] == target
     assert result.status == 0, result.err
     assert harness.is_recovered()
@@ -139,9 +136,9 @@ def test_restore_rejects_a_healthy_cluster_and_can_continue_after_failures(
     harness = TalosHarness(simulator, tmp_path)
     [machine] = simulator.machines
     harness.save_snapshot()
-    rollback = harness("recover", "plan", "--method", "restore", "--allow-data-loss")
+    rollback = harness("recover", "plan", "--method", "restore")
     assert rollback.status != 0
-    assert "a wipe cannot be undone" in rollback.err
+    assert "--allow-data-loss" in rollback.err
     assert candidates(harness)["nothing"]["is_recommended"]
     del harness.cluster["health"]  # No member responds from here on, so use the short default timeout.
 

@@ -1,26 +1,33 @@
-"""Runs the commands of the Talos tutorial against the Talos test double, with real etcd members and a real S3 server.
+"""Runs the commands of the Talos tutorial against the simulator, with real talosctl, etcd, kube-apiserver and S3.
 
-The double has no Kubernetes cluster and cannot change a machine configuration. `NEEDS_REAL_TALOS` lists the blocks
-that therefore cannot run here. All other blocks run as written, with the double's addresses.
+The simulator cannot run pods. `NEEDS_REAL_TALOS` lists the blocks that therefore cannot run here. Instead of the pod,
+the configuration that the chart renders runs on the workstation. All other blocks run as written, with the simulator's
+addresses and names.
 """
 
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
 import yaml
+from kubernetes.client import CoreV1Api
 
+from etcd_dr.domain.snapshots.rebuild_check import EXTENSION_AUTHENTICATION
 from real.helm_chart import PROJECT, RenderedChart, manifests
 from real.peers.local_cluster import EtcdBinaries
 from real.peers.s3_server import S3Server
+from real.peers.talos.kubernetes_data import NodeApiserver
 from real.peers.talos.roles import ADMIN
 from real.peers.talos.simulator import TalosSimulator
 from real.peers.weed import DOCUMENTED
+from real.talos_harness import StartSimulator
 from real.tutorials import Tutorial
 from real.workstation import IMAGE, STORE_FLAG, Workstation
 
@@ -29,10 +36,10 @@ TUTORIAL = Tutorial(
     "talos.md",
     "list members",
     "create key",
-    "save snapshot",
     "write patch up to 1.13",
     "write patch from 1.14",
     "apply patch",
+    "save snapshot",
     "create namespace",
     "write values",
     "install chart",
@@ -40,9 +47,10 @@ TUTORIAL = Tutorial(
     "list snapshots",
     "drill",
     "dry run",
+    "recover",
 )
 NEEDS_REAL_TALOS = {
-    "apply patch": "",
+    "write patch from 1.14": "",
     "create namespace": "",
     "install chart": TUTORIAL.commands["install chart"].replace("helm install", "helm template"),
     "check service account": "",
@@ -51,7 +59,7 @@ NEEDS_REAL_TALOS = {
 """The blocks that need a real Talos cluster, and the command that runs instead of each, if there is one."""
 
 EXAMPLE_ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
-CREDENTIALS = {"AWS_ACCESS_KEY_ID": DOCUMENTED.access_key, "AWS_SECRET_ACCESS_KEY": DOCUMENTED.secret_key}
+EXAMPLE_NEW_ADDRESSES = ("10.1.0.1", "10.1.0.2", "10.1.0.3")
 
 
 @pytest.fixture
@@ -59,68 +67,83 @@ def workstation(
     etcd_binaries: EtcdBinaries, fresh_s3: Callable[..., S3Server], stock_program: Callable[[str], Path], tmp_path: Path
 ) -> Workstation:
     workstation = Workstation(tmp_path / "home", etcd=etcd_binaries, store=fresh_s3())
-    workstation.add_program("helm", f'exec {stock_program("helm")} "$@"')
+    for name in ("helm", "talosctl"):
+        workstation.add_program(name, f'exec {stock_program(name)} "$@"')
     return workstation
 
 
 def adapt(script: str, addresses: list[str]) -> str:
-    """Return a script of the tutorial with the double's addresses, and without the commands that need real Talos."""
+    """Return a script of the tutorial with the simulator's values, and without the commands that need real Talos."""
     for name, substitute in NEEDS_REAL_TALOS.items():
         script = script.replace(TUTORIAL.commands[name], substitute)
-    for example, address in zip(EXAMPLE_ADDRESSES, addresses, strict=True):
-        script = script.replace(example, address)
-    return script
+    replacements = dict(zip((*EXAMPLE_ADDRESSES, *EXAMPLE_NEW_ADDRESSES), addresses, strict=True))
+    script = re.sub(r"10(\.\d){3}", lambda example: replacements[example[0]], script)
+    return script.replace("--new-node cp", "--new-node talos-")
 
 
-def render_chart(workstation: Workstation, addresses: list[str]) -> RenderedChart:
-    """Run the blocks that create the key and the values, and return the manifests that Helm would install."""
-    for name in ("create key", "write values"):
-        workstation.run(adapt(TUTORIAL.commands[name], addresses))
+def render_chart(workstation: Workstation) -> RenderedChart:
+    """Return the manifests that Helm would install with the workstation's values."""
     rendered = RenderedChart()
     for manifest in manifests(workstation.run(NEEDS_REAL_TALOS["install chart"])):
         rendered.setdefault(manifest["kind"], []).append(manifest)
     return rendered
 
 
-def test_tutorial_ends_with_a_restorable_snapshot_that_has_the_machine_configurations(
-    shared_talos: TalosSimulator, workstation: Workstation
-) -> None:
-    shutil.copy(shared_talos.talosconfig(roles=(ADMIN,)), workstation.home / "talosconfig")
-
-    def run(script):
-        output = workstation.run(adapt(script, shared_talos.addresses))
-        return output.replace("talos-", "cp")  # the tutorial's members are named cp1 to cp3
-
-    TUTORIAL.follow(run, before={})
-
-    workstation.environment |= CREDENTIALS
-    [snapshot] = json.loads(workstation.run(f"etcd-dr snapshot list {STORE_FLAG} -o json"))["snapshots"]
-    assert snapshot["level"] == "restorable"
-    workstation.run(
-        f"etcd-dr snapshot download latest --control-plane-files companions {STORE_FLAG} --identity etcd-dr.key"
-    )
-    assert len(list(workstation.home.glob("companions/*/system/state/config.yaml"))) == 3
-
-
-def test_rendered_configuration_saves_a_snapshot_with_the_role_that_the_chart_requests(
-    shared_talos: TalosSimulator, workstation: Workstation
-) -> None:
-    rendered = render_chart(workstation, shared_talos.addresses)
+def back_up_and_prune_as_the_pod(workstation: Workstation, simulator: TalosSimulator) -> None:
+    """Use the chart's configuration and Talos role. `--keep-last 1` has the effect of the policy after two weeks."""
+    rendered = render_chart(workstation)
     [account] = [account for account in rendered["ServiceAccount"] if account["apiVersion"].startswith("talos.dev/")]
-    # Provide the two Secrets that the pod would mount.
-    workstation.environment["TALOSCONFIG"] = str(shared_talos.talosconfig("pod", roles=account["spec"]["roles"]))
+    assert ADMIN not in account["spec"]["roles"]
     (workstation.home / "access-key").write_text(DOCUMENTED.access_key)
     (workstation.home / "secret-key").write_text(DOCUMENTED.secret_key)
     config = yaml.safe_dump(rendered.config).replace("/etc/etcd-dr/store", str(workstation.home))
     (workstation.home / "pod.yaml").write_text(config)
+    pod = f"TALOSCONFIG={simulator.talosconfig('pod', roles=account['spec']['roles'])} etcd-dr --config pod.yaml"
 
-    result = json.loads(workstation.run("etcd-dr snapshot save --config pod.yaml -o json"))
+    for value in (b"older", b"newest"):
+        simulator.put(b"/written", value)
+        workstation.run(f"{pod} snapshot save")
+    workstation.run(f"{pod} snapshot prune --yes; {pod} snapshot prune --keep-last 1 --yes")
 
-    assert result["snapshot"]["level"] == "intact"
+    assert len(json.loads(workstation.run(f"{pod} snapshot list -o json"))["snapshots"]) == 2
+
+
+def test_reader_recovers_from_the_loss_of_all_machines_after_retention(
+    talos_simulator: StartSimulator, workstation: Workstation, kube_apiserver_program: Path, tmp_path: Path
+) -> None:
+    simulator = talos_simulator()
+    addresses = [*simulator.addresses, *(simulator.new_address() for _ in EXAMPLE_NEW_ADDRESSES)]
+    shutil.copy(simulator.generate_talosconfig(), workstation.home / "talosconfig")
+    api_server = partial(NodeApiserver, program=kube_apiserver_program)
+    with api_server(tmp_path / "old", node=simulator.machines[0].node) as server, server.client() as api:
+        secret = CoreV1Api(api).create_namespaced_secret("default", {"metadata": {"name": "db"}, "data": {"a": "Yg=="}})
+        simulator.wait_until(lambda: simulator.get(b"/registry" + EXTENSION_AUTHENTICATION))
+
+    def lose_everything_but_the_key():
+        simulator.destroy(*simulator.machines)
+        for address in addresses[3:]:
+            simulator.add_blank_machine(address)
+        workstation.run("find . -mindepth 1 -maxdepth 1 ! -name bin ! -name etcd-dr.key -exec rm -r {} +")
+
+    def run(script):
+        if TUTORIAL.commands["recover"] in script:
+            script = f"{script.rstrip()} --yes"  # The reader confirms the plan.
+        output = workstation.run(adapt(script, addresses))
+        return output.replace("talos-", "cp")  # the tutorial's members are named cp1 to cp3
+
+    run_operator = partial(back_up_and_prune_as_the_pod, workstation, simulator)
+    TUTORIAL.follow(run, before={"drill": run_operator, "recover": lose_everything_but_the_key})
+
+    assert [simulator.get(b"/written", machine=machine) for machine in simulator.machines] == [b"newest"] * 3
+    assert all("os:etcd:backup" in machine.node.machine_config for machine in simulator.machines)
+    with api_server(tmp_path / "new", node=simulator.machines[2].node) as server, server.client() as api:
+        assert CoreV1Api(api).read_namespaced_secret("db", "default") == secret
 
 
 def test_chart_uses_the_names_in_the_blocks_that_need_real_talos(workstation: Workstation) -> None:
-    rendered = render_chart(workstation, list(EXAMPLE_ADDRESSES))
+    for name in ("create key", "write values"):
+        workstation.run(TUTORIAL.commands[name])
+    rendered = render_chart(workstation)
 
     [account] = [account for account in rendered["ServiceAccount"] if account["apiVersion"].startswith("talos.dev/")]
     namespace = account["metadata"]["namespace"]

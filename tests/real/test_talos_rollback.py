@@ -1,0 +1,60 @@
+"""End-to-end tests of restoring a Talos cluster that has quorum, against the simulator with real etcd."""
+
+from __future__ import annotations
+
+from real.peers.talos.kubernetes_data import write_kubernetes_data
+from real.peers.talos.talosctl_program import run_talosctl
+from real.talos_harness import SAVED_VALUE
+from real.talos_site import Site
+
+
+def test_rolls_back_a_running_cluster_and_keeps_a_snapshot_of_the_discarded_data(talos_simulator, tmp_path):
+    site = Site(talos_simulator(), tmp_path)
+    site.back_up()
+    site.simulator.put(b"/kept", b"a mistake")
+    access = ("--talosconfig", site.simulator.talosconfig())
+    boot_ids = [machine.boot_id for machine in site.simulator.machines]
+
+    assert "--allow-data-loss" in site.restore("latest", *access).error["next_step"]
+    assert [machine.boot_id for machine in site.simulator.machines] == boot_ids
+    result = site.restore("latest", "--allow-data-loss", *access)
+
+    assert result.status == 0, result.err
+    site.assert_serves(b"/kept", members=3)
+    assert {site.simulator.get(b"/kept", machine=machine) for machine in site.simulator.machines} == {SAVED_VALUE}
+    _, safety, _ = site("snapshot", "list", "-o", "json").document["snapshots"]
+    assert site("snapshot", "download", safety["id"], "--to", tmp_path / "safety.db").status == 0
+    assert b"a mistake" in (tmp_path / "safety.db").read_bytes()
+
+
+def test_restores_over_an_empty_cluster_that_automation_has_bootstrapped(talos_simulator, tmp_path):
+    site = Site(talos_simulator(nodes=1), tmp_path)
+    simulator = site.simulator
+    [old] = simulator.machines
+    write_kubernetes_data(simulator)
+    for number in range(50):
+        simulator.put(b"/%d" % number, b"")
+    site.back_up()
+    site.lose_everything()
+    machine = simulator.apply_config(simulator.add_blank_machine(old.address), old.node.machine_config)
+    access = ("--talosconfig", simulator.generate_talosconfig())
+    run_talosctl(simulator.settings.talosctl, *access, "--nodes", old.address, "bootstrap")
+    simulator.wait_until_healthy()
+    write_kubernetes_data(simulator, cluster_uid="recreated")
+    boot_id = machine.boot_id
+
+    status = site("status", *access)
+    unconfirmed = site.restore(*access)
+    declined = site("restore", *access, stdin="yes\nq\n")
+
+    assert status.status == 2
+    assert "etcd-dr restore" in status.out
+    assert "--allow-data-loss" in unconfirmed.error["next_step"]
+    assert "A wipe cannot be undone" in declined.err
+    assert machine.boot_id == boot_id
+
+    result = site.restore(*access, "--allow-data-loss")
+
+    assert result.status == 0, result.err
+    site.assert_serves(b"/kept", members=1)
+    assert site("status", *access).status < 2
