@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from real.peers.talos.kubernetes_data import write_kubernetes_data
 from real.peers.talos.talosctl_program import run_talosctl
 from real.talos_harness import SAVED_VALUE
@@ -58,3 +60,29 @@ def test_restores_over_an_empty_cluster_that_automation_has_bootstrapped(talos_s
     assert result.status == 0, result.err
     site.assert_serves(b"/kept", members=1)
     assert site("status", *access).status < 2
+
+
+@pytest.mark.matrix
+def test_node_that_rejoins_the_old_cluster_after_a_failed_wipe_is_wiped_again(talos_simulator, tmp_path):
+    site = Site(talos_simulator(), tmp_path)
+    simulator = site.simulator
+    site.back_up()
+    access = ("--talosconfig", simulator.talosconfig())
+    for machine in simulator.machines[1:]:
+        machine.faults.hanging_calls.add("Reset")
+    talos = {"config_file": str(access[1]), "reboot_timeout": "10s"}
+
+    failed = site.restore("latest", "--allow-data-loss", "--config", site.write_config(talos=talos))
+
+    assert "talos-wipe" in failed.error["context"]["step"]
+    simulator.wait_until_healthy()
+    simulator.put(b"/kept", b"written between the attempts")
+    for machine in simulator.machines:
+        machine.faults.hanging_calls.clear()
+
+    result = site("recover", "resume", *access)
+
+    assert result.status == 0, result.err
+    site.assert_serves(b"/kept", members=3)
+    assert {simulator.get(b"/kept", machine=machine) for machine in simulator.machines} == {SAVED_VALUE}
+    assert any(b"between the attempts" in path.read_bytes() for path in site.state.rglob("*") if path.is_file())
