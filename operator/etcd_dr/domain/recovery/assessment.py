@@ -604,6 +604,7 @@ class AssessmentInput:
     - `in_progress` describes an unfinished recovery, which may be running or abandoned.
     - `is_observed_last` is true if the members were queried after their nodes were inspected.
     - `foreign_catalogs` has the catalog of each store that belongs to another cluster than the main store, by name.
+    - `talos_ca_id` is the cluster ID of Talos nodes, which is known even if etcd is down.
     """
 
     cluster: str
@@ -623,6 +624,10 @@ class AssessmentInput:
     member_faults: Mapping[str, MemberFault] = field(default_factory=dict)
     foreign_catalogs: Mapping[str, Catalog] = field(default_factory=dict)
     comparison: DataComparison = field(default_factory=DataComparison)
+    talos_ca_id: int | None = None
+
+    def data_cluster_id(self, data: DataState) -> int | None:
+        return data.cluster_id if self.talos_ca_id is None or data.is_empty else self.talos_ca_id
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:

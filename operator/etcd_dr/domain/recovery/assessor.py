@@ -235,7 +235,7 @@ def _determine_cluster_id(inputs: AssessmentInput, view: ClusterView) -> tuple[i
     if view.cluster_id is not None:
         return view.cluster_id, ""
 
-    data_ids = [inspection.data.cluster_id for inspection in inputs.inspections if inspection.data is not None]
+    data_ids = [inputs.data_cluster_id(node.data) for node in inputs.inspections if node.data is not None]
     node_counts = Counter(cluster_id for cluster_id in data_ids if cluster_id is not None)
     snapshot_ids = [parse_etcd_id(snapshot.summary.cluster_id) for snapshot in inputs.snapshots]
     known_ids = inputs.marker_cluster_ids or tuple(

@@ -20,6 +20,7 @@ from etcd_dr.domain.recovery.assessment import (
     MemberVerdict,
     NodeInspection,
 )
+from etcd_dr.domain.recovery.store_ownership import find_unrelated_cluster_ids
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -50,7 +51,7 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
     """Determine the cluster's members and match them to the configured nodes.
 
     - The live member list is preferred. The fallbacks are the newest database on the nodes, the newest manifest that
-      lists members, and finally the nodes' etcd settings.
+      lists members, and finally the nodes' etcd settings. The manifests of another cluster's store are ignored.
     - If a database or a member's metrics contradict the list, the Raft configuration determines which members vote (see
       `domain/health/membership.py`).
     - A member missing from a newer database is treated as removed and non-voting.
@@ -64,7 +65,8 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
         members = view.members.members
         source = f"the response of {view.members_from}"
     else:
-        manifest = next((s.manifest for s in reversed(inputs.snapshots) if s.manifest.topology), None)
+        snapshots = () if find_unrelated_cluster_ids(inputs) else inputs.snapshots
+        manifest = next((s.manifest for s in reversed(snapshots) if s.manifest.topology), None)
         members = _manifest_members(manifest) if manifest else ()
         source = f"the manifest of snapshot {manifest.id}" if manifest else "the etcd settings on the nodes"
     newest = _newest_database(inputs, view, cluster_id)

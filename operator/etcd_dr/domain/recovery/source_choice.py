@@ -415,7 +415,7 @@ def _explain_no_snapshot(catalog: Catalog, skipped: Sequence[str]) -> str:
 
 
 def is_foreign(snapshot: Snapshot, known_cluster_ids: tuple[int, ...]) -> bool:
-    cluster_id = parse_etcd_id(snapshot.summary.cluster_id)
+    cluster_id = parse_etcd_id(snapshot.summary.cluster_id or snapshot.summary.talos_ca)
     return bool(known_cluster_ids) and cluster_id is not None and cluster_id not in known_cluster_ids
 
 
@@ -431,7 +431,8 @@ def _rejection_reason(
         return f"the snapshot is damaged: {snapshot.damage}"
     if is_foreign(snapshot, known_cluster_ids) and not options.allow_cluster_mismatch:
         expected_ids = ", ".join(format_etcd_id(value) for value in known_cluster_ids)
-        return f"the snapshot is from etcd cluster {snapshot.summary.cluster_id}, but this cluster is {expected_ids}"
+        stored_id = snapshot.summary.cluster_id or snapshot.summary.talos_ca
+        return f"the snapshot is from etcd cluster {stored_id}, but this cluster is {expected_ids}"
     if is_requested:
         return ""
     if not snapshot.is_verified:

@@ -72,11 +72,13 @@ def find_unrelated_cluster_ids(inputs: AssessmentInput) -> tuple[int, ...]:
 def _is_linked(inputs: AssessmentInput, catalog: Catalog, *, first_ids: Collection[int] = ()) -> bool | None:
     """Return None if there is nothing to compare. `first_ids` has the ID of the cluster that created the store."""
     snapshots = _regular_snapshots(catalog)
-    stored_ids = [parse_etcd_id(snapshot.summary.cluster_id) for snapshot in snapshots]
+    stored_ids = [parse_etcd_id(snapshot.summary.cluster_id or snapshot.summary.talos_ca) for snapshot in snapshots]
     if not snapshots or stored_ids[-1] is None:
         return None
+    if snapshots[-1].summary.talos_ca is not None and inputs.talos_ca_id is None:
+        return None
     cluster_ids = _observed_cluster_ids(inputs)
-    if not set(cluster_ids).isdisjoint((*first_ids, *stored_ids)):
+    if {*cluster_ids, inputs.talos_ca_id} & {*first_ids, *stored_ids} - {None}:
         return True
     stored_urls = [url for member in snapshots[-1].manifest.topology for url in member.peer_urls]
     if any(same_host_port(stored, observed) for stored in stored_urls for observed in _observed_peer_urls(inputs)):
@@ -94,8 +96,10 @@ def _observed_cluster_ids(inputs: AssessmentInput) -> tuple[int, ...]:
     cluster_ids = [status.cluster_id for status in statuses if status and status.revision > INITIAL_REVISION]
     for inspection in inputs.inspections:
         data = inspection.data
-        if data is not None and data.cluster_id and (data.peek is None or data.peek.revision > INITIAL_REVISION):
-            cluster_ids.append(data.cluster_id)
+        if data is None or (data.peek is not None and data.peek.revision <= INITIAL_REVISION):
+            continue
+        if cluster_id := inputs.data_cluster_id(data):
+            cluster_ids.append(cluster_id)
     return tuple(dict.fromkeys(cluster_ids))
 
 

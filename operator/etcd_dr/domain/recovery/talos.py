@@ -21,8 +21,14 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.disk_space import WAL_BYTES, find_disk_shortages, required_free_bytes
-from etcd_dr.domain.nodes.talos import EPHEMERAL, TalosReport
+from etcd_dr.domain.nodes.disk_space import (
+    WAL_BYTES,
+    DiskShortage,
+    find_disk_shortages,
+    required_free_bytes,
+    restored_size_bytes,
+)
+from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, EPHEMERAL, TalosReport
 from etcd_dr.domain.recovery import source_choice, steps, talos_machines
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
@@ -118,20 +124,22 @@ def start_candidate(assessment: Assessment) -> Candidate:
     available = [m for m in assessment.voters if m.verdict.is_reachable or m in members]
     regains_quorum = bool(assessment.voters) and len(available) >= quorum_size(len(assessment.voters))
     obstacle = assessment.split_brain_problem or _force_new_cluster_obstacle(members)
-    if not members:
+    summary = "reboot the nodes of the stopped members"
+    if members:
+        summary = f"reboot {', '.join(m.node for m in members)} so that Talos starts etcd with the existing data"
+    if not members and regains_quorum and not assessment.has_quorum:
+        summary = "wait for the members to reconnect"
+    elif not members:
         obstacle = obstacle or "no stopped member with usable data was found on the reachable nodes"
     elif not assessment.has_quorum and not regains_quorum:
         obstacle = obstacle or f"rebooting would not restore quorum; {assessment.reason}"
     terms = Preconditions(obstacle) + _check_can_reboot(members)
-    nodes = ", ".join(m.node for m in members)
     return Candidate(
         **terms.candidate_fields(),
         manual_steps=terms.manual_steps,
         way=RecoveryMethod.START,
         target=",".join(m.name for m in members),
-        summary=f"reboot {nodes} so that Talos starts etcd with the existing data"
-        if members
-        else "reboot the nodes of the stopped members",
+        summary=summary,
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
         loss=NO_LOSS,
         effects=tuple(NodeEffect(node=m.node, effect="reboot the node and keep its data") for m in members),
@@ -367,9 +375,9 @@ def plan_existing_cluster(plan: StepList, candidate: Candidate) -> None:
         serving = _require_configured_members(
             assessment, [m for m in assessment.voters if m.verdict.is_reachable or m in started]
         )
-        nodes = [member.node for member in started]
+        nodes = [member.node for member in started or serving]
         plan.add(steps.TalosPreflight, nodes=nodes)
-        plan.add_on_nodes(steps.TalosReboot, nodes)
+        plan.add_on_nodes(steps.TalosReboot, [member.node for member in started])
         _await_members(plan, nodes, via=serving[0].node, may_be_absent=assessment.absent_ids(serving))
         free_space_after_start(plan, started, serving)
     else:  # The preflight is skipped, because it requires os:admin and these calls need only os:operator.
@@ -517,6 +525,22 @@ def bootstrap_obstacle(talos: TalosReport, *, source_bytes: int) -> str:
             "addresses (siderolabs/talos#11257)",
             "Narrow cluster.etcd.advertisedSubnets so that it matches only one address of the node, or upgrade Talos.",
         )
+    shortages = find_disk_shortages(talos, source_bytes=source_bytes, is_wiped=bool(talos.has_data))
+    return _describe_shortages(talos, shortages)
+
+
+def join_obstacle(talos: TalosReport, *, source_bytes: int) -> str:
+    """Return why the node has no space for the data. Unlike the bootstrap node, it needs none for an upload."""
+    needed_bytes = restored_size_bytes(source_bytes)
+    shortages = []
+    for shortage in find_disk_shortages(talos, source_bytes=source_bytes, is_wiped=bool(talos.has_data)):
+        holds_data = not talos.has_etcd_volume or shortage.mounted_on == DATA_DIRECTORY
+        if holds_data and shortage.free_bytes < needed_bytes:
+            shortages.append(DiskShortage(shortage.mounted_on, shortage.free_bytes, needed_bytes))
+    return _describe_shortages(talos, shortages)
+
+
+def _describe_shortages(talos: TalosReport, shortages: Iterable[DiskShortage]) -> str:
     when = " after the wipe" if talos.has_data else ""
     return "; ".join(
         (
@@ -524,7 +548,7 @@ def bootstrap_obstacle(talos: TalosReport, *, source_bytes: int) -> str:
             f"({format_size_estimate(shortage.free_bytes)} "
             f"free{when}, {format_size_estimate(shortage.needed_bytes)} required)"
         )
-        for shortage in find_disk_shortages(talos, source_bytes=source_bytes, is_wiped=bool(talos.has_data))
+        for shortage in shortages
     )
 
 

@@ -12,7 +12,13 @@ from functools import partial
 from typing import TypeVar
 
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, NodeInspection, QuorumStatus
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    AssessmentInput,
+    MemberAssessment,
+    NodeInspection,
+    QuorumStatus,
+)
 from etcd_dr.domain.recovery.record_samples import RecordSample, missing_revisions
 from etcd_dr.domain.recovery.shared_history import plan_record_reads
 from etcd_dr.domain.wal_position import WalPosition
@@ -62,13 +68,16 @@ def read_samples(
     return {node: {**sample, **additions.get(node, {})} for node, sample in samples.items()}
 
 
-def _read_wal_positions(nodes: Mapping[str, ComparableNode], assessment: Assessment) -> dict[str, WalPosition]:
-    """Read the WALs that determine the next election, or that are the only evidence of a stopped member's writes."""
+def members_with_relevant_wal(assessment: Assessment) -> list[MemberAssessment]:
+    """Return the members whose WALs determine the next election, or are the only evidence of their writes."""
     members = [m for m in assessment.members if m.has_cluster_data and m.data is not None and m.data.has_wal]
     if assessment.has_quorum:
-        members = [member for member in members if member.revision is None and not member.is_running]
-    elif assessment.quorum is QuorumStatus.LOST_FOR_GOOD:
-        return {}
+        return [member for member in members if member.revision is None and not member.is_running]
+    return [] if assessment.quorum is QuorumStatus.LOST_FOR_GOOD else members
+
+
+def _read_wal_positions(nodes: Mapping[str, ComparableNode], assessment: Assessment) -> dict[str, WalPosition]:
+    members = members_with_relevant_wal(assessment)
 
     def read(node: ComparableNode, applied_index: int) -> WalPosition:
         return node.read_wal_position(applied_index=applied_index, deadline=_READ_TIMEOUT_SECONDS)

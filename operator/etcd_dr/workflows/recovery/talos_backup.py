@@ -32,6 +32,13 @@ def copy_data(step: steps.TalosCopyData, execution: RecoveryExecution) -> StepFa
     sizes = _copy_files(step.node, step.node, execution)
     database = execution.workspace.path("copies", step.node, "snap", "db")
     digest = execution.workspace.digest(database)
+    copied: StepFacts = {
+        "size_bytes": sum(sizes.values()),
+        "files": len(sizes),
+        "copy": str(execution.workspace.path("copies", step.node)),
+    }
+    if sizes and "snap/db" not in sizes:  # A member that has lost its database must remain replaceable.
+        return copied | {"database_is_whole": False}
     if digest is None:
         raise NodeFault(
             "the node has no database to copy",
@@ -41,11 +48,8 @@ def copy_data(step: steps.TalosCopyData, execution: RecoveryExecution) -> StepFa
     examination = boltdb.examine(database, live_keys=False)
     if not examination.is_intact:
         _save_consistent_copy(step.node, step.node, execution)
-    return {
+    return copied | {
         "digest": str(digest),
-        "size_bytes": sum(sizes.values()),
-        "files": len(sizes),
-        "copy": str(execution.workspace.path("copies", step.node)),
         "database_is_whole": examination.is_intact,
         "revision": examination.status.current_revision if examination.status else None,
     }

@@ -24,6 +24,7 @@ from typing import Any
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.disk_space import find_disk_shortages
 from etcd_dr.domain.nodes.etcd import raise_if_forces_new_cluster
@@ -46,6 +47,7 @@ from etcd_dr.domain.recovery.talos import (
     IN_CONTAINER,
     REPLACE_CONTAINER,
     SAVE_AND_REPLACE_CONTAINERS,
+    join_obstacle,
     restart_containers_hint,
 )
 from etcd_dr.errors import (
@@ -195,14 +197,40 @@ def has_failed(talos: TalosReport) -> bool:
 
 def preflight(step: steps.TalosPreflight, execution: RecoveryExecution) -> StepFacts:
     facts = check_this_machine(step, execution, CheckResults(raises=True))
-    boot_ids = run_all(
-        lambda name: _check_node(name, step, execution), step.nodes, limit=execution.limits.parallel_steps
-    )
+    limit = execution.limits.parallel_steps
+    reports = run_all(partial(inspect_talos_node, execution), step.nodes, limit=limit)
+    boot_ids = run_all(lambda talos: _check_node(talos, step, execution), reports, limit=limit)
+    _check_new_members(reports, step, execution)
     return facts | {f"boot_id of {name}": boot_id for name, boot_id in zip(step.nodes, boot_ids, strict=True)}
 
 
-def _check_node(name: str, step: steps.TalosPreflight, execution: RecoveryExecution) -> str:
-    talos = inspect_talos_node(execution, name)
+def _check_new_members(
+    reports: Sequence[TalosReport], step: steps.TalosPreflight, execution: RecoveryExecution
+) -> None:
+    """Check that each node can store and read the data that it gets from the plan's source or from its peers."""
+    receivers = [talos for talos in reports if step.target or _will_be_wiped(talos.address, execution)]
+    if (source := execution.plan.source) is not None:
+        size_bytes = source.plain_size_bytes or 0
+        required = EtcdVersion.parse(f"{step.etcdutl_minor}.0") if step.etcdutl_minor else None
+    else:
+        peers = [NodeReport.from_talos(talos) for talos in reports if talos not in receivers]
+        size_bytes = max((peer.data.database_bytes or 0 for peer in peers if peer.data is not None), default=0)
+        required = min(filter(None, (EtcdVersion.parse(peer.etcd_version or "") for peer in peers)), default=None)
+    for talos in receivers:
+        if problem := join_obstacle(talos, source_bytes=size_bytes):
+            next_step = "Free disk space, or give the node a larger disk. Nothing has been changed yet."
+            raise NodeFault(problem, subject=talos.address, next_step=next_step)
+        installed = EtcdVersion.parse(NodeReport.from_talos(talos).etcd_version or "")
+        if installed is not None and required is not None and installed.major_minor < required.major_minor:
+            raise NodeFault(
+                f"the node has etcd {installed}, which cannot use the data of etcd {required.major}.{required.minor}",
+                subject=talos.address,
+                next_step="Upgrade Talos on the node, or set cluster.etcd.image. Nothing has been changed yet.",
+            )
+
+
+def _check_node(talos: TalosReport, step: steps.TalosPreflight, execution: RecoveryExecution) -> str:
+    name = talos.address
     if talos.machine_type.value in ("init", "worker"):
         raise NodeFault(
             f"the node has machine type {talos.machine_type.value}, but a recovery requires controlplane",

@@ -9,6 +9,7 @@ import pytest
 
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     MemberVerdict,
@@ -27,7 +28,7 @@ from etcd_dr.domain.recovery.steps import (
     TalosRemoveMember,
     TalosWipe,
 )
-from etcd_dr.domain.recovery.talos import IN_CONTAINER, REPLACE_CONTAINER
+from etcd_dr.domain.recovery.talos import IN_CONTAINER, REPLACE_CONTAINER, join_obstacle
 from fakes.clock import START_TIME
 from unit.domain.recovery.talos_nodes import (
     CATALOG,
@@ -368,3 +369,12 @@ def test_all_lost_members_are_removed_before_a_replacement_joins() -> None:
     removed = [step for step in plan.steps if isinstance(step, TalosRemoveMember)]
     assert sorted(step.member_id for step in removed) == ["4", "5"]
     assert removed[-1].member == plan.chosen.target
+
+
+@pytest.mark.parametrize("missing_bytes", [0, 1])
+@pytest.mark.parametrize("has_etcd_partition", [False, True])
+def test_joining_node_needs_space_only_for_the_data(missing_bytes: int, has_etcd_partition: bool) -> None:
+    free_bytes = restored_size_bytes(1 << 30) - missing_bytes
+    joiner = node(1, free=0, etcd_free=free_bytes) if has_etcd_partition else node(1, free=free_bytes)
+
+    assert bool(join_obstacle(joiner.node_state.value.talos, source_bytes=1 << 30)) == bool(missing_bytes)
