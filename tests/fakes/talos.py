@@ -10,11 +10,11 @@ tests/contract/test_talos_node.py checks that these nodes behave like the real c
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from types import TracebackType
-from typing import NoReturn, Self, cast
+from typing import Self, cast
 from urllib.parse import urlsplit
 
 from etcd_dr.adapters.talos.members import TalosMember, TalosMemberProbe, TalosNodes
@@ -41,6 +41,7 @@ from etcd_dr.domain.nodes.talos import (
     is_time_synced,
     missing_role,
 )
+from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable, TlsRefused
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import SnapshotChunk
@@ -50,7 +51,7 @@ _DATABASE = b"a database of four kilobytes" * 150
 _WAL_NAME = "0000000000000000-0000000000000000.wal"
 _PODS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 _ETCD_CALLS = ("EtcdStatus", "EtcdMemberList", "EtcdAlarmList")
-_UPLOAD_PATH = "/var/lib/etcd.snapshot"
+UPLOAD_PATH = "/var/lib/etcd.snapshot"
 _READ_ROLES = (TalosRole.READER, TalosRole.OPERATOR, TalosRole.ADMIN)
 
 
@@ -120,12 +121,16 @@ class FakeTalosNode:
     calls: list[str] = field(default_factory=list)
     is_closed: bool = False
     is_off: bool = False
+    is_blank: bool = False
+    """The machine is in maintenance mode."""
+    etcd_log: str = ""
 
     roles: tuple[str, ...] = ("os:admin",)
     mode: str = "metal"
     var_mount: MountUsage = field(default_factory=lambda: MountUsage("/var", 50 << 30, 40 << 30))
     data_partition: str = "EPHEMERAL"
     restore_fails_with: str = ""
+    on_restore: Callable[[], object] = lambda: None
     reboots_before_restoring: int = 0
     """The number of bootstrap requests that the node accepts and then loses in a reboot."""
 
@@ -149,7 +154,27 @@ class FakeTalosNode:
         self.directories[DATA_DIRECTORY] = (FileEntry("member", 0, is_directory=True),)
         self.failures = {call: error for call, error in self.failures.items() if call not in _ETCD_CALLS}
 
+    def serve(self, member_id: int, members: tuple[Member, ...], *, leader_id: int) -> None:
+        """Run etcd as one of the members. Only a voter with a leader responds to the RPCs that require quorum."""
+        self.start_etcd()
+        self.members = members
+        is_learner = any(member.is_learner for member in members if member.id == member_id)
+        status = _status(member_id, leader_id=leader_id)
+        self.status = replace(status, is_learner=is_learner, db_size_bytes=len(self.files[DATABASE_FILE][0]))
+        if is_learner or not leader_id:
+            self.reports = (ServiceReport("etcd", "Running", False), *self.reports[1:])
+            for call in ("EtcdMemberList", "EtcdAlarmList"):
+                self.fail(call, MemberTimeout(f"{call} request timed out"))
+
+    def store_data(self, database: bytes, *, wal: bytes = bytes(64), written_at: datetime | None = None) -> None:
+        self.directories = {DATA_DIRECTORY: (FileEntry("member", 0, is_directory=True),)}
+        for directory, name, body in (("snap", "db", database), ("wal", _WAL_NAME, wal)):
+            path = f"{DATA_DIRECTORY}/member/{directory}"
+            self.directories[path] = (FileEntry(name, len(body), is_directory=False, modified_at=written_at),)
+            self.files[f"{path}/{name}"] = [body]
+
     def lose_data(self) -> None:
+        self.etcd_log = ""
         self.directories = {DATA_DIRECTORY: ()}
         self.files = {BOOT_ID_FILE: self.files[BOOT_ID_FILE]}
         self.boot()
@@ -171,6 +196,8 @@ class FakeTalosNode:
         self.calls.append(call)
         if self.is_off:
             raise MemberUnreachable("connection refused", subject=self.address)
+        if self.is_blank:
+            raise TlsRefused("the certificate is self-signed", subject=self.address)
         if call in self.failures:
             raise self.failures[call]
         name = call.partition(" ")[0]
@@ -230,7 +257,7 @@ class FakeTalosNode:
 
     def logs(self, service: str, *, lines: int, deadline: float) -> str:
         self._start_call(f"Logs {service}")
-        return ""
+        return self.etcd_log if service == "etcd" else ""
 
     def machine_config(self, *, deadline: float) -> bytes:
         resource = self.resource(MACHINE_CONFIG, "v1alpha1", deadline=deadline)
@@ -264,7 +291,7 @@ class FakeTalosNode:
 
     def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
         self._start_call("EtcdRecover")
-        self.files[_UPLOAD_PATH] = [b"".join(chunks)]
+        self.files[UPLOAD_PATH] = [b"".join(chunks)]
 
     def bootstrap(self, *, recover: bool, deadline: float) -> None:
         self._start_call("Bootstrap")
@@ -276,12 +303,14 @@ class FakeTalosNode:
         if self.reboots_before_restoring:
             self.reboots_before_restoring -= 1
             self.boot()
-        elif recover and _UPLOAD_PATH not in self.files:
-            self.stop_etcd("Failed", f"error verifying snapshot: stat {_UPLOAD_PATH}: no such file or directory")
+        elif recover and UPLOAD_PATH not in self.files:
+            self.stop_etcd("Failed", f"error verifying snapshot: stat {UPLOAD_PATH}: no such file or directory")
         else:
             self.start_etcd()
-            if recover and (failure := self.restore_fails_with or _digest_error(self.files[_UPLOAD_PATH][0])):
+            if recover and (failure := self.restore_fails_with or _digest_error(self.files[UPLOAD_PATH][0])):
                 self.stop_etcd("Failed", f"error recovering from the snapshot: {failure}")
+            elif recover:
+                self.on_restore()
 
     def reset(self, labels: Sequence[str], *, deadline: float) -> str:
         assert labels, "a reset without partition labels would wipe the entire disk"
@@ -323,15 +352,62 @@ class FakeTalosNode:
         self.is_closed = True
 
 
+@dataclass(frozen=True)
+class FakeMaintenanceApi:
+    """Implements ports.talos.MaintenanceApi for a machine that has booted a disk image."""
+
+    node: FakeTalosNode
+
+    def inspect(self, *, deadline: float) -> MaintenanceMachine:
+        host = self.node.address.partition(":")[0]
+        addresses = {host: {"address": f"{host}/16", "scope": "global"}}
+        return MaintenanceMachine(host, host, TalosVersion("v1.13.9"), is_installed=True, address_specs=addresses)
+
+    def apply_config(self, config: bytes, *, dry_run: bool, deadline: float) -> None:
+        if "ApplyConfiguration" in self.node.failures:
+            raise self.node.failures["ApplyConfiguration"]
+        if not dry_run:
+            self.node.publish(MACHINE_CONFIG, "v1alpha1", config.decode())
+            self.node.is_blank = False
+
+    def close(self) -> None:
+        pass
+
+
 class FakeFleet:
     """Implements ports.talos.TalosFleet. `fleet[address]` returns a node, which outlives its connections."""
 
     def __init__(self, count: int) -> None:
         self._nodes = {f"10.0.0.{i}:50000": FakeTalosNode(f"10.0.0.{i}:50000") for i in range(1, count + 1)}
+        self.cluster_id = 7
 
-    def open_maintenance(self, address: str, *, fingerprint: str | None = None) -> NoReturn:
-        """Every fake node has a configuration, so it rejects a client without a certificate."""
-        raise TlsRefused("the node rejected the client certificate", subject=address)
+    def raise_if_not_admin(self) -> None:
+        if any(TalosRole.ADMIN not in node.roles for node in self._nodes.values()):
+            raise AccessDenied(f"recovery requires a talosconfig with the {TalosRole.ADMIN} role")
+
+    def open_maintenance(self, address: str, *, fingerprint: str | None = None) -> FakeMaintenanceApi:
+        node = self.open(address)
+        if node.is_off:
+            raise MemberUnreachable("connection refused", subject=address)
+        if not node.is_blank:
+            raise TlsRefused("the node rejected the client certificate", subject=address)
+        api = FakeMaintenanceApi(node)
+        if fingerprint not in (None, api.inspect(deadline=1.0).fingerprint):
+            raise TlsRefused("the certificate has changed", subject=address, context={"reason": "fingerprint"})
+        return api
+
+    def add(self, name: str, host: str) -> FakeTalosNode:
+        """Add a control-plane node without data, which waits to join a cluster."""
+        node = FakeTalosNode(f"{host}:50000", files={BOOT_ID_FILE: [b"0a1b2c3c\n"]})
+        node.lose_data()
+        node.reports += (ServiceReport("kubelet", "Running", True),)
+        node.publish(ETCD_SPEC, "etcd", {"name": name, "advertisedAddresses": [host], "extraArgs": {}})
+        node.publish(MACHINE_TYPE, "machine-type", "controlplane")
+        node.publish(MACHINE_CONFIG, "v1alpha1", "machine: {}")
+        for pod in _PODS:
+            node.publish(STATIC_PODS, pod, None)
+        self._nodes[node.address] = node
+        return node
 
     @classmethod
     def healthy(cls, count: int) -> FakeFleet:
@@ -342,26 +418,10 @@ class FakeFleet:
             Member(0xA0 + i, f"talos-{i + 1}", (f"https://{host}:2380",), (f"https://{host}:2379",))
             for i, host in enumerate(hosts)
         )
-        for member, node in zip(members, fleet._nodes.values(), strict=True):
-            node.members = members
-            node.status = _status(member.id, leader_id=members[0].id)
-            node.reports = (ServiceReport("etcd", "Running", True), ServiceReport("kubelet", "Running", True))
-            node.directories = {
-                DATA_DIRECTORY: (FileEntry("member", 0, is_directory=True),),
-                f"{DATA_DIRECTORY}/member/wal": (FileEntry(_WAL_NAME, 64, is_directory=False),),
-                f"{DATA_DIRECTORY}/member/snap": (FileEntry("db", len(_DATABASE), is_directory=False),),
-            }
-            node.files = {
-                DATABASE_FILE: [_DATABASE],
-                f"{DATA_DIRECTORY}/member/wal/{_WAL_NAME}": [bytes(64)],
-                BOOT_ID_FILE: [b"0a1b2c3d\n"],
-            }
-            spec = {"name": member.name, "advertisedAddresses": [node.address.partition(":")[0]], "extraArgs": {}}
-            node.publish(ETCD_SPEC, "etcd", spec)
-            node.publish(MACHINE_TYPE, "machine-type", "controlplane")
-            node.publish(MACHINE_CONFIG, "v1alpha1", "machine: {}")
-            for name in _PODS:
-                node.publish(STATIC_PODS, name, None)
+        for member, host in zip(members, hosts, strict=True):
+            node = fleet.add(member.name, host)
+            node.store_data(_DATABASE)
+            node.serve(member.id, members, leader_id=members[0].id)
         return fleet
 
     def __getitem__(self, address: str) -> FakeTalosNode:
@@ -395,7 +455,7 @@ class FakeTalosConnector:
         return tuple(f"talos://{address}" for address in self.fleet.nodes())
 
     def connect(self, endpoint: str) -> TalosMember:
-        return TalosMember(self.fleet.open(endpoint), endpoint, cluster_id=7)
+        return TalosMember(self.fleet.open(endpoint), endpoint, cluster_id=self.fleet.cluster_id)
 
 
 @dataclass(frozen=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
@@ -16,16 +16,21 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import EtcdDrError, SnapshotDamaged, VerificationFailed
 from etcd_dr.workflows.recovery.promises import ReportedHash, check_members_agree
 from model.observation import Journal, ModelHarness, data_hash
-from model.outcomes import Outcome, run
+from model.outcomes import MACHINE_NAMES, Outcome, run
+from model.talos_observation import TalosHarness
 from model.truth import ORIGINAL, OTHER_CLUSTER, Damage, Data, Process, World, Write
 
 _MAX_RECOVERIES = 10
+
+Harness = ModelHarness | TalosHarness
 
 
 def check_world(world: World) -> None:
     """Check every method that is offered with any flags, and then follow the advice to its end."""
     destroyed = frozenset(name for name, machine in world.machines.items() if machine.is_destroyed)
     inaccessible = frozenset(name for name, machine in world.machines.items() if not machine.is_accessible)
+    if world.is_talos:  # Nothing could contradict a user who declares a running member on an unreachable node lost.
+        inaccessible = frozenset(name for name in inaccessible if not world.machines[name].responds)
     for lost in {frozenset(), destroyed, inaccessible}:
         harness, result = _check_offers(world, lost)
         if lost == destroyed:
@@ -37,8 +42,12 @@ def check_world(world: World) -> None:
         _check_offers(world.with_spares_for(inaccessible), frozenset())
 
 
-def _check_offers(world: World, lost: frozenset[str]) -> tuple[ModelHarness, PlanningResult]:
-    harness = ModelHarness(world, lost=lost)
+def _observe(world: World, *, lost: Collection[str], journals: Sequence[Journal] = ()) -> Harness:
+    return (TalosHarness if world.is_talos else ModelHarness)(world, lost=lost, journals=journals)
+
+
+def _check_offers(world: World, lost: frozenset[str]) -> tuple[Harness, PlanningResult]:
+    harness = _observe(world, lost=lost)
     result = harness.assess()
     for options, plan in _offered_plans(result, world):
         context = (
@@ -58,7 +67,8 @@ def _check_spares_are_used(world: World, result: PlanningResult) -> None:
     """Check that a new cluster includes every blank machine, and that one is offered if only a snapshot is left."""
     for candidate in result.candidates:
         if candidate.is_ready and candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE):
-            assert result.plan_for(candidate).new_machines.keys() == world.blank_machines
+            nodes = result.plan_for(candidate).new_machines
+            assert {MACHINE_NAMES.get(node, node) for node in nodes} == world.blank_machines
     is_all_lost = all(machine.is_destroyed or machine.is_blank for machine in world.machines.values())
     if is_all_lost and world.backups and not world.has_foreign_store:
         assert result.recommended is not None
@@ -147,7 +157,7 @@ def _check_recommendation(world: World, outcome: Outcome, plan: Plan, context: s
         assert readable & world.acknowledged_writes <= remaining, f"the recommendation loses data: {context}"
 
 
-def _follow_advice(world: World, harness: ModelHarness, result: PlanningResult) -> None:
+def _follow_advice(world: World, harness: Harness, result: PlanningResult) -> None:
     """Run the recommended or else the first method, and abort it if it fails, until no method is left."""
     destroyed = [name for name, machine in world.machines.items() if machine.is_destroyed]
     journals: list[Journal] = []
@@ -171,7 +181,7 @@ def _follow_advice(world: World, harness: ModelHarness, result: PlanningResult) 
             return  # The model does not describe a second generation of members.
         else:
             world = _after_replication(outcome)
-        harness = ModelHarness(world, lost=destroyed, journals=journals)
+        harness = _observe(world, lost=destroyed, journals=journals)
         result = harness.assess()
     raise AssertionError(f"the advice does not end: {[plan.chosen.summary for plan, _ in journals]}")
 
@@ -213,11 +223,11 @@ def _check_end(world: World, result: PlanningResult) -> None:
     assert is_undecided or not (has_database or (nodes and has_backup)), "no method is left, although data is available"
 
 
-def _find_failure(plan: Plan, outcome: Outcome, harness: ModelHarness) -> tuple[str, EtcdDrError] | None:
+def _find_failure(plan: Plan, outcome: Outcome, harness: Harness) -> tuple[str, EtcdDrError] | None:
     """Return the step at which the plan fails on real machines, and its error."""
 
-    def step_id(kind: type[steps.PlanStep]) -> str:
-        return next(step.id for step in plan.steps if isinstance(step, kind))
+    def step_id(*kinds: type[steps.PlanStep]) -> str:
+        return next(step.id for step in plan.steps if isinstance(step, kinds))
 
     if outcome.backup is not None and outcome.backup.is_damaged:
         context = DataFault.DAMAGED_STORES.record(harness.archive.root_urls)
@@ -225,19 +235,21 @@ def _find_failure(plan: Plan, outcome: Outcome, harness: ModelHarness) -> tuple[
     if outcome.new_members:
         return None
     if not outcome.possible_data:
-        return step_id(steps.AwaitCluster), VerificationFailed("no leader was elected")
+        return step_id(steps.AwaitCluster, steps.TalosAwaitMembers), VerificationFailed("no leader was elected")
     machines = _after_replication(outcome).machines
-    names = [harness.cluster.at(endpoint).name for endpoint in _verified_endpoints(plan)]
+    names = [MACHINE_NAMES.get(endpoint) or harness.cluster.at(endpoint).name for endpoint in _verified_endpoints(plan)]
     hashes = [ReportedHash(name, HashKv(data_hash(name, machines[name]), 1, 1)) for name in names]
     try:
         check_members_agree(hashes, plan)
     except VerificationFailed as error:
-        return step_id(steps.VerifyCluster), error
+        return step_id(steps.VerifyCluster, steps.TalosVerifyCluster), error
     return None
 
 
 def _verified_endpoints(plan: Plan) -> tuple[str, ...]:
-    return next(step.contact_points for step in plan.steps if isinstance(step, steps.VerifyCluster))
+    return next(
+        step.contact_points for step in plan.steps if isinstance(step, steps.VerifyCluster | steps.TalosVerifyCluster)
+    )
 
 
 def _journal(plan: Plan, failure: tuple[str, EtcdDrError] | None, *, number: int) -> Journal:

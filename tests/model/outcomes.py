@@ -7,7 +7,10 @@ from dataclasses import dataclass, replace
 
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.plan import Plan
-from model.truth import Backup, Data, Machine, Process, World, majority
+from model.talos_order import check_step_order
+from model.truth import ADDRESSES, Backup, Data, Machine, Process, World, majority
+
+MACHINE_NAMES = {address: name for name, address in ADDRESSES.items()}
 
 
 @dataclass(frozen=True)
@@ -26,13 +29,20 @@ class Outcome:
 
 def run(plan: Plan, world: World, backups: Mapping[str, Backup]) -> Outcome:
     stopped = _nodes(plan, steps.StopEtcd)
-    started = _nodes(plan, steps.StartEtcd)
+    started = _nodes(plan, steps.StartEtcd, steps.TalosReboot)
+    awaited = {MACHINE_NAMES[n] for step in plan.steps if isinstance(step, steps.TalosAwaitMembers) for n in step.nodes}
     joined = _nodes(plan, steps.JoinControlPlane)
-    used = (stopped | started | joined) - world.spares
+    placed = _nodes(plan, steps.PlaceData, steps.TalosBootstrap)
+    if placed or world.serving_data is not None:  # A Talos node joins automatically.
+        joined |= awaited - started
+    used = (stopped | started | joined | placed) - world.spares
     assert all(world.machines[name].is_accessible for name in used), "the plan needs an inaccessible node"
-    _check_blank_machines(plan, world)
+    if world.is_talos:
+        _check_wipes(plan, world, placed | joined)
+    else:
+        _check_blank_machines(plan, world)
 
-    if placed := _nodes(plan, steps.PlaceData):
+    if placed:
         assert plan.source is not None
         backup = backups[plan.source.name] if plan.source.kind == "snapshot" else None
         source = None if backup else world.machines[plan.source.name]
@@ -57,6 +67,20 @@ def run(plan: Plan, world: World, backups: Mapping[str, Backup]) -> Outcome:
         return Outcome(after, frozenset({world.serving_data}))
     running = [name for name, machine in after.machines.items() if machine.responds]
     return Outcome(after, frozenset(after.machines[name].log for name in after.possible_leaders(running)))
+
+
+def _check_wipes(plan: Plan, world: World, receivers: frozenset[str]) -> None:
+    """Check that Talos' new members start empty, and that each wipe is announced and follows a copy of the data."""
+    wiped = _nodes(plan, steps.TalosWipe)
+    with_data = {name for name, machine in world.machines.items() if machine.log is not None}
+    announced = {MACHINE_NAMES[effect.node] for effect in plan.chosen.effects if "wipe the" in effect.effect}
+    assert receivers & with_data <= wiped, "a new member keeps its old data"
+    assert wiped <= receivers & announced, "a wipe is needless or not announced"
+    assert wiped & with_data <= _nodes(plan, steps.TalosCopyData), "data is wiped without a copy"
+    assert _nodes(plan, steps.TalosApplyConfig) == receivers & world.blank_machines
+    if _nodes(plan, steps.TalosBootstrap) and world.serving_data is not None:
+        assert wiped == receivers, "an empty node can join the old cluster and keep it alive"
+    check_step_order(plan)
 
 
 def _check_blank_machines(plan: Plan, world: World) -> None:
@@ -85,12 +109,17 @@ def _check_join_keeps_quorum(plan: Plan, world: World) -> None:
     voters = {name: machine.process is Process.RUNNING for name, machine in world.voters.items()}
     for step in plan.steps:
         assert sum(voters.values()) >= majority(len(voters)), f"there is no quorum before {step.id}"
-        if isinstance(step, steps.RemoveMember):
-            assert not voters.pop(step.member, False), "a running member is removed"
+        if isinstance(step, steps.RemoveMemberStep):
+            was_running = voters.pop(step.member, False)
+            assert not was_running or step.member in _nodes(plan, steps.TalosWipe), "a running member is removed"
+        elif isinstance(step, steps.TalosWipe | steps.TalosApplyConfig):
+            assert MACHINE_NAMES[step.node] not in voters, "an empty node starts while its old member is still listed"
+        elif isinstance(step, steps.TalosAwaitMembers):
+            voters |= {MACHINE_NAMES[node]: True for node in step.nodes}
         elif isinstance(step, steps.JoinControlPlane):
             assert step.node not in voters, "a blank machine joins while its old member is still listed"
             voters[step.node] = True
 
 
-def _nodes(plan: Plan, kind: type[steps.PlanStep]) -> frozenset[str]:
-    return frozenset(step.node for step in plan.steps if isinstance(step, kind))
+def _nodes(plan: Plan, *kinds: type[steps.PlanStep]) -> frozenset[str]:
+    return frozenset(MACHINE_NAMES.get(step.node, step.node) for step in plan.steps if isinstance(step, kinds))

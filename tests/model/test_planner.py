@@ -1,6 +1,7 @@
 """The planner keeps the safety rules in every state of the model.
 
 `make test` checks a fixed sample of the states. The other states are marked `slow`, so CI checks all of them.
+On Talos, only the sample is checked, because each assessment reads real database files.
 """
 
 from __future__ import annotations
@@ -94,6 +95,29 @@ def test_sampled_states(members: tuple[str, ...], store: str) -> None:
 )
 def test_remaining_states(members: tuple[str, ...], store: str) -> None:
     check_world(World.of(members, store))
+
+
+_TALOS_CLUSTERS = [
+    ("running", "running", "running"),
+    ("wiped", "partitioned", "running"),
+    ("recreated",),
+    *(("recreated", "recreated", third) for third in ("recreated", "wiped", "stopped")),
+]
+_TALOS_WORLDS = sorted({*_QUICK_WORLDS, *product(_TALOS_CLUSTERS, STORE_STATES)})
+
+
+@pytest.mark.usefixtures("assess_without_threads", "cached_yaml")
+@pytest.mark.parametrize(("members", "store"), _TALOS_WORLDS, ids=label)
+def test_sampled_states_on_talos(members: tuple[str, ...], store: str) -> None:
+    check_world(World.of(members, store, is_talos=True))
+
+
+@pytest.mark.usefixtures("cached_yaml")
+@pytest.mark.parametrize("third", ["stopped", "wiped", "damaged WAL", "damaged database"])
+def test_large_databases_on_talos(third: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The assessment avoids downloading a large database, but must not plan a change without it."""
+    monkeypatch.setattr("etcd_dr.domain.readiness.ownership._SMALL_DATABASE_BYTES", 0)
+    check_world(World.of([*["bootstrapped again and running"] * 2, third], "older", is_talos=True))
 
 
 @pytest.mark.parametrize("model", [truth, lifetime], ids=lambda module: module.__name__)

@@ -18,6 +18,10 @@ from typing import NamedTuple
 SECONDS_PER_WRITE = 10
 END_OF_TIME = 2000
 """The time of the recovery, in seconds since the cluster was created."""
+ADDRESSES = {
+    f"{prefix}cp{n}": f"10.0.{net}.{n}" for net, prefix in enumerate(("", "new-", "other-")) for n in range(1, 6)
+}
+"""The address of each machine. Talos plans identify nodes by their addresses."""
 
 
 class Branch(NamedTuple):
@@ -95,7 +99,7 @@ class Machine:
     is_destroyed: bool = False
     is_learner: bool = False
     is_blank: bool = False
-    """The machine is new, so etcd cannot start on it until kubeadm has set it up."""
+    """The machine is new, so etcd cannot start on it until it has been set up."""
 
     @property
     def database(self) -> Data | None:
@@ -115,10 +119,6 @@ class Machine:
     def has_forgotten_writes(self) -> bool:
         """Whether the member would vote although it has lost acknowledged writes, which Raft does not tolerate."""
         return self.log is not None and self.log not in (LATEST, LAGGING)
-
-    @property
-    def is_visible(self) -> bool:
-        return self.is_accessible or self.responds
 
 
 MEMBER_STATES = {
@@ -143,6 +143,8 @@ MEMBER_STATES = {
     "bootstrapped again and running": Machine(Data(BOOTSTRAPPED, 40), Process.RUNNING),
     "learner": Machine(process=Process.RUNNING, is_learner=True),
 }
+TALOS_MEMBER_STATES = MEMBER_STATES | {"recreated": Machine(Data(BOOTSTRAPPED, 1), Process.RUNNING)}
+"""On Talos, automation can bootstrap an empty cluster before anyone restores the data."""
 
 
 @dataclass(frozen=True)
@@ -173,11 +175,13 @@ class World:
     machines: dict[str, Machine]
     backups: tuple[Backup, ...]
     spares: frozenset[str] = frozenset()
+    is_talos: bool = False
 
     @classmethod
-    def of(cls, member_states: Sequence[str], store_state: str) -> World:
-        machines = {f"cp{number}": MEMBER_STATES[state] for number, state in enumerate(member_states, start=1)}
-        return cls(machines, STORE_STATES[store_state])
+    def of(cls, member_states: Sequence[str], store_state: str, *, is_talos: bool = False) -> World:
+        states = TALOS_MEMBER_STATES if is_talos else MEMBER_STATES
+        machines = {f"cp{number}": states[state] for number, state in enumerate(member_states, start=1)}
+        return cls(machines, STORE_STATES[store_state], is_talos=is_talos)
 
     def with_machines(self, machines: dict[str, Machine]) -> World:
         return replace(self, machines=self.machines | machines)
@@ -220,10 +224,14 @@ class World:
     def acknowledged_writes(self) -> frozenset[Write]:
         return LATEST.writes.union(*(machine.log.writes for machine in self.machines.values() if machine.log))
 
+    def is_visible(self, machine: Machine) -> bool:
+        """On Talos, a member can be queried only through its node."""
+        return machine.is_accessible or (machine.responds and not self.is_talos)
+
     @property
     def visible_writes(self) -> frozenset[Write]:
         """The acknowledged writes of which a reachable machine or the store has any evidence."""
-        machines = [machine for machine in self.machines.values() if machine.is_visible and machine.log]
+        machines = [machine for machine in self.machines.values() if self.is_visible(machine) and machine.log]
         longest = max((machine.log.revision for machine in machines if machine.database), default=0)
         # Without a database, only the length of a member's log is known.
         copies = [machine.log for machine in machines if machine.database or machine.log.revision > longest]
