@@ -51,7 +51,7 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
     """Determine the cluster's members and match them to the configured nodes.
 
     - The live member list is preferred. The fallbacks are the newest database on the nodes, the newest manifest that
-      lists members, and finally the nodes' etcd settings. The manifests of another cluster's store are ignored.
+      lists members, and finally the nodes' etcd settings. On Talos, another cluster's manifests are ignored.
     - If a database or a member's metrics contradict the list, the Raft configuration determines which members vote (see
       `domain/health/membership.py`).
     - A member missing from a newer database is treated as removed and non-voting.
@@ -65,7 +65,9 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
         members = view.members.members
         source = f"the response of {view.members_from}"
     else:
-        snapshots = () if find_unrelated_cluster_ids(inputs) else inputs.snapshots
+        # Without a member list, new machines count as voters. Only Talos then still requires every old node's state.
+        is_unrelated = inputs.talos_ca_id is not None and find_unrelated_cluster_ids(inputs)
+        snapshots = () if is_unrelated else inputs.snapshots
         manifest = next((s.manifest for s in reversed(snapshots) if s.manifest.topology), None)
         members = _manifest_members(manifest) if manifest else ()
         source = f"the manifest of snapshot {manifest.id}" if manifest else "the etcd settings on the nodes"
