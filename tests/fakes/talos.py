@@ -403,7 +403,7 @@ class FakeFleet:
         node.reports += (ServiceReport("kubelet", "Running", True),)
         node.publish(ETCD_SPEC, "etcd", {"name": name, "advertisedAddresses": [host], "extraArgs": {}})
         node.publish(MACHINE_TYPE, "machine-type", "controlplane")
-        node.publish(MACHINE_CONFIG, "v1alpha1", "machine: {}")
+        node.publish(MACHINE_CONFIG, "v1alpha1", "machine: {type: controlplane}")
         for pod in _PODS:
             node.publish(STATIC_PODS, pod, None)
         self._nodes[node.address] = node

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.journal import RecoveryState
@@ -26,7 +27,6 @@ from model.truth import ADDRESSES, World
 
 pytestmark = pytest.mark.usefixtures("cached_yaml")
 
-_UNCHECKED_JOINER = pytest.mark.xfail(strict=True, reason="the disk of a new machine is checked only for a bootstrap")
 _FIREWALL = """---
 kind: NetworkRuleConfig
 portSelector: {ports: [2380], protocol: tcp}
@@ -135,9 +135,7 @@ def fatal_conditions(shape: Shape) -> Iterator[tuple[dict[str, Condition], str]]
             yield RECEIVING_NODE | (WIPED_NODE if machine.log else {}), name
     for name in sorted(world.spares):
         yield ANY_NODE | BLANK_NODE, name
-        if (
-            shape.method is not RecoveryMethod.REPLACE
-        ):  # A replacement removes the lost member first, but wipes nothing.
+        if shape.method is not RecoveryMethod.REPLACE:  # That plan removes the lost member, but wipes nothing.
             yield RECEIVING_NODE, name
     if shape.method is not RecoveryMethod.REPLACE:
         yield NEW_CLUSTER | (RESTORE if shape.method is RecoveryMethod.RESTORE else {}), ""
@@ -147,8 +145,7 @@ def cases() -> Iterator[object]:
     for title, shape in SHAPES.items():
         for conditions, node in fatal_conditions(shape):
             for label, condition in conditions.items():
-                marks = [_UNCHECKED_JOINER] if (label, node) == ("small disk", "new-cp3") else []
-                yield pytest.param(shape, condition, node, id=f"{title}-{label}-{node}", marks=marks)
+                yield pytest.param(shape, condition, node, id=f"{title}-{label}-{node}")
 
 
 @pytest.mark.parametrize("shape", SHAPES.values(), ids=SHAPES)
@@ -194,6 +191,20 @@ def test_doomed_plan_wipes_nothing(shape: Shape, condition: Condition, node: str
         cluster.run(plan)
 
     assert isinstance(raised.value.__cause__, EtcdDrError), "a step must reject the plan, and not crash"
+    assert not cluster.nodes_that_received("Reset", "Bootstrap", "EtcdRemoveMemberByID")
+
+
+@pytest.mark.parametrize("title", ["restore", "rebuild", "replacement"])
+@pytest.mark.parametrize("condition", RECEIVING_NODE.values(), ids=RECEIVING_NODE)
+def test_plan_does_not_adapt_to_an_unsuitable_node(title: str, condition: Condition, tmp_path: Path) -> None:
+    """The condition exists before planning, and the older etcdutl is installed too."""
+    cluster = TalosExecution(SHAPES[title].world, tmp_path)
+    cluster.restorer.versions.append(EtcdVersion(3, 4, 37))
+    condition(cluster, "cp3")
+
+    with pytest.raises(EtcdDrError):
+        cluster.run(SHAPES[title].plan(cluster))
+
     assert not cluster.nodes_that_received("Reset", "Bootstrap", "EtcdRemoveMemberByID")
 
 

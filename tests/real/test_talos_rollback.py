@@ -85,4 +85,5 @@ def test_node_that_rejoins_the_old_cluster_after_a_failed_wipe_is_wiped_again(ta
     assert result.status == 0, result.err
     site.assert_serves(b"/kept", members=3)
     assert {simulator.get(b"/kept", machine=machine) for machine in simulator.machines} == {SAVED_VALUE}
+    assert "later writes were discarded too" in result.out
     assert any(b"between the attempts" in path.read_bytes() for path in site.state.rglob("*") if path.is_file())

@@ -105,7 +105,7 @@ class ConfiguredSessionDependencies:
                 scratch=ConfiguredToolset(target, session.context).scratch,
                 limits=ports.limits,
                 connector=ports.connector,
-                control_plane=session.control_plane,
+                nodes=session.control_plane.nodes if session.control_plane is not None else (),
                 archive=session.stores,
                 decoder=partial(self.decoder, target),
             )

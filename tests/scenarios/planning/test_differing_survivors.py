@@ -44,7 +44,7 @@ def planning(planning: PlanningHarness, tmp_path: Path) -> PlanningHarness:
         planning.scratch,
         planning.limits,
         planning.connector,
-        planning.plane,
+        planning.plane.nodes,
         planning.archive,
         lambda: planning.decoder,
     ).compare

@@ -125,7 +125,13 @@ def _result_rows(report: RecoveryReport, *, is_loss_shown: bool) -> Iterator[tup
     if report.real_loss_revisions not in (None, report.planned_loss.revisions):
         yield "data loss", f"{format_actual_loss(report)} (measured after etcd was stopped)"
     elif not is_loss_shown:
-        yield "data loss", describe_loss(report.planned_loss)
+        yield "data loss", describe_loss(report.planned_loss) + _unmeasured_note(report)
+
+
+def _unmeasured_note(report: RecoveryReport) -> str:
+    """A cluster that was running until the recovery replaced it may have accepted writes after the plan was made."""
+    is_outdated = report.safety_snapshot and report.real_loss_revisions is None
+    return " (when the plan was made). Any later writes were discarded too" if is_outdated else ""
 
 
 def _detail_rows(report: RecoveryReport) -> Iterator[tuple[str, Cell]]:

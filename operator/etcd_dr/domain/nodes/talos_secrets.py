@@ -40,6 +40,11 @@ def read_authority(body: bytes) -> tuple[str, str]:
     return _decode_pem(main, f"{TALOS_CA}.crt"), _decode_pem(main, f"{TALOS_CA}.key")
 
 
+def ca_id_of(key_fingerprint: str) -> int:
+    """Return the ID of a Talos CA, which is the first eight bytes of its fingerprint."""
+    return int(key_fingerprint[:16], 16)
+
+
 def read_encryption_config(body: bytes) -> Document:
     """Return the EncryptionConfiguration for a machine configuration or a secrets bundle. Raises ValueError."""
     documents = load_all(body)

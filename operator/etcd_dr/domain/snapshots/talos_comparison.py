@@ -16,6 +16,7 @@ from etcd_dr.domain.nodes.keys import KeyFile, NodeFingerprints
 from etcd_dr.domain.nodes.talos_config import parse_machine_config
 from etcd_dr.domain.nodes.talos_secrets import (
     TALOS_CA,
+    ca_id_of,
     fingerprint_machine_config,
     published_key_files,
     read_encryption_config,
@@ -35,7 +36,6 @@ BLOCKING_CODES = (
 )
 """The differences that stop a recovery on Talos, where a wipe and a bootstrap cannot be undone."""
 _ETCD_PORTS = (2379, 2380)
-_CA_ID_DIGITS = 16
 _USE_ORIGINAL_SECRETS = "Use machine configurations with the original secrets."
 _AFTER_NEW_SECRETS = (
     "If you keep the new secrets, give them to all nodes, including workers, and restart all workloads."
@@ -82,9 +82,9 @@ def compare_secrets(
 
 def _combine(expected: ExpectedSecrets, current: Sequence[NodeFingerprints]) -> NodeFingerprints:
     authorities = published_key_files(expected.facts)
-    if expected.talos_ca_ids:  # An ID is the start of the CA's fingerprint.
+    if expected.talos_ca_ids:
         keys = (key for node in current for key in node.authority_keys(TALOS_CA))
-        matching = tuple(key for key in keys if format_etcd_id(int(key[:_CA_ID_DIGITS], 16)) in expected.talos_ca_ids)
+        matching = tuple(key for key in keys if format_etcd_id(ca_id_of(key)) in expected.talos_ca_ids)
         authorities.append(KeyFile(path=TALOS_CA, keys=matching or expected.talos_ca_ids))
     known = {file.path for file in authorities}
     for node in expected.nodes:

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from itertools import groupby, islice
 from operator import itemgetter
 from pathlib import Path
+from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.domain.changes.change_log import ChangeLog
@@ -34,7 +35,7 @@ from etcd_dr.domain.write_ahead_log import parse_wal_file
 from etcd_dr.errors import Cancelled, EtcdDrError, NodeUnreachable
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.control_plane import ControlPlane, Node
+from etcd_dr.ports.control_plane import MemberFiles, Write
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.files import ScratchFile, ScratchSpace
 from etcd_dr.workflows.archive import Archive
@@ -57,13 +58,24 @@ class _DatabaseCopy:
         return self.status.compact_revision < record_revision(position) <= self.status.current_revision
 
 
+class ReadableNode(Protocol):
+    """The methods of `Node` that a comparison needs."""
+
+    @property
+    def name(self) -> str: ...
+
+    def read_database(self, write: Write, *, deadline: float) -> object: ...
+
+    def member_files(self, *, deadline: float) -> MemberFiles: ...
+
+
 @dataclass(frozen=True, slots=True)
 class MemberComparer:
     context: Context
     scratch: ScratchSpace
     limits: SnapshotLimits
     connector: EtcdConnector | None
-    control_plane: ControlPlane | None
+    nodes: Sequence[ReadableNode]
     archive: Archive | None
     decoder: Callable[[], Decoder]
 
@@ -105,8 +117,8 @@ class MemberComparer:
         ):
             receive_stream(stream, file.append, subject=member.endpoint, context=self.context)
 
-    def _node(self, member: MemberAssessment) -> Node:
-        for node in self.control_plane.nodes if self.control_plane is not None else ():
+    def _node(self, member: MemberAssessment) -> ReadableNode:
+        for node in self.nodes:
             if node.name == member.node:
                 return node
         raise NodeUnreachable("the member's node is not configured", subject=member.name)

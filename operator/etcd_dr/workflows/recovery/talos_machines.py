@@ -16,7 +16,7 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.talos import bootstrap_obstacle
+from etcd_dr.domain.recovery.talos import bootstrap_obstacle, join_obstacle
 from etcd_dr.domain.recovery.talos_machines import edit_config_hint
 from etcd_dr.errors import (
     AccessDenied,
@@ -137,13 +137,14 @@ def _check_installed_node(talos: TalosReport, plan: Plan) -> None:
     """Check what a machine in maintenance mode does not show, while the other nodes still have their data."""
     if plan.source is None:
         return
-    problem = ""
     installed = EtcdVersion.parse(NodeReport.from_talos(talos).etcd_version or "")
     required = EtcdVersion.parse(plan.source.etcd_version or "")
     if installed is not None and required is not None and installed.major_minor < required.major_minor:
         problem = f"the node has etcd {installed}, which cannot use the data of etcd {required}"
     elif any(isinstance(step, steps.TalosBootstrap) and step.node == talos.address for step in plan.steps):
         problem = bootstrap_obstacle(talos, source_bytes=plan.source.plain_size_bytes or 0)
+    else:
+        problem = join_obstacle(talos, source_bytes=plan.source.plain_size_bytes or 0)
     if problem:
         next_step = hint(problem_advice(problem), "No node was wiped. Fix the node, then resume the recovery.")
         raise NodeFault(problem_summary(problem), subject=talos.address, next_step=next_step)

@@ -6,20 +6,19 @@ The Talos API reports no revision, and cannot read a part of a file. A database 
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Collection, Hashable, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Protocol, Self, cast
+from typing import Protocol
 
 from etcd_dr.boltdb.peek import peek, records_up_to
 from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
 from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.observation import EndpointObservation, ProbeResult
-from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, DATABASE_FILE
-from etcd_dr.domain.nodes.talos_secrets import TALOS_CA, fingerprint_machine_config
+from etcd_dr.domain.nodes.talos_secrets import TALOS_CA, ca_id_of, fingerprint_machine_config
 from etcd_dr.domain.readiness.ownership import may_be_recreated
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
@@ -31,21 +30,14 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.record_samples import RecordSample
-from etcd_dr.domain.wal_position import WalPosition, is_wal_name, read_wal_position
-from etcd_dr.domain.write_ahead_log import read_written_wal
-from etcd_dr.errors import EtcdError, FileUnreadable, LocalStorageFull, NodeFault, SnapshotDamaged, StreamBroken
+from etcd_dr.domain.wal_position import WalPosition
+from etcd_dr.errors import EtcdError, FileUnreadable, LocalStorageFull, NodeFault, SnapshotDamaged
 from etcd_dr.ports.codec import Decoder
-from etcd_dr.ports.control_plane import ControlPlane, Write
-from etcd_dr.ports.etcd import SnapshotStream
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.nodes.talos_configs import read_node_config
 from etcd_dr.workflows.recovery.member_data import members_with_relevant_wal, read_samples
+from etcd_dr.workflows.recovery.talos_member_reader import open_member
 from etcd_dr.workflows.snapshots.disaster_copy import DisasterCopyDependencies
-from etcd_dr.workflows.transfer import receive_stream
-
-_WAL_DIRECTORY = f"{DATA_DIRECTORY}/member/wal"
-_WAL_TIMEOUT_SECONDS = 60.0
-_CA_ID_DIGITS = 16
 
 
 class TalosDataDependencies(DisasterCopyDependencies, Protocol):
@@ -54,55 +46,6 @@ class TalosDataDependencies(DisasterCopyDependencies, Protocol):
 
     @property
     def decoder(self) -> Decoder: ...
-
-
-@dataclass(frozen=True, slots=True)
-class _MemberReader:
-    """Reads the database and the WAL of a member, with the methods of `Node` and `MemberFiles`."""
-
-    member: MemberAssessment
-    dependencies: DisasterCopyDependencies
-
-    @property
-    def name(self) -> str:
-        return self.member.node
-
-    def read_database(self, write: Write, *, deadline: float) -> None:  # noqa: ARG002
-        _copy_database(self.member, write, self.dependencies)
-
-    def member_files(self, *, deadline: float) -> Self:  # noqa: ARG002
-        return self
-
-    @property
-    def logs(self) -> dict[str, int]:
-        """The sizes of the WAL files, by name."""
-        with closing(self.dependencies.fleet.open(self.name)) as node:
-            entries = node.list_directory(_WAL_DIRECTORY, deadline=self.dependencies.limits.call_deadline)
-        return {entry.name.rpartition("/")[2]: entry.size_bytes for entry in entries or ()}
-
-    def read(self, name: str) -> bytes:
-        expected_bytes = self.logs.get(name, 0)
-        path = f"{_WAL_DIRECTORY}/{name}"
-        stall = self.dependencies.limits.stall_deadline
-        with (
-            closing(self.dependencies.fleet.open(self.name)) as node,
-            node.read_stream(path, stall_deadline=stall, total_deadline=_WAL_TIMEOUT_SECONDS) as stream,
-            self.dependencies.context.cancellation.on_cancel(stream.cancel),
-        ):
-            return read_written_wal(_read_chunks(stream, expected_bytes, node=self.name))
-
-    def read_wal_position(self) -> WalPosition | None:
-        with suppress(EtcdError):
-            if newest := max(filter(is_wal_name, self.logs), default=""):
-                return read_wal_position(newest, self.read(newest), applied_index=self.member.applied_index or 0)
-        return None
-
-
-@dataclass(frozen=True, slots=True)
-class _MemberReaders:
-    """The part of a `ControlPlane` that `MemberComparer` uses."""
-
-    nodes: Sequence[_MemberReader]
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +84,7 @@ def _read_ca_id(inputs: AssessmentInput, assessment: Assessment, dependencies: D
         with suppress(EtcdError, NodeFault):
             config = read_node_config(dependencies.fleet, node, deadline=dependencies.limits.call_deadline)
             keys = fingerprint_machine_config(node, config).authority_keys(TALOS_CA)
-            ca_ids = sorted(int(key[:_CA_ID_DIGITS], 16) for key in keys)
+            ca_ids = sorted(map(ca_id_of, keys))
             return max(ca_ids, key=lambda ca_id: ca_id in inputs.marker_cluster_ids, default=None)
     return None
 
@@ -153,17 +96,17 @@ def _compare_members(inputs: AssessmentInput, dependencies: TalosDataDependencie
         return DataComparison()
     from etcd_dr.workflows.recovery.compare_members import MemberComparer  # noqa: PLC0415  # loads numpy
 
-    readers = _MemberReaders([_MemberReader(member, dependencies) for member in members])
-    comparer = MemberComparer(
-        context=dependencies.context,
-        scratch=dependencies.scratch,
-        limits=dependencies.limits,
-        connector=None,
-        control_plane=cast("ControlPlane", readers),
-        archive=dependencies.archive if inputs.catalog.value is not None else None,
-        decoder=lambda: dependencies.decoder,
-    )
-    return comparer.compare(inputs, members)
+    with ExitStack() as stack:
+        comparer = MemberComparer(
+            context=dependencies.context,
+            scratch=dependencies.scratch,
+            limits=dependencies.limits,
+            connector=None,
+            nodes=[stack.enter_context(open_member(member, dependencies)) for member in members],
+            archive=dependencies.archive if inputs.catalog.value is not None else None,
+            decoder=lambda: dependencies.decoder,
+        )
+        return comparer.compare(inputs, members)
 
 
 def _members_to_copy(inputs: AssessmentInput, assessment: Assessment) -> list[MemberAssessment]:
@@ -195,8 +138,10 @@ def _read_databases(
     with ExitStack() as stack:
         for member in members:
             try:
-                file = stack.enter_context(dependencies.scratch.create(expected_bytes=member.database_bytes or 0))
-                _copy_database(member, file.append, dependencies)
+                size_bytes = member.database_bytes or 0
+                file = stack.enter_context(dependencies.scratch.create(expected_bytes=size_bytes))
+                with open_member(member, dependencies) as reader:
+                    reader.read_database(file.append, deadline=dependencies.limits.stream_deadline(size_bytes))
                 read_at = _open_for_reading(file.path, stack)
                 copies[member.node] = _CopiedData(peek(read_at))
                 readers[member.node] = partial(_read_records, read_at)
@@ -215,36 +160,9 @@ def _read_databases(
         samples = read_samples(readers, with_revisions, reassessed)
         for member in members_with_relevant_wal(reassessed):
             if member.node in copies:
-                wal = _MemberReader(member, dependencies).read_wal_position()
-                copies[member.node] = replace(copies[member.node], wal=wal)
+                with open_member(member, dependencies) as reader:
+                    copies[member.node] = replace(copies[member.node], wal=reader.read_wal_position())
     return {node: replace(copy, records=samples.get(node, {})) for node, copy in copies.items()}
-
-
-def _copy_database(member: MemberAssessment, write: Write, dependencies: DisasterCopyDependencies) -> None:
-    context = dependencies.context
-    expected_bytes = member.database_bytes or 0
-    stall = dependencies.limits.stall_deadline
-    total = dependencies.limits.stream_deadline(expected_bytes)
-    with closing(dependencies.fleet.open(member.node)) as node:
-        if member.is_live:
-            with node.snapshot(stall_deadline=stall, total_deadline=total) as stream:
-                receive_stream(stream, write, subject=member.node, context=context)
-            return
-        with (
-            node.read_stream(DATABASE_FILE, stall_deadline=stall, total_deadline=total) as stream,
-            context.cancellation.on_cancel(stream.cancel),
-        ):
-            for chunk in _read_chunks(stream, expected_bytes, node=member.node):
-                write(chunk)
-
-
-def _read_chunks(stream: SnapshotStream, expected_bytes: int, *, node: str) -> Iterator[bytes]:
-    received_bytes = 0
-    for chunk in stream:
-        received_bytes += len(chunk.blob)
-        yield chunk.blob
-    if received_bytes < expected_bytes:  # Talos reports a failed read as the end of the file.
-        raise StreamBroken(f"received only {received_bytes} of {expected_bytes} bytes", subject=node)
 
 
 def _open_for_reading(path: Path, stack: ExitStack) -> ReadAt:

@@ -212,6 +212,8 @@ def _check_new_members(
     if (source := execution.plan.source) is not None:
         size_bytes = source.plain_size_bytes or 0
         required = EtcdVersion.parse(f"{step.etcdutl_minor}.0") if step.etcdutl_minor else None
+        if source.kind != "snapshot":  # The planner compares only the version of a snapshot with the nodes.
+            required = EtcdVersion.parse(source.etcd_version or "") or required
     else:
         peers = [NodeReport.from_talos(talos) for talos in reports if talos not in receivers]
         size_bytes = max((peer.data.database_bytes or 0 for peer in peers if peer.data is not None), default=0)

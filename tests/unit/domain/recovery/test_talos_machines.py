@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos_config import MachineConfig, StoredConfig
@@ -24,7 +25,8 @@ from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import TalosApplyConfig
-from etcd_dr.domain.snapshots.manifest import TopologyMember
+from etcd_dr.domain.recovery.talos_machines import plan_moves
+from etcd_dr.workflows.snapshots.commit import topology_of
 from fakes.catalog import catalog_of
 from fakes.clock import START_TIME
 from unit.domain.recovery.talos_nodes import (
@@ -65,17 +67,23 @@ def blank(
 
 
 def assess_with(
-    *inspections: NodeInspection, statements: Mapping[str, UserDeclaration] | None = None, size: int = 3
+    *inspections: NodeInspection,
+    statements: Mapping[str, UserDeclaration] | None = None,
+    size: int = 3,
+    etcd_network: str = "10.0.0",
 ) -> Assessment:
-    topology = tuple(
-        TopologyMember(
-            id=f"a{number}",
-            name=f"cp{number}",
-            peer_urls=(f"https://10.0.0.{number}:2380",),
-            client_urls=(f"https://10.0.0.{number}:2379",),
+    numbers = range(1, size + 1)
+    members = (
+        Member(
+            0xA0 + n,
+            f"cp{n}",
+            (f"https://{etcd_network}.{n}:2380",),
+            (f"https://{etcd_network}.{n}:2379",),
+            is_learner=False,
         )
-        for number in range(1, size + 1)
+        for n in numbers
     )
+    topology = topology_of(members, talos_endpoints={0xA0 + n: f"talos://10.0.0.{n}:50000" for n in numbers})
     [snapshot] = CATALOG.snapshots
     catalog = ProbeResult(catalog_of(snapshot.with_records(manifest=snapshot.manifest.replace(topology=topology))))
     no_responses = Observation(START_TIME, ())
@@ -107,6 +115,23 @@ def test_machines_are_paired_by_name_then_by_address_then_in_order() -> None:
 
     assert plan.new_machines == {"10.1.0.1": "cp3", "10.0.0.1": "cp1", "10.1.0.2": "cp2"}
     assert applied_hosts(plan) == {"10.1.0.1": "10.0.0.3", "10.0.0.1": "10.0.0.1", "10.1.0.2": "10.0.0.2"}
+
+
+def test_members_are_matched_to_their_nodes_if_etcd_has_its_own_network() -> None:
+    configs = [stored(n, hostname="") for n in (1, 2, 3)]
+    lost = [NodeInspection(f"10.0.0.{n}", "talos", UNREACHABLE_NODE.node_state) for n in (1, 2, 3)]
+    new = [blank(f"10.1.0.{n}", f"cp{n}", configs=configs) for n in (1, 2, 3)]
+
+    plan = plan_for(assess_with(*lost, *new, etcd_network="192.168.0"))
+
+    assert applied_hosts(plan) == {f"10.1.0.{n}": f"10.0.0.{n}" for n in (1, 2, 3)}
+
+
+def test_static_address_of_an_unreachable_member_requires_a_declaration() -> None:
+    new = blank("10.0.0.99", configs=[stored(3, addresses=frozenset({"10.0.0.3"}))])
+
+    assert plan_moves(assess_with(node(1), node(2), new)) == {}
+    assert plan_moves(assess_with(node(1), node(2), new, statements={"cp3": LOST})) == {"10.0.0.99": "10.0.0.3"}
 
 
 def test_unnamed_machine_takes_the_configuration_that_fits() -> None:
