@@ -108,6 +108,7 @@ def back_up_and_prune_as_the_pod(workstation: Workstation, simulator: TalosSimul
     assert len(json.loads(workstation.run(f"{pod} snapshot list -o json"))["snapshots"]) == 2
 
 
+@pytest.mark.timeout(900)
 def test_reader_recovers_from_the_loss_of_all_machines_after_retention(
     talos_simulator: StartSimulator, workstation: Workstation, kube_apiserver_program: Path, tmp_path: Path
 ) -> None:
