@@ -127,7 +127,8 @@ def test_reports_machine_types_and_closed_ports(talos_simulator: StartSimulator,
     simulator = talos_simulator(nodes=2, machine_types={0: "init", 1: "worker"})
     harness = TalosHarness(simulator, tmp_path)
     machine, worker = simulator.machines
-    assert {"node.init", "node.worker"} <= set(harness.doctor())
+    assert {"node.init", "node.worker"} <= set(harness.doctor("--talos-nodes", ",".join(simulator.addresses)))
+    assert "node.worker" not in harness.doctor(), "the workers in a talosconfig are ignored"
     assert "node.worker_silent" not in harness.doctor("--node", machine.address, nodes=())
 
     machine.faults.closed_ports = {50_001, 6443}
