@@ -51,6 +51,10 @@ def test_restores_over_an_empty_cluster_that_automation_has_bootstrapped(talos_s
 
     assert status.status == 2
     assert "etcd-dr restore" in status.out
+    findings = site("status", "health", "-o", "json", *access).document["findings"]
+    assert [found["evidence"]["revision"] for found in findings if found["code"] == "data.older_than_snapshot"] == [
+        None
+    ]
     assert "--allow-data-loss" in unconfirmed.error["next_step"]
     assert "A wipe cannot be undone" in declined.err
     assert machine.boot_id == boot_id

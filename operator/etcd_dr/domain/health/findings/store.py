@@ -471,7 +471,12 @@ def _shorter_raft_log(facts: SnapshotFacts, applied_index: int, *, now: datetime
             "If you have restored the cluster with talosctl, take a new snapshot:",
             ShellCommand("etcd-dr snapshot save"),
         ),
-        evidence={"store": facts.store, "snapshot_id": snapshot.id, "snapshot_revision": snapshot.revision},
+        evidence={
+            "store": facts.store,
+            "revision": None,
+            "snapshot_id": snapshot.id,
+            "snapshot_revision": snapshot.revision,
+        },
     )
 
 
