@@ -66,7 +66,7 @@ def show_fingerprints(screen: Screen, config_steps: Sequence[TalosApplyConfig]) 
 def confirm_new_fingerprints(
     prompter: Prompter, plan: Plan, ports: RecoveryPorts, *, done: Container[str]
 ) -> dict[str, str]:
-    """Ask before a resume whether to accept the certificates that have changed, and return those that are accepted."""
+    """Prompt the user to confirm changed certificates, and return the confirmed fingerprints by node."""
     pending = [step for step in plan.config_steps if step.id not in done]
     changed = find_changed_fingerprints(pending, ports)
     if not changed:

@@ -53,9 +53,9 @@ class MachineConfig:
         link_names: The names of the physical network interfaces that the configuration refers to.
         link_selectors: The properties of other required interfaces. The values are glob patterns.
         subnets: The CIDRs from which Talos selects the node's address, by setting. `!` excludes a CIDR.
-        install_disk: The disk on which Talos is installed. It is empty if a selector does not name one disk.
+        install_disk: The disk on which Talos is installed. It is empty if a selector does not specify a path.
         follows_disk_symlinks: Whether `install_disk` can be a symbolic link.
-        has_disk_expression: Whether an expression selects the disk. Talos accepts one that matches no disk.
+        has_disk_expression: Whether an expression selects the disk. Talos validates only its syntax.
         required_release: The major and minor version of the oldest Talos that may be able to read the configuration.
         endpoint_host: The host in the URL of the Kubernetes API.
     """

@@ -127,9 +127,9 @@ def without_usable_snapshot(*, is_certain: bool) -> RebuildStatus:
 def evaluate_rebuild(
     snapshot: Snapshot, snapshots: Sequence[Snapshot] = (), *, remote_stores: frozenset[str]
 ) -> RebuildStatus:
-    """Evaluate a restorable snapshot. If it lacks control-plane files, they are looked for in `snapshots`.
+    """Evaluate a restorable snapshot. Missing control-plane files are taken from `snapshots`.
 
-    `remote_stores` names the stores that do not appear to be on the machines.
+    `remote_stores` lists the stores that do not appear to be on the machines.
     """
     files = find_files_snapshot(snapshot, snapshots)
     reasons = list(_check_files(snapshot, files, snapshots))

@@ -714,7 +714,7 @@ class TalosConfigStep(NodeStep):
     """A step that sends a machine configuration to a machine in maintenance mode."""
 
     fingerprint: str = Field(min_length=1, description="the certificate that the machine must present")
-    snapshot_id: str = Field(description="the snapshot that has the configuration; empty for a file of the user")
+    snapshot_id: str = Field(description="the snapshot that has the configuration; empty for a local file")
     file: str = Field(description="the name of the configuration in the snapshot's control-plane files, or its path")
     digest: str = Field(description="the digest of that file")
     moves_from: str = Field(

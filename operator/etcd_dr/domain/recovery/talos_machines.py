@@ -318,7 +318,7 @@ def _edit_hint(config: StoredConfig) -> str:
 
 
 def edit_config_hint(snapshot_id: str, file: str) -> str:
-    """Explain how to recover with a changed configuration. `snapshot_id` is empty for a file of the user."""
+    """Explain how to recover with a changed configuration. `snapshot_id` is empty for a local file."""
     if not snapshot_id:
         return f"Correct {file}, and run the command again."
     return hint(

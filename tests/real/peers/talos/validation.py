@@ -1,7 +1,7 @@
 """Validates a machine configuration for a Talos release.
 
-`talosctl validate` applies the rules of its own release. This module also rejects the documents and fields that an older
-release lacks, checks some documents of Talos 1.14, and adds the Kubernetes version check that only a node performs. The
+`talosctl validate` uses the rules of the installed version. This module also rejects settings that are too new for the
+release, checks some documents of Talos 1.14, and adds the Kubernetes version check that only a node performs. The
 tables follow pkg/machinery/config/types at the last tag of each minor release.
 """
 
