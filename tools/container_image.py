@@ -25,7 +25,7 @@ from typing import IO
 from etcd_dr.adapters.release_archive import local_architecture
 
 ARCHITECTURE = local_architecture()
-_PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+PATH_VARIABLE = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _OCI = "application/vnd.oci.image"
 # This is hatchling's default if SOURCE_DATE_EPOCH is unset. GNU tar warns about timestamps from 1970.
 DEFAULT_MTIME = 1580601600
@@ -44,7 +44,7 @@ def pack_programs(target: Path, *, name: str, programs: Iterable[Path], capabili
         target,
         name=name,
         layers=[files | shared_libraries(files.values())],
-        config={"Env": [_PATH], "Entrypoint": [entrypoint]},
+        config={"Env": [PATH_VARIABLE], "Entrypoint": [entrypoint]},
         capabilities={entrypoint: capabilities},
     )
 

@@ -1,6 +1,6 @@
 """Build the initial disk of a kubeadm test node: Debian with systemd, containerd, sshd and Kubernetes.
 
-The packages come from the host's Debian mirror, and their signatures are checked. The control-plane images are
+The packages come from the host's Debian mirror, and their signatures are checked. The container images are
 preloaded into containerd, which saves each node several seconds and hundreds of megabytes. Nodes download nothing and
 do not affect the host. The image names use a placeholder registry.
 """
@@ -12,15 +12,18 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from .container_image import pack_programs
+from .container_image import PATH_VARIABLE, pack, pack_programs
 from .debian_suites import apt_source_entry, download, find_mirror, set_up_private_apt
+from .go_modules import build_static
 from .kubernetes_programs import CONTROL_PLANE, NODE_PROGRAMS
 from .process import ToolError, run
 
 REGISTRY = "rig.invalid"
-PAUSE_IMAGE = f"{REGISTRY}/pause:3.10.1"  # The version that kubeadm 1.34 expects (PauseVersion in constants.go).
+PAUSE_IMAGE = f"{REGISTRY}/pause:3.10.1"
+ADDONS_IMAGE = f"{REGISTRY}/addons:built"
+HAPROXY_IMAGE = f"{REGISTRY}/haproxy:built"
 COREDNS_TAG = "built"
-REVISION = 2  # Increase this number when the disk changes, so that cached disks are rebuilt.
+REVISION = 3  # Increase this number when the disk changes, so that cached disks are rebuilt.
 
 # The official image sets cap_net_bind_service=+ep (build/server-image/kube-apiserver/Dockerfile in Kubernetes).
 _FILE_CAPABILITIES = {"kube-apiserver": 1 << 10}
@@ -28,6 +31,7 @@ _SUITE = "bookworm"
 _PACKAGES = (
     *("systemd", "systemd-sysv", "dbus", "openssh-server", "sudo", "procps", "kmod", "less", "ca-certificates"),
     *("containerd", "runc", "containernetworking-plugins", "iproute2", "iptables", "conntrack", "ethtool", "socat"),
+    "haproxy",
 )
 # These units would affect the host or the network, or are unnecessary on a test node.
 _MASKED_UNITS = (
@@ -37,6 +41,7 @@ _MASKED_UNITS = (
     *("sys-kernel-debug.mount", "sys-kernel-tracing.mount", "sys-kernel-config.mount", "dev-hugepages.mount"),
     *("sys-fs-fuse-connections.mount", "kmod-static-nodes.service", "getty.target", "getty@tty1.service"),
     *("console-getty.service", "systemd-firstboot.service", "systemd-logind.service", "systemd-remount-fs.service"),
+    "haproxy.service",
 )
 _FILES = {
     "etc/fstab": "",
@@ -79,7 +84,7 @@ EnvironmentFile=-/etc/default/kubelet
 ExecStart=
 ExecStart=/usr/bin/kubelet $KUBELET_KUBECONFIG_ARGS $KUBELET_CONFIG_ARGS $KUBELET_KUBEADM_ARGS $KUBELET_EXTRA_ARGS
 """,
-    # kube-proxy runs directly on the node, because its image would need a full Linux distribution.
+    # For clusters without a load balancer, in which each kube-proxy must use its own node's API server.
     "etc/systemd/system/kube-proxy.service": """\
 [Unit]
 After=kubelet.service
@@ -91,6 +96,25 @@ Restart=always
 WantedBy=multi-user.target
 """,
 }
+# Runs on the disk. Copies the programs in the arguments and their libraries to /image. iptables is one program with
+# several names, and loads its extensions at run time.
+_COLLECT_SCRIPT = """\
+set -eu
+export PATH=/usr/sbin:/usr/bin:/tmp
+mkdir -p /image/usr/local/bin
+cd /image/usr/local/bin
+for program; do cp "$(command -v "$program")" .; done
+extensions=
+if [ -e xtables-nft-multi ]; then
+  extensions=$(echo /usr/lib/*/xtables/*.so)
+  for name in iptables ip6tables; do
+    for suffix in '' -save -restore; do ln -s xtables-nft-multi $name$suffix; done
+  done
+fi
+libraries=$(ldd ./* $extensions | sed -n 's|^[^/]*\\(/[^ ]*\\) (0x.*|\\1|p' | sort -u)
+cd /
+cp --dereference --parents $libraries $extensions /image
+"""
 # Imports the images in directory $2 into the disk at $1. The mounts are private, and containerd exits with the script.
 _IMPORT_SCRIPT = """\
 set -eu
@@ -134,8 +158,9 @@ def build(scratch: Path, *, programs: Path) -> dict[str, Path]:
         (disk / "etc/systemd/system/multi-user.target.wants" / unit).symlink_to(f"../{unit}")
     for program in NODE_PROGRAMS:
         shutil.copy(programs / program, disk / "usr/bin" / program)
-    # The kubelet would create this directory for a control-plane pod, but /usr is read-only on the nodes.
+    # The kubelet would create these directories for its pods, but /usr is read-only on the nodes.
     (disk / "usr/libexec/kubernetes/kubelet-plugins/volume/exec").mkdir(parents=True)
+    (disk / "usr/lib/modules").mkdir(exist_ok=True)
     run("chroot", disk, "useradd", "--create-home", "--shell", "/bin/bash", "admin")
     _import_images(scratch, disk, programs)
     parts = {"usr": disk / "usr", "containerd": disk / "var/lib/containerd"}
@@ -179,6 +204,24 @@ def _import_images(scratch: Path, disk: Path, programs: Path) -> None:
             programs=[programs / program],
             capabilities=_FILE_CAPABILITIES.get(program, 0),
         )
-    pack_programs(images / "pause.tar", name=PAUSE_IMAGE, programs=[programs / "pause"])
+    # Each kubeadm release requires its own tag of the pause image.
+    flags = (f"--kubernetes-version={version}", f"--image-repository={REGISTRY}")
+    required_images = run(programs / "kubeadm", "config", "images", "list", *flags).split()
+    for index, name in enumerate({PAUSE_IMAGE, *(name for name in required_images if "/pause:" in name)}):
+        pack_programs(images / f"pause-{index}.tar", name=name, programs=[programs / "pause"])
+    _pack_from_disk(disk, images, f"{REGISTRY}/kube-proxy:{version}", ["kube-proxy", "xtables-nft-multi", "conntrack"])
+    _pack_from_disk(disk, images, HAPROXY_IMAGE, ["haproxy"])
+    build_static(scratch, str(Path(__file__).with_name("node_addons.go")), to=disk / "tmp/addons")
+    _pack_from_disk(disk, images, ADDONS_IMAGE, ["addons", "ip"])
+    (disk / "tmp/addons").unlink()
     unshare = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
     run(*unshare, "sh", "-c", _IMPORT_SCRIPT, "sh", disk, images)
+
+
+def _pack_from_disk(disk: Path, images: Path, name: str, programs: Sequence[str]) -> None:
+    """Build an image from programs on the disk. The first program is the entrypoint."""
+    run("chroot", disk, "sh", "-c", _COLLECT_SCRIPT, "sh", *programs)
+    files = {f"/{directory.name}": directory for directory in (disk / "image").iterdir()}
+    config = {"Env": [PATH_VARIABLE], "Entrypoint": [programs[0]]}
+    pack(images / f"{programs[0]}.tar", name=name, layers=[files], config=config)
+    shutil.rmtree(disk / "image")
