@@ -2,7 +2,7 @@
 # Boots a test machine into systemd: boot.sh NAME DISK USR
 # machines.py runs this script as PID 1 of new namespaces.
 #
-#   1. Mount DISK as the root, with the shared /usr read-only.
+#   1. Mount DISK as the root, with the shared /usr read-only. /usr/local is stored in /opt/local.
 #   2. Create a private /dev, /run and cgroup hierarchy.
 #   3. Fake the global sysctls that the kubelet expects, so that the host's settings do not change.
 #   4. Wait for the host to attach the network interface.
@@ -15,6 +15,7 @@ mount --make-rprivate /
 mount --bind "$root" "$root"
 mount --bind "$usr" "$root/usr"
 mount -o remount,bind,ro "$root/usr"
+mount --bind "$root/opt/local" "$root/usr/local"
 mount -t proc proc "$root/proc"
 mount -t sysfs -o ro sysfs "$root/sys"
 

@@ -6,7 +6,8 @@
     cluster.wait_until_pods_run()
 
 By default, each node's /etc/hosts resolves the API server's name to the node's own address. The cluster therefore needs
-no load balancer, and a failed node does not affect API access on the other nodes.
+no load balancer, and a failed node does not affect API access on the other nodes. For the same reason, kube-proxy is a
+systemd unit by default, and the pod network is static.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import json
 import re
 import secrets
 import shutil
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -31,16 +32,42 @@ from tools.node_disk import COREDNS_TAG, PAUSE_IMAGE, REGISTRY
 
 API_NAME = "api.rig.invalid"
 PATCHES = "/root/patches"
-_KUBEADM_API_VERSION = "kubeadm.k8s.io/v1beta4"
+_STATIC_POD_SUBNET = "10.244.0.0/16"  # Every machine has routes for this subnet (machines.py).
+_ADDON_POD_SUBNET = "10.128.0.0/16"
+_KUBE_PROXY_CONFIG = {
+    "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
+    "kind": "KubeProxyConfiguration",
+    # With other values, kube-proxy would change the host's settings.
+    "conntrack": {"maxPerCore": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s"},
+}
 _SOCKET = "unix:///run/containerd/containerd.sock"
 _TIMEOUTS = {"controlPlaneComponentHealthCheck": "12m", "kubernetesAPICall": "5m", "discovery": "10m"}
 # These checks inspect the host computer instead of the test machine.
 _IGNORED_PREFLIGHT_ERRORS = (
     "SystemVerification,Swap,NumCPU,Mem,FileContent--proc-sys-net-bridge-bridge-nf-call-iptables"
 )
-_CONTROL_PLANE_TOLERATIONS = [
+CONTROL_PLANE_TOLERATIONS = [
     {"key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule"}
 ]
+
+
+def kubeadm_config(*documents: dict[str, Any], minor: int) -> str:
+    """Return a configuration file for kubeadm 1.`minor`. The documents have the format of v1beta4."""
+    if minor >= 31:
+        return yaml.safe_dump_all({"apiVersion": "kubeadm.k8s.io/v1beta4", **document} for document in documents)
+    return yaml.safe_dump_all(
+        {"apiVersion": "kubeadm.k8s.io/v1beta3", **_to_v1beta3(document)} for document in documents
+    )
+
+
+def _to_v1beta3(section: dict[str, Any]) -> dict[str, Any]:
+    converted = {}
+    for key, value in section.items():
+        if key in ("extraArgs", "kubeletExtraArgs"):
+            converted[key] = {argument["name"]: argument["value"] for argument in value}
+        elif key not in ("timeouts", "proxy"):
+            converted[key] = _to_v1beta3(value) if isinstance(value, dict) else value
+    return converted
 
 
 class KubeadmCluster:
@@ -51,6 +78,8 @@ class KubeadmCluster:
     - `load_balancer` is the address to which the API server's name resolves on all machines.
     - `settings` are added to the ClusterConfiguration.
     - `files` are written to each control-plane node, by path. kubeadm applies the patches in `PATCHES`.
+    - `node_registration` returns additional `nodeRegistration` settings for a machine.
+    - `uses_network_addons` enables kubeadm's kube-proxy DaemonSet, and leaves the pod network to an add-on.
     """
 
     def __init__(self, network: Network, *, kit: KubeadmAssets, etcd: EtcdBinaries) -> None:
@@ -58,6 +87,9 @@ class KubeadmCluster:
         self.load_balancer = ""
         self.settings: dict[str, Any] = {}
         self.files: dict[str, str] = {}
+        self.node_registration: Callable[[Machine], dict[str, Any]] = lambda _: {}
+        self.uses_network_addons = False
+        self.minor = int(kit.version.split(".")[1])
         self.machines: dict[str, Machine] = {}
         self._kit = kit
         self._etcd = etcd
@@ -72,7 +104,10 @@ class KubeadmCluster:
         """Return the machine with this name. If it does not exist, create and boot it without joining the cluster."""
         if name not in self.machines:
             machine = Machine(self.network, name, number=number or int(name.removeprefix("cp")), kit=self._kit)
-            self._write_pod_network(machine)
+            if self.uses_network_addons:
+                (machine.disk / "etc/systemd/system/multi-user.target.wants/kube-proxy.service").unlink()
+            else:
+                self._write_pod_network(machine)
             machine.boot()
             self.machines[name] = machine
             self.import_image(name, self._etcd_image)
@@ -89,7 +124,7 @@ class KubeadmCluster:
         init_config = {
             "kind": "InitConfiguration",
             "localAPIEndpoint": {"advertiseAddress": machine.address},
-            "nodeRegistration": {"name": name, "criSocket": _SOCKET},
+            "nodeRegistration": {"name": name, "criSocket": _SOCKET, **self.node_registration(machine)},
             "bootstrapTokens": [{"token": self._token}],
             "certificateKey": self._certificate_key,
             "timeouts": _TIMEOUTS,
@@ -100,10 +135,10 @@ class KubeadmCluster:
             "kubernetesVersion": self._kit.version,
             "imageRepository": REGISTRY,
             "controlPlaneEndpoint": f"{API_NAME}:6443",
-            "networking": {"podSubnet": "10.244.0.0/16"},
+            "networking": {"podSubnet": _ADDON_POD_SUBNET if self.uses_network_addons else _STATIC_POD_SUBNET},
             "etcd": {"local": {"imageTag": self._etcd.version}},
             "dns": {"imageTag": COREDNS_TAG},
-            "proxy": {"disabled": True},  # kube-proxy runs as a systemd unit, and has no image.
+            "proxy": {"disabled": not self.uses_network_addons},
             **self.settings,
         }
         kubelet = {
@@ -115,10 +150,13 @@ class KubeadmCluster:
             "evictionHard": {"nodefs.available": "0%", "imagefs.available": "0%"},
             "imageGCHighThresholdPercent": 100,
         }
+        if self.minor >= 35:
+            kubelet["failCgroupV1"] = False
+        options = ["--upload-certs"]
+        if not self.uses_network_addons:
+            options.append("--skip-phases=addon/kube-proxy")
         self.point_api_name(machine, at=machine)
-        self._kubeadm(
-            machine, "init", init_config, cluster, kubelet, options=["--upload-certs", "--skip-phases=addon/kube-proxy"]
-        )
+        self._kubeadm(machine, "init", init_config, cluster, kubelet, _KUBE_PROXY_CONFIG, options=options)
 
     def join(self, name: str, *, through: str = "cp1") -> None:
         """Join a machine to the cluster as a control-plane node."""
@@ -136,8 +174,6 @@ class KubeadmCluster:
         machine = self.machine(name, number=number)
         self.point_api_name(machine, at=self.machines["cp1"])
         self._kubeadm(machine, "join", self._join_config(name))
-        shutil.copy(self.machines["cp1"].disk / "etc/kubernetes/admin.conf", machine.disk / "etc/kubernetes")
-        machine.run("systemctl", "start", "kube-proxy")  # Its unit uses admin.conf.
 
     def _join_config(self, name: str) -> dict[str, Any]:
         endpoint = (
@@ -147,16 +183,14 @@ class KubeadmCluster:
         return {
             "kind": "JoinConfiguration",
             "discovery": {"bootstrapToken": token},
-            "nodeRegistration": {"name": name, "criSocket": _SOCKET},
+            "nodeRegistration": {"name": name, "criSocket": _SOCKET, **self.node_registration(self.machines[name])},
             "timeouts": _TIMEOUTS,
         }
 
     def _write_files(self, machine: Machine) -> dict[str, Any]:
         """Write `files` to a machine, and return the kubeadm setting that applies the patches."""
         for path, text in self.files.items():
-            file = machine.disk / path.lstrip("/")
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(text)
+            machine.write(path, text)
         has_patches = any(path.startswith(PATCHES) for path in self.files)
         return {"patches": {"directory": PATCHES}} if has_patches else {}
 
@@ -226,7 +260,7 @@ class KubeadmCluster:
         def is_created(node: str) -> bool:
             spec = {
                 "nodeSelector": {"kubernetes.io/hostname": node},
-                "tolerations": _CONTROL_PLANE_TOLERATIONS,
+                "tolerations": CONTROL_PLANE_TOLERATIONS,
                 "containers": [{"name": "pause", "image": PAUSE_IMAGE}],
             }
             pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": f"{name}-{node}"}, "spec": spec}
@@ -254,11 +288,11 @@ class KubeadmCluster:
     def _kubeadm(
         self, machine: Machine, verb: str, *documents: dict[str, Any], options: list[str] | None = None
     ) -> None:
-        versioned_documents = [{"apiVersion": _KUBEADM_API_VERSION, **document} for document in documents]
-        (machine.disk / "etc/kubeadm.yaml").write_text(yaml.safe_dump_all(versioned_documents))
+        machine.write("/etc/kubeadm.yaml", kubeadm_config(*documents, minor=self.minor))
         ignored = f"--ignore-preflight-errors={_IGNORED_PREFLIGHT_ERRORS}"
         machine.run("kubeadm", verb, "--config=/etc/kubeadm.yaml", ignored, *(options or []), seconds=900)
-        machine.run("systemctl", "start", "kube-proxy")
+        if not self.uses_network_addons:
+            machine.run("systemctl", "start", "kube-proxy")
 
     def point_api_name(self, machine: Machine, *, at: Machine) -> None:
         hosts = machine.disk / "etc/hosts"
@@ -275,6 +309,4 @@ class KubeadmCluster:
         bridge = {"type": "bridge", "bridge": "cni0", "isGateway": True, "hairpinMode": True, "ipam": addresses}
         ports = {"type": "portmap", "capabilities": {"portMappings": True}}
         network = {"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge, ports]}
-        path = machine.disk / "etc/cni/net.d/10-bridge.conflist"
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(json.dumps(network))
+        machine.write("/etc/cni/net.d/10-bridge.conflist", json.dumps(network))

@@ -194,6 +194,16 @@ class Machine:
             self._network.run("ip", "link", "delete", self.name)
         cgroups.remove(f"{self._network.group}/{self.name}")
 
+    def write(self, path: str, text: str) -> None:
+        """Write a file on the machine, and create its directory if necessary."""
+        file = self.disk / path.lstrip("/")
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+
+    def install_program(self, program: Path, *, name: str = "") -> None:
+        """Copy a program to /usr/local/bin."""
+        shutil.copy(program, self.disk / "opt/local/bin" / (name or program.name))
+
     def process_id(self, command: str) -> int:
         """Return the host's ID for the oldest process on this machine whose command line contains this text."""
         assert self._init is not None, f"{self.name} is off"
@@ -257,6 +267,7 @@ class Machine:
     def _create_disk(self) -> None:
         shutil.rmtree(self.disk, ignore_errors=True)
         run_checked(["cp", "-a", self._kit.node / "disk", self.disk])
+        shutil.copytree(self._kit.node / "usr/local", self.disk / "opt/local", symlinks=True)
         _copy_containerd_state(self._kit.node / "containerd", self.disk / "var/lib/containerd")
         (self.disk / "etc/hostname").write_text(f"{self.name}\n")
         (self.disk / "etc/hosts").write_text(f"127.0.0.1 localhost\n{self.address} {self.name}\n")

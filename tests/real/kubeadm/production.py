@@ -3,6 +3,9 @@
 It has a load balancer, a worker, an audit policy in kubeadm's settings, another static pod, and Secrets that are
 encrypted at rest. As in the Kubernetes documentation, encryption is enabled in the manifest and not in kubeadm's
 settings.
+
+kube-proxy, CoreDNS and the pod network run in pods. A fail-closed webhook on the worker validates pods, and a policy
+requires a label on namespaces (addons.py). Only the user `admin` can log in over ssh.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from real.kubeadm import addons
 from real.kubeadm.cluster import PATCHES, KubeadmCluster
 from real.kubeadm.load_balancer import load_balancer
 from real.kubeadm.machines import Machine, wait_for
@@ -30,11 +34,12 @@ AUDIT_POLICY = "/etc/kubernetes/audit/policy.yaml"
 _ADMIN_CONF = "/etc/kubernetes/admin.conf"
 _WORKER_NUMBER = 4
 _SECRET_VALUE = "open sesame"
-_AUDIT_SETTINGS = {
-    "apiServer": {
-        "extraArgs": [{"name": "audit-policy-file", "value": AUDIT_POLICY}, {"name": "audit-log-path", "value": "-"}],
-        "extraVolumes": [{"name": "audit", "hostPath": "/etc/kubernetes/audit", "mountPath": "/etc/kubernetes/audit"}],
-    }
+_AUDIT_ARGUMENTS = [{"name": "audit-policy-file", "value": AUDIT_POLICY}, {"name": "audit-log-path", "value": "-"}]
+_AUDIT_VOLUME = {"name": "audit", "hostPath": "/etc/kubernetes/audit", "mountPath": "/etc/kubernetes/audit"}
+# In a new cluster, CoreDNS usually starts on a control-plane node, so it is lost with that node.
+_COREDNS_POD = {
+    "nodeSelector": {"node-role.kubernetes.io/control-plane": ""},
+    "containers": [{"name": "coredns", "env": [{"name": "CUSTOMIZED", "value": "yes"}]}],
 }
 _ENCRYPTION_PATCH = [
     {"op": "add", "path": "/spec/containers/0/command/-", "value": f"--encryption-provider-config={ENCRYPTION_CONFIG}"},
@@ -52,8 +57,6 @@ _STATIC_POD = {
     "metadata": {"name": "virtual-ip", "namespace": "kube-system"},
     "spec": {"hostNetwork": True, "containers": [{"name": "pause", "image": PAUSE_IMAGE}]},
 }
-# kube-proxy is a systemd unit on the test machines. Like the usual DaemonSet, it must start without any command.
-_KUBE_PROXY_TRIGGER = "[Path]\nPathExists=/etc/kubernetes/admin.conf\nUnit=kube-proxy.service\n"
 
 
 def _control_plane_files() -> dict[str, str]:
@@ -74,19 +77,21 @@ def _control_plane_files() -> dict[str, str]:
 
 
 class ProductionSite(KubeadmSite):
-    """`machines` are the control-plane machines that currently exist. `user` is on a workstation outside the cluster."""
+    """`machines` are the control-plane machines that currently exist.
+
+    A subclass can override `prepare_machine`, `configure` and `assert_same_manifests`.
+    """
 
     endpoint: str | None = None
     """The cluster's controlPlaneEndpoint, if it is not the name of the load balancer."""
 
     def create(self, size: int, etcd: EtcdBinaries):
         self.cluster = KubeadmCluster(self.network, kit=self._kit, etcd=etcd)
-        self.cluster.load_balancer = self.cleanup.enter_context(load_balancer(self.network, self._backends))
-        self.cluster.settings = _AUDIT_SETTINGS | (
-            {} if self.endpoint is None else {"controlPlaneEndpoint": self.endpoint}
-        )
-        self.cluster.files = _control_plane_files()
-        first, *others = [self.cluster.machine(f"cp{number}").name for number in range(1, size + 1)]
+        self.etcd = etcd
+        self.cluster.uses_network_addons = True
+        first, *others = [self._boot(f"cp{number}", number).name for number in range(1, size + 1)]
+        self._boot(WORKER, _WORKER_NUMBER)
+        self.configure()
         started = time.monotonic()
         self.cluster.init(first)
         for name in others:
@@ -94,6 +99,26 @@ class ProductionSite(KubeadmSite):
         self.kubeadm_seconds = time.monotonic() - started
         self.cluster.join_worker(WORKER, number=_WORKER_NUMBER)
         self._create_objects()
+        addons.install(self.cluster)
+        self._webhooks = self._read_webhooks()
+
+    def prepare_machine(self, machine: Machine) -> None:
+        """Prepare a machine that has just booted: an original control-plane machine, the worker, or a blank machine."""
+        (machine.disk / "root/.ssh/authorized_keys").unlink()
+
+    def configure(self) -> None:
+        """Set the attributes of `cluster`. The original machines are running, and kubeadm runs next."""
+        self.cluster.load_balancer = self.cleanup.enter_context(load_balancer(self.network, self._backends))
+        arguments = [*_AUDIT_ARGUMENTS, *addons.api_server_arguments(self.cluster)]
+        self.cluster.settings = {"apiServer": {"extraArgs": arguments, "extraVolumes": [_AUDIT_VOLUME]}}
+        if self.endpoint is not None:
+            self.cluster.settings["controlPlaneEndpoint"] = self.endpoint
+        self.cluster.files = _control_plane_files()
+
+    def _boot(self, name: str, number: int) -> Machine:
+        machine = self.cluster.machine(name, number=number)
+        self.prepare_machine(machine)
+        return machine
 
     @property
     def machines(self) -> list[Machine]:
@@ -111,8 +136,8 @@ class ProductionSite(KubeadmSite):
         for machine in self.machines:
             self.kubectl("label", "node", machine.name, f"example.com/rack=rack-{machine.name}")
             self.kubectl("taint", "node", machine.name, f"example.com/owner={machine.name}:PreferNoSchedule")
-        self.kubectl("scale", "-n", "kube-system", "deployment/coredns", "--replicas=1")
-        self.kubectl("set", "env", "-n", "kube-system", "deployment/coredns", "CUSTOMIZED=yes")
+        patch = {"spec": {"replicas": 1, "template": {"spec": _COREDNS_POD}}}
+        self.kubectl("patch", "-n", "kube-system", "deployment/coredns", "--patch", json.dumps(patch))
         self._admin_conf = self.network.directory / "old-admin.conf"
         self._admin_conf.write_bytes((self.machines[0].disk / "etc/kubernetes/admin.conf").read_bytes())
         self._authority = self.network.directory / "old-ca.crt"
@@ -123,20 +148,6 @@ class ProductionSite(KubeadmSite):
 
     def get_json(self, *args: str) -> dict[str, Any]:
         return self.cluster.get_json(*args, node=self.machines[0].name)
-
-    def add_kube_proxy_addon(self) -> None:
-        """Create kubeadm's ConfigMap and DaemonSet for kube-proxy. The pods only sleep, because there is no image."""
-        first = self.machines[0]
-        flags = (f"--kubernetes-version={self._kit.version}", f"--apiserver-advertise-address={first.address}")
-        first.run("kubeadm", "init", "phase", "addon", "kube-proxy", *flags)
-        containers = [{"name": "kube-proxy", "image": PAUSE_IMAGE}]
-        patch = {"spec": {"template": {"spec": {"containers": containers, "volumes": None}}}}
-        self.kubectl("-n", "kube-system", "patch", "daemonset/kube-proxy", "--type=merge", "-p", json.dumps(patch))
-        wait_for("kube-proxy on the worker", self.kube_proxy_pods_on_worker, seconds=300, every=1)
-
-    def kube_proxy_pods_on_worker(self) -> set[str]:
-        selectors = ("--selector=k8s-app=kube-proxy", f"--field-selector=spec.nodeName={WORKER},status.phase=Running")
-        return {pod["metadata"]["name"] for pod in self.get_json("-n", "kube-system", "pods", *selectors)["items"]}
 
     def install_with_frequent_backups(self, helm: Path) -> User:
         """Follow the README, then shorten only the schedule. Return a user on a workstation who has only the key."""
@@ -165,13 +176,11 @@ class ProductionSite(KubeadmSite):
 
     def _boot_blank(self, name: str, number: int) -> Machine:
         """Boot a machine that has only what a registry would supply: the images."""
-        machine = self.cluster.machine(name, number=number)
+        machine = self._boot(name, number)
         self.cluster.point_api_name(machine, at=machine)
         operator_image = self.network.directory / f"{RELEASE.name}-image-amd64.tar"
         if operator_image.exists():
             self.cluster.import_image(name, operator_image)
-        (machine.disk / "etc/systemd/system/kube-proxy.path").write_text(_KUBE_PROXY_TRIGGER)
-        machine.run("systemctl", "start", "kube-proxy.path")
         return machine
 
     def with_old_credentials(self, *args: str, uses_token: bool = False) -> subprocess.CompletedProcess[str]:
@@ -211,22 +220,27 @@ class ProductionSite(KubeadmSite):
             assert taints["example.com/owner"] == predecessor
             assert "node-role.kubernetes.io/control-plane" in taints
         for machine in self.machines:
-            assert (
-                "--quota-backend-bytes=4294967296" in (machine.disk / "etc/kubernetes/manifests/etcd.yaml").read_text()
-            )
-            assert (machine.disk / "etc/kubernetes/manifests/virtual-ip.yaml").exists()
+            self.assert_same_manifests(machine)
         pods = self.get_json("pods", "--all-namespaces")["items"]
         assert {pod["spec"].get("nodeName") for pod in pods} <= {*nodes, None}
-        self.wait_until_the_worker_runs_a_pod()
+        assert self._read_webhooks() == self._webhooks
+        self.assert_works()
 
-    def wait_until_the_worker_runs_a_pod(self) -> None:
-        name = f"new-{secrets.token_hex(4)}"
-        self.kubectl("run", name, f"--image={PAUSE_IMAGE}", f"--overrides={json.dumps({'spec': {'nodeName': WORKER}})}")
+    def _read_webhooks(self) -> list[dict[str, Any]]:
+        return self.get_json("validatingwebhookconfiguration", "pod-policy")["webhooks"]
 
-        def is_running() -> bool:
-            return self.get_json("pod", name).get("status", {}).get("phase") == "Running"
+    def assert_same_manifests(self, machine: Machine) -> None:
+        manifests = machine.disk / "etc/kubernetes/manifests"
+        assert "--quota-backend-bytes=4294967296" in (manifests / "etcd.yaml").read_text()
+        assert (manifests / "virtual-ip.yaml").exists()
 
-        wait_for("a new pod on the worker", is_running, seconds=300, every=1)
+    def assert_works(self) -> None:
+        """Assert that a new pod on each running node resolves a Service and fetches a page from it.
+
+        Each API server must admit one of the pods, so it must reach the webhook.
+        """
+        names = [machine.name for machine in self.machines if machine.is_on]
+        addons.fetch_page_from_new_pods(self.cluster, {WORKER: names[0]} | {name: name for name in names})
 
     def wait_for_scheduled_snapshot(self, user: User) -> None:
         """Wait for a new verified snapshot of the operator, and assert that it is sufficient for a rebuild."""

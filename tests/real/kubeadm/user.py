@@ -68,10 +68,8 @@ class User:
 
     def prepare_installation(self, archive: Path, programs: dict[str, Path]):
         """Put the archive in the user's home directory, and install the programs that the manual assumes."""
-        # The test machines share a read-only /usr.
-        self.machine.run("sh", "-c", "mkdir -p /opt/local/bin && mount --bind /opt/local /usr/local")
         for name, program in programs.items():
-            shutil.copy(program, self.machine.disk / "opt/local/bin" / name)
+            self.machine.install_program(program, name=name)
         self.copy_in(archive)
 
     def copy_in(self, file: Path):
