@@ -14,6 +14,7 @@ from typing import Any, Self
 from urllib.parse import urlsplit
 
 import yaml
+from pydantic import BaseModel, ConfigDict
 
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.domain.yaml_loader import load_yaml
@@ -81,6 +82,13 @@ def mentions_address(text: str, address: str) -> bool:
     return bool(address) and _address_pattern(address).search(text) is not None
 
 
+def mentions_host(text: str, host: str) -> bool:
+    """Return whether the text contains an IP address or a host name, possibly followed by its domain."""
+    if ":" in host:
+        return mentions_address(text, host)
+    return bool(host) and re.search(rf"(?<![\w.-]){re.escape(host)}(?![\w-])", text) is not None
+
+
 def replace_address(text: str, old: str, new: str) -> str:
     return _address_pattern(old).sub(lambda _: new, text) if old else text
 
@@ -94,6 +102,16 @@ def replace_server(kubeconfig: str, old_endpoint: str, new_endpoint: str) -> str
     """Change the `server` lines of a kubeconfig that refer to `old_endpoint`. Other servers are kept."""
     pattern = rf"""(?m)^(\s*server:\s*["']?https://){re.escape(old_endpoint)}(/?["']?\s*)$"""
     return re.sub(pattern, lambda match: f"{match[1]}{new_endpoint}{match[2]}", kubeconfig)
+
+
+class NodeRegistration(BaseModel):
+    """The name of a new Node and the settings of its kubelet. Without `cri_socket`, kubeadm detects the runtime."""
+
+    model_config = ConfigDict(frozen=True)
+
+    name: str
+    cri_socket: str = ""
+    kubelet_flags: dict[str, str] = {}
 
 
 @dataclass(frozen=True, slots=True)

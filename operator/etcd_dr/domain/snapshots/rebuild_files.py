@@ -11,6 +11,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from etcd_dr.domain.nodes.etcd_service import UNIT, UNIT_FILE, EtcdService
+from etcd_dr.domain.nodes.kubelet_settings import KUBELET_FILES
 from etcd_dr.domain.snapshots.companions import CompanionFile, parse_name
 from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
 from etcd_dr.domain.snapshots.key_files import is_key_file
@@ -71,6 +73,12 @@ class RebuildFiles:
     """The path of the EncryptionConfiguration that the API server uses."""
     external_keys: tuple[str, ...] = ()
     """The CA keys that need not exist on a node, because the cluster uses an external CA."""
+    optional: Mapping[str, CompanionFile] = field(default_factory=dict)
+    """The settings of the kubelet and of etcd's service. They are adapted instead of being copied."""
+    etcd_service: EtcdService | None = None
+    """The external etcd member on the API server's machine, if it can be set up on a blank machine."""
+    etcd_obstacle: str = ""
+    """The reason why there is no `etcd_service`."""
 
     def identity_file(self, name: str) -> CompanionFile | None:
         """Return one of `IDENTITY_FILES`, or None if it is not stored."""
@@ -89,6 +97,11 @@ class NeededPaths:
     external_keys: tuple[str, ...]
     generated: frozenset[str]
     """The files that kubeadm writes on each node."""
+    optional: tuple[str, ...]
+    """The files and directories that are needed only if they exist."""
+
+    def is_optional(self, path: str) -> bool:
+        return any(is_below(path, root) for root in self.optional)
 
     def is_referenced(self, path: str) -> bool:
         return (
@@ -109,9 +122,11 @@ def find_needed_paths(files: Mapping[str, bytes]) -> NeededPaths:
     directory = _find_certificates_directory(pods)
     identity: tuple[str, ...] = IDENTITY_FILES
     issued = (*_ISSUED_FILES, *_ETCD_CLIENT_FILES)
-    if _has_external_etcd(pods):  # The user supplies the files for etcd, so they are ordinary references.
+    optional: tuple[str, ...] = KUBELET_FILES
+    if _has_external_etcd(pods, files):  # The user supplies the files for etcd, so they are ordinary references.
         identity = tuple(name for name in IDENTITY_FILES if not name.startswith("etcd/"))
         issued = _ISSUED_FILES
+        optional += EtcdService.parse(files).needed_paths
     identity_paths = tuple(f"{directory}/{name}" for name in identity)
     generated = frozenset({*(f"{directory}/{name}" for name in issued), *_KUBECONFIGS, *KUBEADM_MANIFESTS})
 
@@ -129,6 +144,7 @@ def find_needed_paths(files: Mapping[str, bytes]) -> NeededPaths:
         encryption_config=_find_encryption_config(pods),
         external_keys=tuple(path for path in identity_paths if path.endswith("ca.key") and _has_external_ca(pods)),
         generated=generated,
+        optional=optional,
     )
 
 
@@ -161,10 +177,25 @@ def _find_certificates_directory(pods: Mapping[str, StaticPod]) -> str:
     return DEFAULT_CERTIFICATES_DIRECTORY
 
 
-def _has_external_etcd(pods: Mapping[str, StaticPod]) -> bool:
+def _has_external_etcd(pods: Mapping[str, StaticPod], files: Mapping[str, bytes]) -> bool:
     servers = _flag_values(pods.get(API_SERVER_MANIFEST), "etcd-servers")
     is_local = any(host in value for value in servers for host in ("//127.0.0.1:", "//[::1]:", "//localhost:"))
-    return bool(servers) and not is_local and ETCD_MANIFEST not in pods
+    return bool(servers) and (not is_local or UNIT_FILE in files) and ETCD_MANIFEST not in pods
+
+
+def _find_etcd_obstacle(service: EtcdService, files: Mapping[str, bytes]) -> str:
+    api_server = parse_static_pod(files.get(API_SERVER_MANIFEST, b""))
+    if UNIT_FILE not in files:
+        return f"the control-plane files do not include {UNIT_FILE}, so etcd may run on separate machines"
+    if missing := [path for path in (*service.environment_files, *service.authority_files) if path not in files]:
+        return f"the control-plane files do not include {missing[0]}"
+    if service.obstacle:
+        return service.obstacle
+    if not any(map(service.serves, _flag_values(api_server, "etcd-servers"))):
+        return f"the API server does not use the {UNIT} on its own machine"
+    if any(_flag_values(api_server, "etcd-servers-overrides")):
+        return "the API server also uses a second etcd cluster (--etcd-servers-overrides)"
+    return ""
 
 
 def _has_external_ca(pods: Mapping[str, StaticPod]) -> bool:
@@ -218,7 +249,10 @@ def _merge(nodes: Sequence[Mapping[str, CompanionFile]]) -> dict[str, CompanionF
 
 
 def _select(files: Mapping[str, CompanionFile]) -> RebuildFiles:
-    needed = find_needed_paths({path: file.body for path, file in files.items()})
+    bodies = {path: file.body for path, file in files.items()}
+    needed = find_needed_paths(bodies)
+    service = EtcdService.parse(bodies)
+    etcd_obstacle = _find_etcd_obstacle(service, bodies)
     referenced = {
         path: file for path, file in sorted(files.items()) if needed.is_referenced(path) and not _is_manifest(path)
     }
@@ -237,6 +271,9 @@ def _select(files: Mapping[str, CompanionFile]) -> RebuildFiles:
         certificates_directory=needed.certificates_directory,
         encryption_config=encryption_config,
         external_keys=needed.external_keys,
+        optional={path: file for path, file in files.items() if needed.is_optional(path)},
+        etcd_service=None if etcd_obstacle or ETCD_MANIFEST in files else service,
+        etcd_obstacle=etcd_obstacle,
     )
 
 
