@@ -154,10 +154,9 @@ class PlanningHarness(FakeEnvironment):
         """Return the plan for the requested method, or for the recommended method if none is requested."""
         return self.assess(options).plan
 
-    def observe(self, *, trust_unsigned: Sequence[str] = ()) -> AssessmentResult:
-        """Assess the cluster without running the planner."""
+    def assess_ports(self) -> AssessPorts:
         options = ObserveOptions(deadline_seconds=60.0)
-        ports = AssessPorts(
+        return AssessPorts(
             context=self.context,
             observer=ClusterObserver(self.connector, self.probe, clock=self.clock, options=options),
             connector=self.connector,
@@ -168,8 +167,11 @@ class PlanningHarness(FakeEnvironment):
             new_nodes=self.new_nodes,
             compare_members=self.compare_members,
         )
+
+    def observe(self, *, trust_unsigned: Sequence[str] = ()) -> AssessmentResult:
+        """Assess the cluster without running the planner."""
         return assess_cluster(
-            ports,
+            self.assess_ports(),
             self.layout.cluster,
             statements=self._declarations,
             apply_trust=lambda snapshots: trust_snapshots(snapshots, trust_unsigned),

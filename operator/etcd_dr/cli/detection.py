@@ -16,7 +16,9 @@ from etcd_dr.domain.text import escape_unprintable, format_count, mask_host
 from etcd_dr.errors import ConfigError, EtcdDrError, NodeError, NodeUnreachable, NothingPossible
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.discovery import ClusterDetector
+from etcd_dr.ports.discovery import NodeInspector
+from etcd_dr.wiring.discovery import ClusterDetector, probe_client_port
+from etcd_dr.workflows.nodes.absent_machines import OldMachineInspector
 from etcd_dr.workflows.nodes.discover import (
     ConfirmNodes,
     NodeDiscoveryResult,
@@ -74,11 +76,12 @@ def detect_for_recovery(
     stored: Sequence[MemberListEntry],
     stored_urls: Callable[[], Collection[str]],
     confirm: ConfirmNodes,
+    lost: Collection[str] = (),
 ) -> tuple[Target, NodeDiscoveryResult]:
     """Detect all cluster nodes, and return the updated target and the discovery result.
 
     `stored` is the newest snapshot's member list, and `stored_urls` returns its URLs even if the user specified the
-    nodes. Raises NodeError, ConfigError or NothingPossible on failure.
+    nodes. For `lost`, see `OldMachineInspector`. Raises NodeError, ConfigError or NothingPossible on failure.
     """
     detector = _create_detector(invocation, target, context, stored_urls)
 
@@ -88,11 +91,12 @@ def detect_for_recovery(
         confirm(nodes, from_store)
 
     new_machines = inspect_new_machines(detector, _specified_nodes(target.new_nodes))
+    inspector: NodeInspector = OldMachineInspector(detector, probe_client_port, lost) if new_machines else detector
     if target.ssh_nodes:
-        discovery = inspect_specified_nodes(detector, _specified_nodes(target.ssh_nodes))
+        discovery = inspect_specified_nodes(inspector, _specified_nodes(target.ssh_nodes))
     else:
         discovery = discover_for_recovery(
-            detector,
+            inspector,
             endpoints=_configured_endpoints(target),
             stored=stored,
             confirm=confirm_other_nodes,

@@ -34,7 +34,7 @@ from etcd_dr.config.helm_values import ChartSecrets
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection, TrustSection
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
-from etcd_dr.domain.nodes.discovery import NodeSetup
+from etcd_dr.domain.nodes.discovery import DiscoveredNode, NodeSetup
 from etcd_dr.domain.nodes.distributions import DistributionServer, server_from_path, server_from_unit
 from etcd_dr.errors import ConfigError, StoreMisconfigured, UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -127,6 +127,10 @@ class Target:
     """
     new_nodes: tuple[NodeSection, ...] = ()
     """The blank machines that a recovery adds to the cluster. A name is empty unless `--new-node` includes it."""
+    discovered_nodes: tuple[DiscoveredNode, ...] = ()
+    """The inspection results, if `control_plane` was detected instead of configured."""
+    lost_endpoints: tuple[str, ...] = ()
+    """The endpoints in `etcd` whose machines a recovery replaces."""
     local_setup: NodeSetup | None = None
     """The etcd setup on this machine, if the machine was detected to be one of the cluster's nodes."""
     chart_secrets: ChartSecrets | None = None

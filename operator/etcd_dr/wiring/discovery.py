@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
+from socket import gaierror
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -33,9 +34,16 @@ from etcd_dr.config.connections import (
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.urls import is_loopback, url_host_port
-from etcd_dr.domain.nodes.discovery import DiscoveredNode, NodeSetup, node_name, preferred_url, routable_hosts
+from etcd_dr.domain.nodes.discovery import (
+    CLIENT_PORT,
+    DiscoveredNode,
+    NodeSetup,
+    node_name,
+    preferred_url,
+    routable_hosts,
+)
 from etcd_dr.domain.text import join_host_port
-from etcd_dr.errors import ConfigError, EtcdError, NodeError
+from etcd_dr.errors import ConfigError, EtcdError, Failure, MemberUnreachable, NodeError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.workflows.nodes.discover import NodeDiscoveryResult
@@ -141,7 +149,9 @@ class ClusterDetector:
         if target.etcd is not None and self._configured_endpoints and not adds_endpoints:
             target = target.replace(etcd=target.etcd.model_copy(update={"endpoints": self._configured_endpoints}))
         new_nodes = tuple(_section_of(node) for node in discovery.nodes if node.is_new)
-        return target.replace(control_plane=self._control_plane(discovery.nodes), new_nodes=new_nodes)
+        return target.replace(
+            control_plane=self._control_plane(discovery.nodes), new_nodes=new_nodes, discovered_nodes=discovery.nodes
+        )
 
     def unreachable_endpoints(self, nodes: Sequence[DiscoveredNode]) -> list[str]:
         unreachable = []
@@ -185,7 +195,7 @@ class ClusterDetector:
             elif not any(member_urls) and known_urls:
                 # Client URLs in the store are not trusted. Assume that the node uses the same port as the others.
                 example = urlsplit(known_urls[0])
-                endpoints.append(f"{example.scheme}://{join_host_port(node.address, example.port or 2379)}")
+                endpoints.append(f"{example.scheme}://{join_host_port(node.address, example.port or CLIENT_PORT)}")
             endpoints += [url for url in member_urls if url and (endpoint is None or len(member_urls) > 1)]
         return list(dict.fromkeys(endpoints))
 
@@ -260,6 +270,15 @@ class ClusterDetector:
         if node.address not in self._shells:
             self._shells[node.address] = open_shell(_section_of(node), self._ssh, self._context.cancellation)
         return self._shells[node.address]
+
+
+def probe_client_port(node: DiscoveredNode) -> Failure | None:
+    """Return a failure if no machine responds at etcd's default port. A refused connection is a response."""
+    with suppress(ConfigError, UnicodeError):
+        error = try_direct_connection(parse_endpoint(f"http://{join_host_port(node.address, CLIENT_PORT)}"))
+        if not isinstance(error, ConnectionError | gaierror | None):  # Only ssh can resolve an alias.
+            return Failure.of(MemberUnreachable(f"cannot connect: {error.strerror or error}"))
+    return None
 
 
 def _section_of(node: DiscoveredNode) -> NodeSection:

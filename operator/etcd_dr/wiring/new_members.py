@@ -7,6 +7,7 @@ from typing import Any
 
 from etcd_dr.adapters.connections import DeferredFile
 from etcd_dr.config.target import Target
+from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, PrepareMachine
 from etcd_dr.domain.snapshots.rebuild_files import ETCD_MANIFEST, find_needed_paths
@@ -36,11 +37,15 @@ def with_new_members(target: Target, plan: Plan, control_plane: ControlPlane | N
 
 
 def _without_lost_nodes(target: Target, plan: Plan) -> Target:
-    """Return a target whose snapshots collect no files from the lost machines."""
+    """Return a target whose snapshots do not wait for the files or the members of the lost machines."""
     if target.control_plane is None:
         return target
     nodes = tuple(node for node in target.control_plane.nodes if node.name not in plan.lost_nodes)
-    return target.replace(control_plane=target.control_plane.model_copy(update={"nodes": nodes}))
+    lost_hosts = {plan.addresses.get(name) for name in plan.lost_nodes}
+    lost_endpoints = tuple(url for url in target.require_etcd().endpoints if url_host_port(url)[0] in lost_hosts)
+    return target.replace(
+        control_plane=target.control_plane.model_copy(update={"nodes": nodes}), lost_endpoints=lost_endpoints
+    )
 
 
 def _deferred_tls_files(node: Node) -> dict[str, DeferredFile]:

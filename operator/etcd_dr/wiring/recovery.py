@@ -218,6 +218,14 @@ def recoveries_dir(state_dir: Path, cluster: str) -> Path:
     return state_dir.absolute() / cluster / "recoveries"
 
 
+def _without_lost_endpoints(target: Target) -> Target:
+    """Return the target for snapshots. The verification keeps all endpoints, so that it finds a second cluster."""
+    if target.etcd is None or not target.lost_endpoints:
+        return target
+    endpoints = tuple(url for url in target.etcd.endpoints if url not in target.lost_endpoints)
+    return target.replace(etcd=target.etcd.model_copy(update={"endpoints": endpoints}))
+
+
 def recovery_ports(
     target: Target,
     archive: Archive | None,
@@ -255,7 +263,7 @@ def recovery_ports(
         return StatefulSetVolumes(open_statefulset(section))
 
     pods = target.control_plane.pods if target.control_plane is not None else None
-    tools = ConfiguredToolset(target, context, archive)
+    tools = ConfiguredToolset(_without_lost_endpoints(target), context, archive)
     journal_store = None if no_store_writes or archive is None else with_more_stores(archive, unselected_stores)
     return RecoveryPorts(
         tools=tools.with_identities(),

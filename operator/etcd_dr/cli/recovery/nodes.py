@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import cache, partial
 
 from etcd_dr.adapters.platforms.this_host import is_container, is_own_address
@@ -28,7 +28,13 @@ _DISCOVERY = "connect to the nodes. A machine that is down must time out"
 
 
 def find_nodes(
-    invocation: Invocation, target: Target, archive: Archive | None, context: Context, *, is_required: bool
+    invocation: Invocation,
+    target: Target,
+    archive: Archive | None,
+    context: Context,
+    *,
+    is_required: bool,
+    lost: Collection[str] = (),
 ) -> tuple[Target, EtcdDrError | None]:
     """Discover the cluster's nodes. Return a target that includes them, and the error of any unusable nodes.
 
@@ -63,7 +69,7 @@ def find_nodes(
     stored_urls = cache(partial(_stored_urls, archive))
     with notices.running():
         target, discovery = detect_for_recovery(
-            invocation, target, context, stored=stored, stored_urls=stored_urls, confirm=confirm
+            invocation, target, context, stored=stored, stored_urls=stored_urls, confirm=confirm, lost=lost
         )
     blocking = [node for node in discovery.nodes if isinstance(node.error, NodeDenied) or node.is_uncertain]
     if blocking and is_required:

@@ -38,6 +38,7 @@ from etcd_dr.cli.recovery.planned_nodes import hints_for_remaining_nodes
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
+from etcd_dr.config.node_flags import parse_nodes
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.choice import parse_plan_choice
@@ -142,6 +143,7 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
         nodes=_node_search(request),
         verbose=options.verbose or options.dry_run,
         new_nodes=options.new_node,
+        lost=() if options.dry_run else _declared_lost(options),  # A dry run has no later probe to rely on.
     ) as session:
         with open_dialog(invocation, session, request, verbose=options.verbose) as dialog:
             result = restore_cluster(session, request, dialog)
@@ -150,6 +152,11 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
         if result is not None:
             print_outcome(invocation, session, result, is_loss_shown=True, verbose=options.verbose)
     return 0
+
+
+def _declared_lost(options: RestoreOptions) -> set[str]:
+    replaced = (node.name for node in parse_nodes(options.new_node, flag="--new-node") if node.name)
+    return {*options.lost, *replaced}
 
 
 def _node_search(request: RestoreRequest) -> NodeSearch:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from enum import Enum, auto
@@ -40,6 +40,7 @@ from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.wiring.stores import layout_of
 from etcd_dr.wiring.talos_machines import connect_for_recovery
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
 from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification
 
 
@@ -69,6 +70,7 @@ def open_session(
     verbose: bool = True,
     resume_flags: Sequence[str] = (),
     new_nodes: Sequence[str] = (),
+    lost: Collection[str] = (),
     find_plan: Callable[[RecoverySession], Plan | None] = lambda _: None,
 ) -> Iterator[RecoverySession]:
     """Open the configured store and control plane, and yield a recovery session.
@@ -79,7 +81,8 @@ def open_session(
     disappear.
 
     `new_nodes` are the values of `--new-node`. If the command runs an existing plan, `find_plan` returns it, so that
-    the plan's new machines and its access to the store are used instead.
+    the plan's new machines and its access to the store are used instead. If there are new machines, discovery waits
+    only briefly for the nodes in `lost`.
 
     Raises UsageError if `changes_cluster` is true and TLS certificate verification is disabled.
     """
@@ -127,12 +130,13 @@ def open_session(
         session = session.with_store_access_of(plan)
         if plan is not None and plan.new_machines:
             target = with_planned_nodes(invocation, session, plan)
+            lost = plan.lost_nodes
 
         node_error = None
         if nodes is not NodeSearch.NONE and is_driven_by_talos(target):
             target = connect_for_recovery(target, archive, context, warn=invocation.warn)
         if _should_discover_nodes(invocation, target, nodes):
-            target, node_error = _discover_nodes(invocation, target, archive, context, nodes)
+            target, node_error = _discover_nodes(invocation, target, archive, context, nodes, lost=lost)
             if changes_cluster:
                 require_tls_verification(target)
 
@@ -144,6 +148,7 @@ def open_session(
             target=target,
             control_plane=plane,
             node_error=node_error,
+            absent=AbsentMachines.among(target.discovered_nodes),
             complete_commands=invocation.hints.complete,  # Discovery can add the nodes to the suggested commands.
         )
 
@@ -161,13 +166,19 @@ def _should_discover_nodes(invocation: Invocation, target: Target, search: NodeS
 
 
 def _discover_nodes(
-    invocation: Invocation, target: Target, archive: Archive | None, context: Context, search: NodeSearch
+    invocation: Invocation,
+    target: Target,
+    archive: Archive | None,
+    context: Context,
+    search: NodeSearch,
+    *,
+    lost: Collection[str],
 ) -> tuple[Target, EtcdDrError | None]:
     from etcd_dr.cli.recovery.nodes import find_nodes  # Loads cryptography, ssl and yaml.
 
     is_required = search in (NodeSearch.REQUIRED, NodeSearch.CHECKED)
     try:
-        detected, node_error = find_nodes(invocation, target, archive, context, is_required=is_required)
+        detected, node_error = find_nodes(invocation, target, archive, context, is_required=is_required, lost=lost)
     except (NodeError, ConfigError, NothingPossible, UsageError) as error:
         has_nothing_else = archive is None and not target.has_members
         needs_nodes = search is NodeSearch.REQUIRED or (not is_required and target.new_nodes)
@@ -185,7 +196,12 @@ def _discover_nodes(
         return target, error
     if detected.talos is not None:
         return detected, None
-    target = target.replace(etcd=detected.etcd, control_plane=detected.control_plane, new_nodes=detected.new_nodes)
+    target = target.replace(
+        etcd=detected.etcd,
+        control_plane=detected.control_plane,
+        new_nodes=detected.new_nodes,
+        discovered_nodes=detected.discovered_nodes,
+    )
     return target, node_error
 
 

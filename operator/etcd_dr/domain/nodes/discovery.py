@@ -17,13 +17,14 @@ from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.members.urls import is_loopback, url_host_port
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.etcd import LaunchConfig
-from etcd_dr.errors import NodeError
+from etcd_dr.errors import Failure, NodeError
 
 _HOST_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,252}|[0-9a-f]*:[0-9a-f:.]+", re.ASCII)
 _SERVICE_HOST_NAME = re.compile(r"([^.]+\.){2,3}svc(\.cluster\.local)?\.?")
 _STATEFULSET_HOST_NAME = re.compile(r"[^.]+-\d+\.[^.]+\.[^.]+\.svc\..+")
 _WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - only compared
 _MAX_NAME_LENGTH = 63
+CLIENT_PORT = 2379
 UNCERTAIN_SETUP: Final[dict[str, str | int | float | bool | None]] = {"reason": "uncertain-setup"}
 """The context of an error that reports that a node runs etcd, but that its unit or its settings are uncertain."""
 
@@ -76,7 +77,7 @@ class DiscoveredNode:
     """A node and its inspection result.
 
     Inspection sets either `setup`, `server` (for k3s, RKE2 or k0s) or `error`. `is_new` is true if the user specified
-    the node with `--new-node`.
+    the node with `--new-node`. `port_failure` is set if neither ssh nor etcd's default client port has responded.
     """
 
     name: str
@@ -87,6 +88,7 @@ class DiscoveredNode:
     server: DistributionServer | None = None
     error: NodeError | None = field(default=None, compare=False)
     is_new: bool = False
+    port_failure: Failure | None = None
 
     @property
     def is_inspected(self) -> bool:

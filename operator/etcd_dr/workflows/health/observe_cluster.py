@@ -33,7 +33,7 @@ from etcd_dr.domain.members.observation import (
     PeerCertificate,
     ProbeResult,
 )
-from etcd_dr.domain.members.urls import is_loopback, same_host_port
+from etcd_dr.domain.members.urls import HostPort, is_loopback, same_host_port, url_host_port
 from etcd_dr.domain.text import format_timeout
 from etcd_dr.errors import EtcdDrError, Failure, MemberTimeout
 from etcd_dr.ports.context import Clock
@@ -51,6 +51,7 @@ _QUERIES_BY_TASK = {
 }
 
 T = TypeVar("T")
+_Failures = Mapping[HostPort, Failure]
 _Task = Future[object] | None
 """A background task, or None if it was not started because earlier tasks are still running."""
 
@@ -83,12 +84,15 @@ class _EndpointProbe:
         try:
             member = self._member = self.observer.connector.connect(self.endpoint)
         except EtcdDrError as error:
-            self._results["status"] = ProbeResult.failed(Failure.of(error))
+            self.fail(Failure.of(error))
         else:
             self._start_task("identity", lambda: self._identify(member, on_list))
             self._start_task("quorum", lambda: self._test_quorum(member))
         if self.observer.probe is not None:
             self._start_task("http", partial(self._probe_http, self.observer.probe))
+
+    def fail(self, failure: Failure) -> None:
+        self._results["status"] = ProbeResult.failed(failure)
 
     def collect(self) -> EndpointObservation:
         results = dict(self._results)
@@ -238,7 +242,8 @@ class ClusterObserver:
     options: ObserveOptions = field(default_factory=ObserveOptions)
     tasks: UniqueTasks = field(default_factory=lambda: UniqueTasks(_MAX_RUNNING_TASKS))
 
-    def observe(self, *, probe_peers: bool = True) -> Observation:
+    def observe(self, *, probe_peers: bool = True, known_failures: _Failures | None = None) -> Observation:
+        """Probe the members. An endpoint whose host and port are in `known_failures` is not contacted."""
         taken_at = self.clock.now()
         started = self.clock.monotonic()
         client_certificates = self.probe.local_certificates() if self.probe else NOT_PROBED
@@ -246,7 +251,9 @@ class ClusterObserver:
         peers = _PeerProbe(self.probe, self.tasks, deadline, taken_at) if self.probe and probe_peers else None
         probes: list[_EndpointProbe] = []
         try:
-            probes += self._start_probes(self.connector.endpoints, peers, is_configured=True, deadline=deadline)
+            probes += self._start_probes(
+                self.connector.endpoints, peers, known_failures, is_configured=True, deadline=deadline
+            )
             identities = [probe.tasks.get("identity") for probe in probes]
             self._wait(identities, until=started + deadline + _GRACE_SECONDS)
             unconfigured = self._unconfigured_urls(Observation(taken_at, tuple(probe.collect() for probe in probes)))
@@ -256,7 +263,9 @@ class ClusterObserver:
             remaining = min(deadline, started + (self.options.total_seconds or math.inf) - now)
             if unconfigured and remaining > _MIN_TIMEOUT_SECONDS:
                 until = now + remaining
-                probes += self._start_probes(unconfigured, peers, is_configured=False, deadline=remaining)
+                probes += self._start_probes(
+                    unconfigured, peers, known_failures, is_configured=False, deadline=remaining
+                )
             tasks = [task for probe in probes for task in probe.tasks.values()]
             self._wait([*tasks, *(peers.tasks() if peers else ())], until=until + _GRACE_SECONDS)
             endpoints = tuple(probe.collect() for probe in probes)
@@ -275,11 +284,20 @@ class ClusterObserver:
         wait([task for task in tasks if task is not None], until - self.clock.monotonic())
 
     def _start_probes(
-        self, endpoints: Sequence[str], peers: _PeerProbe | None, *, is_configured: bool, deadline: float
+        self,
+        endpoints: Sequence[str],
+        peers: _PeerProbe | None,
+        known_failures: _Failures | None,
+        *,
+        is_configured: bool,
+        deadline: float,
     ) -> list[_EndpointProbe]:
         probes = [_EndpointProbe(self, endpoint, is_configured, deadline) for endpoint in endpoints]
         for probe in probes:
-            probe.start(on_list=peers.add if peers is not None else lambda _: None)
+            if known_failures and (failure := known_failures.get(url_host_port(probe.endpoint))):
+                probe.fail(failure)
+            else:
+                probe.start(on_list=peers.add if peers is not None else lambda _: None)
         return probes
 
     def _unconfigured_urls(self, observation: Observation) -> list[str]:

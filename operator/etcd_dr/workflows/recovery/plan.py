@@ -30,6 +30,7 @@ from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.owners import pause_hints, resume_hints
 from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos_config import StoredConfig
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
@@ -68,13 +69,14 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import EtcdDrError, Failure, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock, Context, Pause
-from etcd_dr.ports.control_plane import InspectableControlPlane
+from etcd_dr.ports.control_plane import InspectableControlPlane, InspectableNode
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.markers import read_combined_marker
+from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
 from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.member_data import read_member_data
@@ -141,12 +143,15 @@ def assess_cluster(
     statements: Mapping[str, UserDeclaration] | None = None,
     apply_trust: Callable[[Catalog], Catalog] = lambda catalog: catalog,
     moves: Mapping[str, str] | None = None,
+    absent: AbsentMachines | None = None,
 ) -> AssessmentResult:
     """Assess the state of the cluster.
 
     `apply_trust` receives the snapshot catalog and adds any snapshots that the user has explicitly chosen to trust.
-    `moves` is `Plan.moves`, if the assessment checks whether a plan is still valid.
+    `moves` is `Plan.moves`, if the assessment checks whether a plan is still valid. The machines in `absent` are not
+    probed again.
     """
+    absent = absent or AbsentMachines()
     clock = ports.context.clock
     control_plane = ports.control_plane
     archive = ports.archive
@@ -166,8 +171,11 @@ def assess_cluster(
 
     node_timeout = get_platform(control_plane.platform if control_plane else "").inspection_timeout_seconds
     timeout_failure = Failure("etcd-dr.silent", f"no response within {node_timeout:g} s")
-    node_queries = []
+    node_queries: list[tuple[InspectableNode, Callable[[], ProbeResult[NodeReport]]]] = []
     for node in control_plane.nodes if control_plane else ():
+        if node.name in absent.logins:
+            node_queries.append((node, partial(ProbeResult.failed, absent.logins[node.name])))
+            continue
         inspect = partial(node.inspect, deadline=node_timeout)
         node_queries.append(
             (
@@ -186,7 +194,7 @@ def assess_cluster(
         until=started_at + _STORE_TIMEOUT_SECONDS,
         clock=clock,
     )
-    observation = _observe(ports)
+    observation = _observe(ports, absent)
     inspected_nodes = tuple(
         NodeInspection(node.name, node.location, wait(), is_new=node.name in ports.new_nodes)
         for node, wait in node_queries
@@ -216,7 +224,7 @@ def assess_cluster(
         view, inspected_nodes
     )
     if must_observe_again:
-        observation = _observe(ports)
+        observation = _observe(ports, absent)
     observation = _without_hosts(observation, {node.maintenance.host for node in inspected_nodes if node.maintenance})
 
     gathered = AssessmentInput(
@@ -322,11 +330,11 @@ def _unfinished_recovery_hint(archive: Archive) -> str:
     )
 
 
-def _observe(ports: AssessPorts) -> Observation:
+def _observe(ports: AssessPorts, absent: AbsentMachines) -> Observation:
     clock = ports.context.clock
     expires_at = clock.monotonic() + _ELECTION_WAIT_SECONDS
     while ports.observer is not None:
-        observation = ports.observer.observe()
+        observation = ports.observer.observe(known_failures=absent.ports)
         if ports.pause is None or not may_be_electing(ClusterView.of(observation)) or clock.monotonic() >= expires_at:
             return observation
         ports.pause(_POLL_INTERVAL_SECONDS)
@@ -473,4 +481,14 @@ def current_plan_facts(plan: Plan, result: AssessmentResult) -> PlanFacts:
     if catalog is not None and snapshot_id:
         usable = {str(snapshot.id) for snapshot in catalog.snapshots if not snapshot.is_damaged}
         snapshot_id = snapshot_id if snapshot_id in usable else ""
-    return extract_plan_facts(result.assessment, snapshot_id=snapshot_id)
+    assessment = result.assessment
+    if plan.expected is not None:
+        # A member that rejects this machine's certificate keeps its verdict, but would serve next to the new cluster.
+        members = (
+            replace(member, verdict=MemberVerdict.ANSWERS)
+            if member.is_running and member.node_state.value is None
+            else member
+            for member in assessment.members
+        )
+        assessment = replace(assessment, members=tuple(members))
+    return extract_plan_facts(assessment, snapshot_id=snapshot_id)

@@ -16,7 +16,7 @@ from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import GONE_NODES, EnvironmentDifference, manual_comparison_hints
-from etcd_dr.domain.recovery.assessment import Assessment, CurrentClusterState, QuorumStatus, UserDeclaration
+from etcd_dr.domain.recovery.assessment import Assessment, CurrentClusterState, QuorumStatus
 from etcd_dr.domain.recovery.candidate import (
     DECRYPTABLE_SNAPSHOT,
     DEFAULT_OPTIONS,
@@ -34,7 +34,6 @@ from etcd_dr.domain.recovery.new_machines import lost_members
 from etcd_dr.domain.recovery.node_fixes import with_node_fixes
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import DeleteNodes, ManualStep, ReplaceFiles, TalosCompareConfigs
-from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.file_coverage import missing_identity_files
 from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.manifest import recipients_of
@@ -67,6 +66,7 @@ from etcd_dr.workflows.external_backups.scan import BackupScanRequest, ExternalB
 from etcd_dr.workflows.external_backups.store import ExternalBackupStore
 from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.journal.status import select_recovery_id
+from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
 from etcd_dr.workflows.nodes.examine_setup import examine_setup
 from etcd_dr.workflows.nodes.selection import SelectedNodes
 from etcd_dr.workflows.readiness.kit import try_key
@@ -243,6 +243,7 @@ class RecoverySession:
         warn: Prints a warning for the user.
         node_error: The error from node discovery, if it failed.
         unselected_stores: The cluster's other stores, if the user selected one with `--store`.
+        absent: The old machines that have not responded, if the user has specified new machines.
     """
 
     target: Target
@@ -257,6 +258,7 @@ class RecoverySession:
     warn: Callable[[str], None] = lambda _: None
     node_error: EtcdDrError | None = None
     unselected_stores: tuple[Archive, ...] = ()
+    absent: AbsentMachines = field(default_factory=AbsentMachines)
     dependencies: SessionDependencies = field(kw_only=True)
 
     @property
@@ -277,9 +279,15 @@ class RecoverySession:
         exactly one snapshot.
         """
         scan_problem = self._read_new_backups()
-        result = self._assess_cluster(
-            choice.statements, lambda catalog: trust_snapshots(catalog, choice.options.trust_unsigned)
+        result = assess_cluster(
+            self.dependencies.for_assessment(self),
+            self.cluster,
+            statements=choice.statements,
+            apply_trust=lambda catalog: trust_snapshots(catalog, choice.options.trust_unsigned),
+            absent=self.absent,
         )
+        if self.target.new_nodes and not result.assessment.is_talos:
+            self.absent.add_from(result.assessment)
         return self.propose(result, choice, scan_problem=scan_problem)
 
     def propose(self, result: AssessmentResult, choice: RecoveryChoice, *, scan_problem: str = "") -> RecoveryOverview:
@@ -594,12 +602,17 @@ class RecoverySession:
         )
 
     def current_facts(self, plan: Plan) -> PlanFacts:
-        return current_plan_facts(
-            plan,
-            self._assess_cluster(
-                plan.statements, lambda catalog: catalog.with_trusted(plan.trusted_unsigned), moves=plan.moves
-            ),
+        """Probe every member and node again, with the full timeouts. Raises PlanStale if an absent machine responds."""
+        result = assess_cluster(
+            self.dependencies.for_assessment(self),
+            self.cluster,
+            statements=plan.statements,
+            apply_trust=lambda catalog: catalog.with_trusted(plan.trusted_unsigned),
+            moves=plan.moves,
         )
+        self.context.raise_if_cancelled()
+        self.absent.raise_if_any_responds(result.gathered.inspections)
+        return current_plan_facts(plan, result)
 
     def require_nodes(self, plan: Plan) -> None:
         if plan.required_nodes and self.target.talos is None:
@@ -624,12 +637,3 @@ class RecoverySession:
 
     def journal(self) -> JournalStore:
         return self.dependencies.journal(self)
-
-    def _assess_cluster(
-        self,
-        statements: Mapping[str, UserDeclaration],
-        apply_trust: Callable[[Catalog], Catalog] = lambda catalog: catalog,
-        moves: Mapping[str, str] | None = None,
-    ) -> AssessmentResult:
-        dependencies = self.dependencies.for_assessment(self)
-        return assess_cluster(dependencies, self.cluster, statements=statements, apply_trust=apply_trust, moves=moves)
