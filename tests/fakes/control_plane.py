@@ -29,6 +29,7 @@ from typing import TypeVar
 
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.observation import ClockReading
+from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport
 from etcd_dr.domain.recovery.plan import aside_suffix
@@ -109,6 +110,7 @@ class FakeNode:
         self.stored_members: StoredMembers | None = None
         """The full membership in the database, including the Raft voters and learners."""
         self.writers: dict[str, bool] = {}
+        self.api_server: ApiServerSetup | None = None
         self.free_bytes: int | None = 100 * _GIB
         self.etcd_version: str | None = "3.5.30"
         self.log_tail: tuple[str, ...] = ()
@@ -395,6 +397,8 @@ class FakeNode:
             disk=DiskSpace(self.free_bytes, self.free_bytes) if self.free_bytes is not None else None,
             etcd_version=self.etcd_version,
             writers=dict(self.writers),
+            api_server=self.api_server,
+            is_api_server_only=self.launch is None and self.api_server is not None,
             log_tail=self.log_tail,
             addresses=self.addresses,
             clock=self.clock,
@@ -539,7 +543,7 @@ NODE_TYPES: Mapping[str, type[FakeNode]] = {
     "local": FakeFencingNode,
     "pods": FakeNode,
     "static-pod": FakeKubeletNode,
-    "systemd": FakeFencingNode,
+    "systemd": FakeKubeletNode,
 }
 
 

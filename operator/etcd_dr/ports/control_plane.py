@@ -8,8 +8,8 @@ protocol, which a platform either implements completely or omits:
 
     CheckableNode       local, systemd, static-pod
     FencingNode         local, systemd, static-pod
-    KubeletNode         static-pod
-    KubeadmNode         static-pod (see `ports/kubeadm.py`)
+    KubeletNode         systemd, static-pod
+    KubeadmNode         systemd, static-pod (see `ports/kubeadm.py`)
     FetchingNode        pods
     SchedulingBlocker   pods
 
@@ -254,7 +254,7 @@ class FencingNode(Protocol):
 
 @runtime_checkable
 class KubeletNode(FencingNode, Protocol):
-    """A node on which the kubelet runs kube-apiserver and its dependents as static pods."""
+    """A node on which the kubelet can run kube-apiserver and its dependents as static pods."""
 
     def start_writers(self, *, recovery_id: str, deadline: float) -> None:
         """Start only the components that write to etcd directly. Their dependents stay stopped until `lift_fence`."""

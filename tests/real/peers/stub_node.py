@@ -10,9 +10,9 @@ import pytest
 import yaml
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.node import FencingShellNode
+from etcd_dr.adapters.platforms.kubernetes_pods import KubernetesNode
 from etcd_dr.adapters.platforms.shell import LocalShell
-from etcd_dr.adapters.platforms.static_pod import StaticPodNode, StaticPodService
+from etcd_dr.adapters.platforms.static_pod import StaticPodService
 from etcd_dr.adapters.platforms.systemd import SystemdService
 from etcd_dr.config.connections import StaticPodSection, SystemdSection
 from etcd_dr.domain.nodes.report import NodeReport
@@ -92,18 +92,19 @@ class StubNode:
         (self.data / "member" / "wal" / "0000000000000000-0000000000000000.wal").write_bytes(b"no wal")
         self.data.chmod(0o750)
 
-    def node(self) -> StaticPodNode:
+    def node(self) -> KubernetesNode:
         """Return the adapter for a node that runs etcd as a static pod."""
         settings = StaticPodSection(manifests_dir=str(self.manifests))
-        return StaticPodNode(self._shell(), lambda session: StaticPodService(session, settings))
+        return KubernetesNode(self._shell(), lambda session: StaticPodService(session, settings))
 
     def examine(self, *, deadline: float = 20.0) -> NodeReport:
         return self.node().examine(deadline=deadline)
 
-    def systemd_node(self) -> FencingShellNode[SystemdService]:
+    def systemd_node(self) -> KubernetesNode:
         """Return the adapter for a node that runs etcd as a systemd unit."""
         settings = SystemdSection(drop_ins=str(self.directory / "units"))
-        return FencingShellNode(self._shell(), lambda session: SystemdService(session, settings))
+        pods = StaticPodSection(manifests_dir=str(self.manifests))
+        return KubernetesNode(self._shell(), lambda session: SystemdService(session, settings, pods))
 
     def examine_systemd(self) -> NodeReport:
         return self.systemd_node().examine(deadline=20)

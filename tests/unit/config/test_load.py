@@ -127,7 +127,7 @@ def test_static_pod_platform_needs_only_nodes_and_uses_kubeadm_defaults() -> Non
     session = NodeSession.start(shell, deadline=1, recovery_id="r1")
 
     assert section.static_pod.manifests_dir == "/etc/kubernetes/manifests"
-    assert StaticPodService(session, section.static_pod).recovery_dir == "/etc/kubernetes/etcd-dr-r1"
+    assert StaticPodService(session, section.static_pod).kubelet.recovery_dir == "/etc/kubernetes/etcd-dr-r1"
     assert section.static_pod.writers == ("kube-apiserver.yaml",)
     assert section.ssh.sudo == "auto"
     assert with_alias.platform == "static-pod"

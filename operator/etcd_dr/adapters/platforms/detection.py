@@ -31,10 +31,8 @@ _API_SERVER_UNIT = "kube-apiserver.service"
 _ENCRYPTION_FLAG = "encryption-provider-config"
 
 # Prints the kubelet's static pod path and the properties of systemd units. Arguments: PROPERTIES UNIT...
-_SHOW_UNITS = """\
-section staticPodPath
-sed -n 's/^staticPodPath: *//p' /var/lib/kubelet/config.yaml 2>/dev/null
-properties=$1
+_SHOW_UNITS = f"""\
+{static_pod_scripts.STATIC_POD_PATH}properties=$1
 shift
 if command -v systemctl >/dev/null 2>&1; then
   for unit in "$@"; do asked "unit:$unit" systemctl show -p "$properties" -- "$unit"; done

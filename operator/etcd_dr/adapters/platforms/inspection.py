@@ -218,7 +218,8 @@ class NodeProbe:
         paths on the node, and `to_host_path` converts the paths in etcd's own settings.
         """
         if (etcd := report.etcd) is None:
-            return report
+            has_client_files = self.is_for_doctor and report.is_api_server_only
+            return self._with_tls_files(report, client_files or {}) if has_client_files else report
         if self.is_for_doctor:
             # Skip relative paths. They depend on etcd's working directory and would appear to be missing.
             own_files = {

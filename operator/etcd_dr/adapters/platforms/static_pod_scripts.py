@@ -151,6 +151,12 @@ LOG = f'{_READ_LOGS}set -- "$1" "$2" 1\n{_LOG}'
 ETCD_LOG = f'{_READ_LOGS}set -- "$1" "$2" 2\n{_LOG}'
 """Like `LOG`, but includes the previous container's log, which may show why etcd exited."""
 
+# Kubespray's kubelet reads the first file, although kubeadm also writes the second.
+STATIC_POD_PATH = """\
+section staticPodPath
+sed -n 's/^staticPodPath: *//p' /etc/kubernetes/kubelet-config.yaml /var/lib/kubelet/config.yaml 2>/dev/null | head -n 1
+"""
+
 # Prints the node's static pod manifests. The given files are also searched for in recovery directories.
 # Arguments: MANIFESTS_DIR PARENT_DIR FILE...
 INSPECT = f"""\
@@ -169,9 +175,7 @@ for kept in "$2"/etcd-dr-*/; do
     if [ -f "$file" ] && [ ! -e "$1/${{file##*/}}" ]; then printf '%s\\n' "$file"; fi
   done
 done
-section staticPodPath
-sed -n 's/^staticPodPath: *//p' /var/lib/kubelet/config.yaml 2>/dev/null
-shift 2
+{STATIC_POD_PATH}shift 2
 {_FIND_MANIFESTS}"""
 
 # Prints kubelet and container runtime diagnostics for `doctor`. Arguments: ETCD_CONTAINER LINE_COUNT KUBELET_UNIT.

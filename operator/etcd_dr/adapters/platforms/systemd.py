@@ -11,17 +11,25 @@
 - Starting a unit does not wait for readiness, because etcd reports readiness only after it has quorum.
 - If etcd's settings are known only from its process (see `systemd_startup`), that process is recorded under
   `state_dir` before it is stopped.
+- kube-apiserver can be a unit, or a static pod as in Kubespray. It is ignored if it uses another etcd cluster.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import cached_property
 
-from etcd_dr.adapters.platforms import scripts
+from etcd_dr.adapters.platforms import scripts, static_pod_scripts
+from etcd_dr.adapters.platforms.api_server_setup import API_SERVER_UNIT, read_api_server_setup, read_unit_flags
 from etcd_dr.adapters.platforms.inspection import PRINT_VERSION, NodeProbe, parse_unit_state, parse_version_output
+from etcd_dr.adapters.platforms.kubelet import (
+    ManifestFile,
+    with_runtime,
+)
+from etcd_dr.adapters.platforms.kubernetes_pods import KubernetesNode, KubernetesService
 from etcd_dr.adapters.platforms.launch.settings import find_join_settings
-from etcd_dr.adapters.platforms.node import FencingService, FencingShellNode, NodeGroup, open_over_ssh
+from etcd_dr.adapters.platforms.node import NodeGroup, open_over_ssh
 from etcd_dr.adapters.platforms.shell import NodeSession, Shell, check_script_result
 from etcd_dr.adapters.platforms.systemd_discovery import find_etcd_units
 from etcd_dr.adapters.platforms.systemd_startup import (
@@ -38,7 +46,8 @@ from etcd_dr.adapters.platforms.systemd_unit import (
     raw_exec_start,
 )
 from etcd_dr.adapters.programs import ProgramResult
-from etcd_dr.config.connections import ControlPlaneSection, NodeSection, SystemdSection
+from etcd_dr.config.connections import ControlPlaneSection, NodeSection, StaticPodSection, SystemdSection
+from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import LaunchConfig, raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.hints import ShellCommand, hint
@@ -144,27 +153,76 @@ def _quote(word: str) -> str:
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup:
-    def create_node(shell: Shell, node: NodeSection) -> FencingShellNode[SystemdService]:
+    def create_node(shell: Shell, node: NodeSection) -> KubernetesNode:
         settings = section.systemd.model_copy(update={"unit": node.unit}) if node.unit else section.systemd
-        return FencingShellNode(shell, lambda session: SystemdService(session, settings))
+        host = (node.address or node.name).rpartition("@")[2]
+        return KubernetesNode(
+            shell, lambda session: SystemdService(session, settings, section.static_pod, address=host)
+        )
 
     return open_over_ssh(section, cancellation, create_node)
 
 
-class SystemdService(FencingService):
-    def __init__(self, session: NodeSession, settings: SystemdSection) -> None:
-        super().__init__(session)
+class SystemdService(KubernetesService):
+    def __init__(
+        self, session: NodeSession, settings: SystemdSection, pods: StaticPodSection, *, address: str = ""
+    ) -> None:
+        super().__init__(session, pods, address=address)
         self._settings = settings
         self._unit = settings.unit
 
     def inspect(self, probe: NodeProbe) -> NodeReport:
         report, startup = self._inspect_unit(probe)
-        if startup is not None:
-            version = None
-            if startup.program:
-                version = parse_version_output(probe.output(PRINT_VERSION, startup.program))
-            report = probe.with_data(replace(report, etcd_version=version), self.inspect_data)
-        return replace(report, log_tail=probe.log(_LOG, self._unit))
+        if startup is not None and startup.program:
+            report = replace(report, etcd_version=parse_version_output(probe.output(PRINT_VERSION, startup.program)))
+        report, manifests = self._with_api_server(report, probe)
+        if startup is None and report.api_server is not None and report.api_server.has_remote_etcd:
+            report = replace(report, is_api_server_only=True, launch_advice="")
+        report = probe.with_data(report, self.inspect_data, client_files=self.pods.required_files(report, manifests))
+        log_tail = probe.log(_LOG, self._unit)
+        if probe.is_for_doctor and report.controlled_manifests:
+            report = with_runtime(self.pods.with_credentials(report, probe), probe)
+        return replace(report, log_tail=log_tail)
+
+    def _with_api_server(self, report: NodeReport, probe: NodeProbe) -> tuple[NodeReport, dict[str, ManifestFile]]:
+        """Add the node's API server to the report. If it is a static pod, also return the manifests by file name."""
+        name = _service_name(API_SERVER_UNIT)
+        if name in report.writers:
+            unit = SystemdUnit.parse(probe.output(_SHOW, API_SERVER_UNIT, PROPERTIES).decode())
+            is_declared = "writers" in self._settings.model_fields_set
+            flags = read_unit_flags(unit, probe)
+            report = _with_client(
+                report, read_api_server_setup(flags, probe, is_static_pod=False, is_declared=is_declared)
+            )
+            if report.api_server is None:
+                report = replace(report, writers={key: runs for key, runs in report.writers.items() if key != name})
+
+        kubelet = self.kubelet
+        sections = probe.query(
+            static_pod_scripts.INSPECT, kubelet.manifests_dir, kubelet.parent_dir, *self.pods.writers
+        )
+        with_pods, files = kubelet.with_manifests(replace(report, controlled_manifests=self.pods.fenced), sections)
+        misplaced = {}
+        if probe.is_for_doctor and (sections.text("manifests") or with_pods.static_pod_path):
+            with_pods = replace(with_pods, misplaced_manifests=kubelet.find_misplaced(with_pods, probe))
+            for file, path in with_pods.misplaced_manifests.items():
+                misplaced[file] = ManifestFile(path, probe.output(scripts.READ_FILE, path))
+        server = self.pods.read_setup(misplaced | files, probe)
+        if server is None:
+            return report, {}
+        with_pods = _with_client(with_pods, server)
+        if with_pods.api_server is not server:
+            return _with_client(report, server), {}
+        return self.pods.with_processes(with_pods, files, probe), files
+
+    def _inspect_clients(self) -> NodeReport:
+        probe = NodeProbe(self.session, is_for_doctor=False)
+        return self._with_api_server(self._inspect_unit(probe)[0], probe)[0]
+
+    @cached_property
+    def _has_client_pods(self) -> bool:
+        has_manifests = self.kubelet.find_manifests(*self.pods.writers)
+        return bool(has_manifests and self._inspect_clients().controlled_manifests)
 
     def _inspect_unit(self, probe: NodeProbe) -> tuple[NodeReport, UnitStartup | None]:
         sections, report = probe.start_report(
@@ -230,12 +288,17 @@ class SystemdService(FencingService):
         return report.etcd, startup.unit.owner if startup is not None else ""
 
     def control_directories(self) -> tuple[str, ...]:
-        return self._settings.drop_ins, self._settings.state_dir
+        for_pods = (self.kubelet.manifests_dir, self.kubelet.parent_dir) if self._has_client_pods else ()
+        return self._settings.drop_ins, self._settings.state_dir, *for_pods
+
+    def images(self) -> tuple[str, ...]:
+        return self.pods.images() if self._has_client_pods else ()
 
     def fence_writers(self) -> tuple[str, ...]:
-        stopped = []
+        clients = self._inspect_clients()
+        stopped = list(self.pods.fence_writers()) if clients.controlled_manifests else []
         for name in self._settings.writers:
-            if not self._show(name).exists:
+            if _service_name(name) not in clients.writers or not self._show(name).exists:
                 continue
             was_running = self._stop(name)
             if was_running:
@@ -251,7 +314,7 @@ class SystemdService(FencingService):
                 restarted.append(_service_name(name))
             elif was_running == b"no":
                 self.session.output(_UNFENCE, *self._script_arguments(name))
-        return tuple(restarted)
+        return *restarted, *self.pods.lift_fence()
 
     def stop(self) -> bool:
         _, startup = self._inspect_unit(NodeProbe(self.session, is_for_doctor=False))
@@ -321,6 +384,13 @@ class SystemdService(FencingService):
 
     def _show(self, name: str) -> SystemdUnit:
         return SystemdUnit.parse(self.session.output(_SHOW, name, PROPERTIES).decode(errors="replace"))
+
+
+def _with_client(report: NodeReport, server: ApiServerSetup) -> NodeReport:
+    """Record an API server. If the node has no known member, the planner decides whether it uses this cluster."""
+    if report.etcd is None or server.can_use(report.etcd):
+        return replace(report, api_server=server)
+    return replace(report, other_api_server=server)
 
 
 def _service_name(unit: str) -> str:

@@ -10,6 +10,8 @@ from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.hints import ShellCommand, hint
 
 CERTIFICATES_DIRECTORY = "/etc/kubernetes/pki"
+_KUBESPRAY_DIRECTORY = "/etc/kubernetes/ssl"
+"""Kubespray's manifests use this path, and `CERTIFICATES_DIRECTORY` is a symbolic link to it."""
 KUBELET_KUBECONFIG = "/etc/kubernetes/kubelet.conf"
 KUBECONFIGS = tuple(
     f"/etc/kubernetes/{name}.conf" for name in ("admin", "super-admin", "controller-manager", "scheduler", "kubelet")
@@ -50,17 +52,24 @@ _LEAVES: Mapping[str, _Leaf] = {
 }
 
 
+def _default_path(path: str) -> str:
+    return path.replace(f"{_KUBESPRAY_DIRECTORY}/", f"{CERTIFICATES_DIRECTORY}/", 1)
+
+
 def renewal_name(path: str) -> str:
     """Return the name under which kubeadm renews the certificate in a file, or an empty string."""
-    return _LEAVES[path].name if path in _LEAVES else ""
+    leaf = _LEAVES.get(_default_path(path))
+    return leaf.name if leaf is not None else ""
 
 
 def can_renew(node: NodeReport, certificate: HostCertificate, *, now: datetime) -> bool:
     """Return whether kubeadm can renew an expired certificate on the node, from the valid CA that issued it."""
-    leaf = _LEAVES.get(certificate.path)
+    leaf = _LEAVES.get(_default_path(certificate.path))
     if leaf is None or certificate.not_after >= now or f"{leaf.authority}.key" not in node.signing_keys:
         return False
-    authorities = [other for other in node.certificates if other.path == f"{leaf.authority}.crt"]
+    if certificate.path not in _LEAVES and f"{_KUBESPRAY_DIRECTORY}/ca.key" not in node.signing_keys:
+        return False  # Without the symbolic link, kubeadm would renew another file.
+    authorities = [other for other in node.certificates if _default_path(other.path) == f"{leaf.authority}.crt"]
     return not authorities or any(
         authority.not_after > now and certificate.issuer_key_id in ("", authority.key_id) for authority in authorities
     )

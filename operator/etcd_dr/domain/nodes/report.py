@@ -15,6 +15,7 @@ from datetime import datetime
 
 from etcd_dr.domain.members.member_records import MemberRecords
 from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeResult
+from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState, LaunchConfig, MissingDisk
 from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
@@ -185,6 +186,11 @@ class NodeReport:
     """Whether each etcd client, such as kube-apiserver, is running. A recovery stops the clients in this order."""
     fences: tuple[str, ...] = ()
     """The files that a recovery uses to keep etcd or its clients stopped."""
+    api_server: ApiServerSetup | None = None
+    other_api_server: ApiServerSetup | None = None
+    """An API server that does not appear to use the node's etcd, and is therefore not one of the `writers`."""
+    is_api_server_only: bool = False
+    """Whether the node has no etcd, and its API server uses etcd on other machines."""
 
     # Data
     data: DataState | None = None
@@ -201,7 +207,7 @@ class NodeReport:
     manifests_dir: str = ""
     static_pod_path: str = ""
     controlled_manifests: tuple[str, ...] = ()
-    """The names of the files that a recovery moves to stop and start etcd and its clients, with etcd's first."""
+    """The names of the files that a recovery moves to stop and start etcd and its clients. etcd's is first, if any."""
     misplaced_manifests: Mapping[str, str] = field(default_factory=dict)
     """The path at which each missing file of `controlled_manifests` was found."""
     kubelet: UnitState | None = None
@@ -302,7 +308,14 @@ class NodeReport:
         return tuple(manifest for manifest in self.manifests.value or () if manifest.is_etcd)
 
     @property
+    def expects_etcd_pod(self) -> bool:
+        """Whether the node's kubelet, if it has one, is responsible for etcd as well as for Kubernetes."""
+        return self.unit is None and not self.is_api_server_only
+
+    @property
     def misplaced_etcd_manifest(self) -> str:
+        if not self.expects_etcd_pod:
+            return ""
         return self.misplaced_manifests.get(self.controlled_manifests[0], "") if self.controlled_manifests else ""
 
     def container(self, name: str) -> ContainerStatus | None:
@@ -311,7 +324,7 @@ class NodeReport:
 
     @property
     def restart_count(self) -> int:
-        container = self.container("etcd")
+        container = self.container("etcd") if self.expects_etcd_pod else None
         if container is not None:
             return container.attempt
         if self.pods is not None:

@@ -161,7 +161,7 @@ def _severity(finding: Finding, plan: Plan, node: NodeReport, needs: Needs, now:
         case "apiserver.etcd_servers" | "disk.inodes":
             is_certain = finding.severity is Severity.CRITICAL
         case _:
-            is_certain = not _is_from_log(finding) or _is_retried(node)
+            is_certain = not _is_from_log(finding) or _is_retried(finding, node)
     return Severity.CRITICAL if is_certain else Severity.WARNING
 
 
@@ -175,9 +175,9 @@ def _is_unusable(finding: Finding, node: NodeReport, needs: Needs, *, has_peers:
     return bool(needed) and not has_valid
 
 
-def _is_retried(node: NodeReport) -> bool:
+def _is_retried(finding: Finding, node: NodeReport) -> bool:
     """Return whether a failed component is still being restarted, so that its log reflects its current settings."""
-    if node.kubelet is not None:
+    if node.kubelet is not None and (node.expects_etcd_pod or finding.code == "apiserver.flags"):
         return node.kubelet.active == "active"
     return node.unit is not None and node.unit.active == "activating"
 

@@ -18,6 +18,7 @@ from typing import Any
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.duplicate_manifests import find_duplicates
 from etcd_dr.domain.nodes.kubeadm_certificates import can_renew, renewal_name
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.needs import nodes_of
@@ -25,7 +26,14 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.step_list import step_id
 
 _MOVES_MANIFESTS = (steps.FenceWriters, steps.StopEtcd, steps.StartEtcd)
-_NEEDS_KUBELET = (steps.StartEtcd, steps.AwaitApiServer, steps.VerifyKubernetes, steps.AwaitNodes)
+_NEEDS_KUBELET = (
+    steps.StartEtcd,
+    steps.StartFirstApiServer,
+    steps.LiftFence,
+    steps.AwaitApiServer,
+    steps.VerifyKubernetes,
+    steps.AwaitNodes,
+)
 _CHANGES_NOTHING = (steps.Preflight, steps.FetchSnapshot, steps.CheckMachines)
 
 
@@ -42,8 +50,8 @@ def with_node_fixes(plan: Plan, nodes: Iterable[NodeReport], *, now: datetime) -
     if not fixes:
         return plan
     renewed = {fix.step.node for fix in fixes if isinstance(fix.step, steps.RenewCertificates)}
-    if plan.chosen.target != Cause.CERTIFICATE_EXPIRED.value:
-        renewed = set()
+    if plan.chosen.target != Cause.CERTIFICATE_EXPIRED.value or not get_platform(plan.platform).has_kubelet:
+        renewed = set()  # kubeadm renews etcd's own certificates only if etcd is a static pod.
     kept = [step for step in plan.steps if not (isinstance(step, steps.ManualStep) and step.node in renewed)]
     manual_steps = tuple(text for text in plan.chosen.manual_steps if text.partition(": ")[0] not in renewed)
     chosen = plan.chosen.model_copy(update={"manual_steps": manual_steps})
@@ -52,6 +60,10 @@ def with_node_fixes(plan: Plan, nodes: Iterable[NodeReport], *, now: datetime) -
 
 def _find_fixes(plan: Plan, node: NodeReport, now: datetime) -> Iterator[_Fix]:
     own_steps = [step for step in plan.steps if node.name in nodes_of(step)]
+    if not node.expects_etcd_pod:
+        own_steps = [step for step in own_steps if not isinstance(step, steps.StopEtcd | steps.StartEtcd)]
+        if not any(isinstance(step, _NEEDS_KUBELET) for step in own_steps):
+            return
 
     def fix(before: steps.Step, step_type: type[steps.Step], **fields: Any) -> _Fix:
         return _Fix(before.phase, step_type(id="", phase=0, node=node.name, **fields).with_formatted_texts())
@@ -75,7 +87,8 @@ def _find_fixes(plan: Plan, node: NodeReport, now: datetime) -> Iterator[_Fix]:
 
     first_start = next((step for step in own_steps if isinstance(step, _NEEDS_KUBELET)), None)
     if node.kubelet is not None and node.kubelet.is_stopped and first_start is not None:
-        yield fix(first_start, steps.StartStoppedKubelet, was_etcd_running=bool(node.is_running))
+        was_running = node.is_running if node.expects_etcd_pod else node.is_apiserver_running
+        yield fix(first_start, steps.StartStoppedKubelet, was_etcd_running=bool(was_running))
 
 
 def _merge(planned: Sequence[steps.Step], fixes: Sequence[_Fix]) -> tuple[steps.Step, ...]:

@@ -20,6 +20,7 @@ from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import (
@@ -308,7 +309,12 @@ class NewMember:
 
 
 def api_server_nodes(assessment: Assessment, nodes: Iterable[str]) -> tuple[str, ...]:
-    if not get_platform(assessment.platform).has_kubelet:
-        return ()
+    """Return the given nodes on which a kubelet runs the cluster's API server."""
     states = {member.node: member.node_state.value for member in assessment.members}
-    return tuple(node for node in nodes if (state := states.get(node)) and API_SERVER in state.writers)
+    return tuple(node for node in nodes if (state := states.get(node)) and _has_api_server_pod(assessment, state))
+
+
+def _has_api_server_pod(assessment: Assessment, node: NodeReport) -> bool:
+    server = node.api_server
+    is_static_pod = server.is_static_pod if server is not None else get_platform(assessment.platform).has_kubelet
+    return is_static_pod and API_SERVER in node.writers

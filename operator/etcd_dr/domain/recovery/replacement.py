@@ -396,7 +396,9 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCo
         _join_with_kubeadm(plan, blank, others=others, changes_endpoint=bool(endpoint))
         return
 
-    nodes = api_server_nodes(assessment, [member.node for member in members])
+    # If etcd is not a static pod, it starts without the kubelet, so the API server on its node can keep serving.
+    is_static_pod = get_platform(assessment.platform).has_kubelet
+    nodes = api_server_nodes(assessment, [member.node for member in members]) if is_static_pod else ()
     joined: dict[str, tuple[str, ...]] = {}
     for member in members:
         node = member.node

@@ -179,8 +179,8 @@ class StartStoppedKubelet(NodeFix):
     title: str = "start the stopped kubelet on {node}"
     why: str = "only the kubelet can start the static pods"
     check: str = "systemd has started the kubelet"
-    undo: str = "stop the kubelet again, unless it is needed to restart an etcd that was running"
-    was_etcd_running: bool
+    undo: str = "stop the kubelet again, unless it is needed to restart a pod that was running"
+    was_etcd_running: bool  # Refers to kube-apiserver if the node has no etcd pod.
 
 
 class FenceWriters(NodeStep):

@@ -84,7 +84,9 @@ _HANDLERS = (
         steps.StartStoppedKubelet, node_fix_steps.start_kubelet, undo=node_fix_steps.stop_kubelet, requires=KubeletNode
     ),
     # Stopping and starting etcd, and replacing its files
-    _handler(steps.FenceWriters, node_steps.fence_writers, undo=node_steps.lift_fence, requires=FencingNode),
+    _handler(
+        steps.FenceWriters, node_steps.fence_writers, undo=node_fix_steps.start_writers_as_before, requires=FencingNode
+    ),
     _handler(steps.LiftFence, node_steps.lift_fence, undo=node_steps.fence_writers, requires=FencingNode),
     _handler(steps.StopEtcd, node_steps.stop_etcd, undo=node_steps.undo_stop_etcd),
     _handler(steps.StartEtcd, node_steps.start_etcd, undo=node_steps.undo_start_etcd),

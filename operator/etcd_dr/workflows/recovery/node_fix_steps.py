@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.errors import NodeFault
@@ -40,23 +41,36 @@ def stop_kubelet(step: steps.StartStoppedKubelet, execution: RecoveryExecution) 
     if not step.was_etcd_running:
         node = execution.kubelet_node(step.node)
         node.set_kubelet_running(is_running=False, deadline=execution.limits.node_deadline)
-    if not any(isinstance(other, steps.StopEtcd) and other.node == step.node for other in execution.plan.steps):
+    plan = execution.plan
+    has_etcd_pod = get_platform(plan.platform).has_kubelet and any(m.node == step.node for m in plan.facts.members)
+    if has_etcd_pod and not any(isinstance(other, steps.StopEtcd) and other.node == step.node for other in plan.steps):
         start_etcd_as_before(step.node, execution)  # Undoing the start of etcd has moved its manifest away.
     return {}
 
 
 def start_etcd_as_before(name: str, execution: RecoveryExecution) -> bool:
     """Start etcd during an abort. Return False if its manifest is back, but the kubelet was and stays stopped."""
-    node = execution.node(name)
-    deadline = execution.limits.node_deadline
-    fix = next((s for s in execution.plan.steps if isinstance(s, steps.StartStoppedKubelet) and s.node == name), None)
-    if fix is not None and fix.was_etcd_running and isinstance(node, KubeletNode):
-        # The container ran without a kubelet, but only a kubelet can start it again.
-        node.set_kubelet_running(is_running=True, deadline=deadline)
+    was_kubelet_stopped = _start_kubelet_for_undo(name, execution)
     try:
-        node.start_etcd(recovery_id=execution.recovery_id, deadline=deadline)
+        execution.node(name).start_etcd(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
     except NodeFault as error:
-        if fix is None or error.context.get("reason") != KUBELET_STOPPED:
+        if not was_kubelet_stopped or error.context.get("reason") != KUBELET_STOPPED:
             raise
         return False
     return True
+
+
+def start_writers_as_before(step: steps.FenceWriters, execution: RecoveryExecution) -> StepFacts:
+    _start_kubelet_for_undo(step.node, execution)
+    node = execution.fencing_node(step.node)
+    writers = node.lift_fence(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
+    return {"writers": ", ".join(writers)}
+
+
+def _start_kubelet_for_undo(name: str, execution: RecoveryExecution) -> bool:
+    """Start the kubelet if a container ran without it. Return whether the kubelet was stopped before the recovery."""
+    node = execution.node(name)
+    fix = next((s for s in execution.plan.steps if isinstance(s, steps.StartStoppedKubelet) and s.node == name), None)
+    if fix is not None and fix.was_etcd_running and isinstance(node, KubeletNode):
+        node.set_kubelet_running(is_running=True, deadline=execution.limits.node_deadline)
+    return fix is not None

@@ -12,10 +12,11 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.platforms.inspection import NodeProbe
+from etcd_dr.adapters.platforms.kubernetes_pods import KubernetesNode
 from etcd_dr.adapters.platforms.local import local_node
 from etcd_dr.adapters.platforms.selection import open_nodes
 from etcd_dr.adapters.platforms.shell import AfterMarkerWriter, LocalShell, NodeSession
-from etcd_dr.adapters.platforms.static_pod import StaticPodNode, StaticPodService
+from etcd_dr.adapters.platforms.static_pod import StaticPodService
 from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSection, StaticPodSection
 from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
 from etcd_dr.errors import NodeFault
@@ -118,7 +119,7 @@ def test_api_server_url_comes_from_its_manifest(tmp_path: Path, command: str, ur
     paths = {"manifests_dir": str(files.manifests), "kubeconfig": str(tmp_path / "admin.conf")}
     settings = StaticPodSection(**paths, writers=(f"{name}.yaml",))
 
-    node = StaticPodNode(LOCAL_SHELL, lambda session: StaticPodService(session, settings, address="fd00::1"))
+    node = KubernetesNode(LOCAL_SHELL, lambda session: StaticPodService(session, settings, address="fd00::1"))
 
     access = node.api_access(deadline=60)
 

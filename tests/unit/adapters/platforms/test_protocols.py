@@ -23,7 +23,7 @@ PROTOCOLS_BY_PLATFORM = {
     "local": {FencingNode},
     "pods": {FetchingNode, SchedulingBlocker},
     "static-pod": {FencingNode, KubeletNode, KubeadmNode},
-    "systemd": {FencingNode},
+    "systemd": {FencingNode, KubeletNode, KubeadmNode},
 }
 PROTOCOLS_WITHOUT_A_FAKE = {FetchingNode, KubeadmNode}
 
@@ -64,5 +64,5 @@ def test_fake_has_the_protocols_of_the_adapter(control_plane: ControlPlane) -> N
 def test_planner_expects_the_protocols_of_the_adapter(control_plane: ControlPlane) -> None:
     platform = get_platform(control_plane.platform)
 
-    assert platform.has_kubelet is isinstance(control_plane.nodes[0], KubeletNode)
+    assert not platform.has_kubelet or isinstance(control_plane.nodes[0], KubeletNode)
     assert platform.recreates_members is isinstance(control_plane, SchedulingBlocker)

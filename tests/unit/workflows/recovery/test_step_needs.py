@@ -18,6 +18,7 @@ import pytest
 import tree_sitter_bash
 from tree_sitter import Language, Node, Parser
 
+from etcd_dr.adapters.platforms.kubeadm import ShellKubeadmNode
 from etcd_dr.adapters.platforms.scripts import PREAMBLE
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.needs import step_needs
@@ -27,8 +28,17 @@ from etcd_dr.ports.volumes import Volumes
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 
 _ADAPTERS = "etcd_dr.adapters.platforms"
-_SHARED_MODULES = ("node", "data_directory", "member_files", "inspection", "shell")
-_PLATFORM_MODULES = {"static-pod": ("static_pod", "kubeadm"), "systemd": ("systemd",)}
+_SHARED_MODULES = (
+    "node",
+    "data_directory",
+    "member_files",
+    "inspection",
+    "shell",
+    "kubelet",
+    "kubernetes_pods",
+    "kubeadm",
+)
+_PLATFORM_MODULES = {"static-pod": ("static_pod",), "systemd": ("systemd",)}
 _NODE_OPERATIONS = {name for protocol in (NodePort, KubeadmNode) for name in dir(protocol)} - {"close", "inspect"}
 """`inspect` has already succeeded on every node when the plan was created."""
 _BUILTINS = {
@@ -125,7 +135,9 @@ def scripts_of(*functions: object, platform: str) -> set[str]:
             values = [scope[name] for scope in scopes if name in scope]
             pending += values
             if is_adapter or name in _NODE_OPERATIONS:
-                pending += methods_by_name(platform).get(name, ())
+                # Adapters call `NodeProbe.read_files`, and never the node operation with the same name.
+                methods = methods_by_name(platform).get(name, ())
+                pending += [m for m in methods if not (is_adapter and m is ShellKubeadmNode.read_files)]
             if is_adapter and name.isupper():
                 scripts |= {value for value in values if isinstance(value, str) and _looks_like_a_script(value)}
     return scripts

@@ -11,7 +11,10 @@ print_certificates() { sed -n '/-BEGIN CERTIFICATE-/,/-END CERTIFICATE-/p' "$1";
 section signing_keys
 if command -v kubeadm > /dev/null 2>&1; then
   for key in "$certificates_dir"/*ca.key "$certificates_dir"/etcd/ca.key; do
-    if [ -s "$key" ]; then printf '%s\n' "$key"; fi
+    if [ -s "$key" ]; then
+      printf '%s\n' "$key"
+      readlink -f -- "$key"
+    fi
   done
 fi
 

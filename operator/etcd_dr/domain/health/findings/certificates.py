@@ -276,7 +276,8 @@ def _renewal_hint(observation: HostsObservation, node: NodeReport, certificate: 
     advice = hint(f"{purpose}. After it expires, existing connections keep working, but new connections fail.", renew)
     if certificate.flag != _APISERVER_CERT_FLAG:
         return hint(advice, "No restart is needed, because etcd reloads the certificate for each connection.")
-    restart = node.command(get_platform(observation.platform).restart_api_server)
+    is_static_pod = node.api_server is not None and node.api_server.is_static_pod
+    restart = node.command(get_platform("static-pod" if is_static_pod else observation.platform).restart_api_server)
     return hint(advice, "Do not restart etcd. After the renewal, restart kube-apiserver:", ShellCommand(restart))
 
 

@@ -97,6 +97,8 @@ def api_server_flags(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatc
 def etcd_servers(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     if node.unknown_reason:
         return  # The node's etcd settings are unknown, so 127.0.0.1 may be correct.
+    if not node.expects_etcd_pod:
+        return  # An external etcd is often reached through other names or a load balancer.
     manifest = next((manifest for manifest in node.manifests.value or () if manifest.pod == "kube-apiserver"), None)
     flag_value = manifest.settings.get("etcd-servers", "") if manifest is not None else ""
     local_ports = {port for _, port in _parse_addresses(node.etcd.urls("listen-client-urls") if node.etcd else ())}

@@ -120,7 +120,7 @@ def talos_force_new_cluster(_: TalosObservation, node: TalosReport) -> Iterator[
     )
 )
 def etcd_missing(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    if node.manifests.value is None or node.etcd_manifests:
+    if node.manifests.value is None or node.etcd_manifests or not node.expects_etcd_pod:
         return
     if any(manifest.problem for manifest in node.manifests.value):
         return  # The unreadable manifest may be etcd's. It is reported as `pod.unreadable`.

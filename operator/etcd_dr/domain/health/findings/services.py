@@ -164,7 +164,7 @@ def _talos_hint_commands(node: TalosReport) -> dict[str, str]:
 
 @rule.host(IMAGE_PULL_FAILURE)
 def image_pull_failed(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    if node.is_running is not False:
+    if node.is_running is not False or not node.expects_etcd_pod:
         return
     log = [line for line in node.kubelet_log if "etcd" in line]
     is_kubelet_running = node.kubelet is not None and node.kubelet.active == "active"
@@ -196,9 +196,9 @@ _LAST_ERROR_WINDOW = timedelta(minutes=10)
         "The output of `systemctl show kubelet`, and the kubelet's journal if the kubelet is down.",
     )
 )
-def kubelet_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+def kubelet_down(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     unit = node.kubelet
-    if unit is None or not observation.has_kubelet or (unit.exists and unit.active in _ACTIVE_STATES):
+    if unit is None or (unit.exists and unit.active in _ACTIVE_STATES):
         return
     problem = (
         f"the kubelet is not running (state: {unit.active or 'unknown'})"
@@ -229,11 +229,11 @@ def kubelet_down(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
         "The result of `crictl ps` with a timeout, and the systemd units of common container runtimes.",
     )
 )
-def runtime_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+def runtime_down(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     units = [unit for unit in node.runtime_units if unit.exists]
     inactive_units = [unit for unit in units if unit.active not in _ACTIVE_STATES]
     failure = node.containers.failure
-    if not observation.has_kubelet or (failure is None and (not inactive_units or len(inactive_units) < len(units))):
+    if failure is None and (not inactive_units or len(inactive_units) < len(units)):
         return
     name = next((unit.name for unit in (*inactive_units, *units)), "containerd.service")
     reason = failure.message if failure is not None else f"{name} is in the {inactive_units[0].active} state"
