@@ -45,10 +45,10 @@ READINESS: Sequence[Row | Panel] = (
         unit="s",
     ),
     Panel(
-        "Estimated recovery time",
+        "Estimated etcd recovery time",
         "stat",
         (Query(max_by("recovery_estimate_seconds"), STORE_LEGEND, instant=True),),
-        "Based on the last drill and the database size. Does not include the time for human response and manual steps.",
+        "Based on the last drill and the database size. Excludes manual steps and the start of Kubernetes.",
         unit="s",
     ),
     Panel(

@@ -123,7 +123,7 @@ def _objective_rows(report: ObjectivesReport, listed_drills: Sequence[tuple[Snap
     is_listed = any(drill.at == rto.drilled_at for _, drill in listed_drills)
     if rto.measured is not None and rto.drilled_at is not None and not is_listed:
         yield (
-            "measured restore time",
+            "measured etcd restore time",
             f"{format_duration(rto.measured)} (snapshot {rto.snapshot_id}, {format_timestamp(rto.drilled_at)})",
         )
 
@@ -251,7 +251,7 @@ def _readiness_rows(readiness: Readiness) -> _FactRows:
             basis = f"based on a drill {format_time_ago(estimate.drilled_at, now=readiness.evaluated_at)}"
         yield (
             "recovery time",
-            f"about {format_duration(estimate.seconds)}, excluding manual steps ({basis})",
+            f"about {format_duration(estimate.seconds)} for etcd only, excluding manual steps ({basis})",
         )
     if source is not None:
         yield "snapshot", f"{source.id} ({source.level})"

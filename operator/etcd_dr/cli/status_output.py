@@ -200,7 +200,7 @@ def _recovery_time(status: ClusterOverview) -> str:
     estimate = status.readiness.estimate
     if estimate is None:
         return _UNKNOWN
-    text = f"about {format_duration(estimate.seconds)}"
+    text = f"about {format_duration(estimate.seconds)} for etcd only"
     objective = status.configured_objectives.rto
     if estimate.drilled_at is None:
         return f"{text}, not measured"

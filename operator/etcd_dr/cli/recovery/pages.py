@@ -368,7 +368,7 @@ def candidate_block(
             blocks.append(hint_block(candidate.summary, label="summary: "))
         blocks += _effects(candidate)
         if candidate.expected_seconds:  # doing nothing takes no time, and was not measured
-            estimate = f"about {format_duration(candidate.expected_seconds)}, based on typical step durations"
+            estimate = f"about {format_duration(candidate.expected_seconds)} for etcd only, based on typical rates"
             blocks.append(hint_block(estimate, label="estimated time: "))
     label = "  " if number is None else f"{number}  "
     title = hint_block(f"{method_title(candidate)}{mark}", label=label, style="strong")

@@ -215,7 +215,7 @@ def _describe_kubernetes_check(results: StepFacts) -> Iterator[str]:
 def _recovery_time(report: RecoveryReport) -> str:
     until_etcd = format_duration(report.recovery_seconds or 0)
     if report.kubernetes_seconds is None:
-        return until_etcd
+        return f"{until_etcd} for etcd"
     until_kubernetes = format_duration(report.kubernetes_seconds)
     return f"{until_etcd} for etcd, {until_kubernetes} for Kubernetes"
 

@@ -338,7 +338,7 @@ def evaluate_rto(catalog: Catalog, objective: timedelta | None) -> RtoStatus:
 def _rto_status(
     expected: timedelta, objective: timedelta | None, *, basis: RtoBasis, growth: float, has_failed: bool
 ) -> tuple[ObjectiveStatus, str]:
-    text = f"a restore would take about {format_duration(expected)}"
+    text = f"restoring etcd would take about {format_duration(expected)}"
     if growth > 1.05:
         text += f", adjusted for {growth - 1:.0%} database growth since the drill"
     if basis is RtoBasis.DRILL_WITHOUT_FETCHING:
@@ -361,7 +361,7 @@ def _estimate_rto(newest: Snapshot, objective: timedelta | None) -> RtoStatus:
     expected = timedelta(seconds=round(seconds, 3))
     return RtoStatus(
         ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.UNKNOWN,
-        "no drill has measured the restore time; at typical rates, a restore would take about "
+        "no drill has measured the restore time; at typical rates, restoring etcd would take about "
         f"{format_duration(expected)}",
         _DRILL_NOW,
         objective=objective,

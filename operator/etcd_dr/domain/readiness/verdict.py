@@ -109,7 +109,7 @@ class ReadinessVerdict(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RecoveryTimeEstimate:
-    """The estimated duration of a recovery from a snapshot, excluding human response time.
+    """The estimated duration of a recovery from a snapshot until etcd serves, excluding human response time.
 
     `restore_seconds` covers downloading, verifying and restoring the snapshot, and starting etcd. `nodes_seconds`
     covers stopping etcd and installing the data on the nodes. Because drills do not touch the nodes, `nodes_seconds` is

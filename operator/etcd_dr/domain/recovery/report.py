@@ -354,7 +354,7 @@ def _format_summary(report: RecoveryReport) -> str:
     return (
         f"- State: {state}{finished}{unrecovered}\n"
         f"{method_line}\n"
-        f"- Recovery time (from confirmation to verification): {seconds}\n"
+        f"- Recovery time (from confirmation until etcd was verified): {seconds}\n"
         f"{kubernetes}"
         f"- Expected data loss: {describe_loss(report.planned_loss)}\n"
         f"- Actual data loss: {format_actual_loss(report) or 'unknown'}\n"

@@ -527,8 +527,8 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
             lambda readiness: (
                 {readiness.estimate.basis.value: readiness.estimate.seconds} if readiness.estimate else {}
             ),
-            "Expected duration of a recovery, excluding human response time. The `basis` label is `drill` "
-            "(measured) or `estimate` (calculated from typical rates).",
+            "Expected duration of a recovery of etcd, excluding human response time and the start of Kubernetes. The "
+            "`basis` label is `drill` (measured) or `estimate` (calculated from typical rates).",
             "basis",
         ),
     ),
