@@ -106,6 +106,7 @@ VALUES = _section(
     checkBeforeUpgrade=_BOOL,
     immutableConfig=_BOOL,
     kubeadm=_BOOL,
+    kubeadmHostPaths={"type": "array", "items": {"type": "string", "pattern": "^/[^/]"}},
     etcdCertificates=_section(
         secretName=_STRING, existingSecret=_STRING, hostPath={"type": "string", "pattern": "^(/.*)?$"}
     ),

@@ -54,9 +54,13 @@ immutableConfig: true
 
 # Back up the kubeadm cluster that the chart is installed in, including the files that a rebuild on blank machines needs.
 # Applies to the first cluster in config.clusters, which then needs no `etcd` section. The pods run on control-plane
-# nodes as UID 0 with all capabilities dropped, and can read /etc/kubernetes, including the cluster's CA keys (see
+# nodes as UID 0, and can read /etc/kubernetes, including the cluster's CA keys (see
 # docs/concepts/security-model.md#access-to-the-control-plane-files).
 kubeadm: false
+# Additional paths on the node that contain control-plane files, such as /etc/haproxy. Requires `kubeadm`. The operator
+# mounts them read-only, and gets the capability DAC_OVERRIDE. Helm adds the paths for Kubespray (/etc) and minikube
+# (/var/lib/minikube/certs) automatically. List them here if you render the chart without a cluster, as Argo CD does.
+kubeadmHostPaths: []
 
 # Client certificate for etcd, mounted at /etc/etcd-dr/pki. Clusters use it automatically unless the values already
 # refer to files in that directory. Not needed with `kubeadm`.
@@ -234,7 +238,7 @@ topologySpreadConstraints: []
 # and rejects all others.
 #setUserAndGroup: true
 # Overrides for the default pod security context, which meets the "restricted" Pod Security Standard. Set a field to
-# null to remove it.
+# null to remove it. With `kubeadm` on nodes that enforce SELinux, set `seLinuxOptions: {type: spc_t}`.
 podSecurityContext: {}
 # Overrides for the default container security context. Set a field to null to remove it.
 securityContext: {}

@@ -149,7 +149,7 @@ spec:
       enableServiceLinks: false
       priorityClassName: system-cluster-critical
       terminationGracePeriodSeconds: 30
-      # Only root can read kubeadm's keys (mode 0600), so the pod runs as root with all capabilities dropped.
+      # Only root can read kubeadm's keys (mode 0600), so the pod runs as root.
       securityContext:
         runAsUser: 0
         seccompProfile: {type: RuntimeDefault}

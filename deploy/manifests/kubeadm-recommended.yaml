@@ -140,16 +140,57 @@ spec:
       annotations:
         # The configuration is read only at startup. This checksum replaces the pods when it changes.
         etcd-dr/config: e3b272ac9a4c92c2338e97bad4457de640c478e6d473b2b619d52024a1d19916
+        kubectl.kubernetes.io/default-container: operator
     spec:
       serviceAccountName: etcd-dr
       automountServiceAccountToken: false
       enableServiceLinks: false
       priorityClassName: system-cluster-critical
       terminationGracePeriodSeconds: 30
-      # Only root can read kubeadm's keys (mode 0600), so the pod runs as root with all capabilities dropped.
+      # Only root can read kubeadm's keys (mode 0600), so the pod runs as root.
       securityContext:
         runAsUser: 0
         seccompProfile: {type: RuntimeDefault}
+      initContainers:
+        - name: copy-kubelet-settings
+          image: etcd-dr:0.1.0
+          imagePullPolicy: IfNotPresent
+          command:
+            - python3
+            - -c
+            - |
+              import pathlib, shutil, sys
+        
+              for path in sys.argv[1:]:
+                  copy = pathlib.Path("/host" + path)
+                  try:
+                      copy.parent.mkdir(parents=True, exist_ok=True)
+                      copy.unlink(missing_ok=True)
+                      shutil.copy("/node" + path, copy)
+                  except OSError as error:
+                      print(f"skipped {path}: {error.strerror}")
+          args:
+            - /etc/default/kubelet
+            - /etc/sysconfig/kubelet
+            - /var/lib/kubelet/instance-config.yaml
+            - /var/lib/kubelet/kubeadm-flags.env
+          resources:
+            limits:
+              cpu: "2"
+              ephemeral-storage: 9280Mi
+              memory: 512Mi
+            requests:
+              cpu: 50m
+              ephemeral-storage: 256Mi
+              memory: 192Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: kubeadm-host, mountPath: /host}
+            - {name: kubeadm-etc, mountPath: /node/etc, readOnly: true}
+            - {name: kubeadm-kubelet, mountPath: /node/var/lib/kubelet, readOnly: true}
       containers:
         - name: operator
           image: etcd-dr:0.1.0
@@ -169,9 +210,11 @@ spec:
               value: "[::]:9379"
             - name: ETCD_DR_SCRATCH_DIR
               value: /var/lib/etcd-dr/scratch
+            - name: NODE_FILES_ROOT
+              value: /host
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "73c576ac2e6cc796"
+              value: "69c9f93089d01a5a"
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
@@ -208,6 +251,8 @@ spec:
             - {name: scratch, mountPath: /var/lib/etcd-dr/scratch}
             - {name: tmp, mountPath: /tmp}
             - {name: kubeadm-files, mountPath: /etc/kubernetes, readOnly: true}
+            # Not read-only, because the container runtime creates mount points in this emptyDir.
+            - {name: kubeadm-host, mountPath: /host}
             - {name: store-credentials, mountPath: /etc/etcd-dr/store, readOnly: true}
       volumes:
         - name: config
@@ -220,6 +265,13 @@ spec:
         # The PKI, the static pod manifests, and the files that they refer to, such as the EncryptionConfiguration.
         - name: kubeadm-files
           hostPath: {path: /etc/kubernetes, type: Directory}
+        - name: kubeadm-host
+          emptyDir: {sizeLimit: 16Mi}
+        # Only the init container mounts these two directories.
+        - name: kubeadm-etc
+          hostPath: {path: /etc, type: Directory}
+        - name: kubeadm-kubelet
+          hostPath: {path: /var/lib/kubelet, type: Directory}
         - name: store-credentials
           secret: {secretName: etcd-dr-store, defaultMode: 0440}
       tolerations:

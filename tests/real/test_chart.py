@@ -197,6 +197,8 @@ def test_pods_have_only_the_required_privileges(chart: Chart, values: Path) -> N
         scratch.add("writes /var/lib/etcd-dr/recovery")
     host_path = {HOST_CERTIFICATES: "/etc/kubernetes/pki/etcd", RECOMMENDED: "/etc/kubernetes"}.get(values)
     needed = {"user 0", f"mounts {host_path}"} if host_path else {"automountServiceAccountToken"}
+    if values == RECOMMENDED:  # for the init container that copies the kubelet's settings
+        needed |= {"mounts /etc", "mounts /var/lib/kubelet", "writes /host"}
 
     assert set(pod_privileges(rendered.pod)) == scratch | needed
     assert set(pod_privileges(rendered["Pod"][0]["spec"])) <= scratch | needed

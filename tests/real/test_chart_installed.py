@@ -136,3 +136,20 @@ def test_manually_applied_crds_are_kept_and_accept_the_artifact_hub_examples(clu
     list_resources = ("api-resources", "-o", "name")  # API discovery lags behind the creation of a CRD.
     wait_for("the CRDs", lambda: set(CRDS) <= set(cluster.kubectl(*list_resources).stdout.split()), seconds=60)
     cluster.kubectl("create", "-n", "etcd-dr", "--dry-run=server", "-f", "-", stdin=examples)
+
+
+def test_mounts_the_certificates_that_the_kubeadm_configuration_names(cluster: HelmCluster) -> None:
+    def extra_mounts(configuration: str) -> list[str]:
+        data = {"ClusterConfiguration": configuration}
+        config_map = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kubeadm-config"}, "data": data}
+        cluster.kubectl("apply", "-n", "kube-system", "-f", "-", stdin=yaml.safe_dump(config_map))
+        output = cluster.helm(
+            "template", CHART, "-f", RECOMMENDED, "--set-json=config.kubernetes={}", "--dry-run=server"
+        )
+        return re.findall(r'mountPath: "/host(/.*)"', output)
+
+    assert extra_mounts("{certificatesDir: /etc/kubernetes/pki, etcd: {local: {}}}") == []
+    assert extra_mounts("certificatesDir: /var/lib/minikube/certs") == ["/var/lib/minikube/certs"]
+    assert extra_mounts("etcd: {external: {caFile: /etc/ssl/etcd/ssl/ca.pem}}") == ["/etc"]
+    assert extra_mounts("etcd: {external: {caFile: /etc/kubernetes/pki/ca.pem, keyFile: /srv/tls/a}}") == ["/srv/tls"]
+    assert extra_mounts("[invalid") == []

@@ -6,6 +6,9 @@ import pytest
 import yaml
 
 from etcd_dr.config.load import parse_config
+from etcd_dr.domain.nodes.kubelet_settings import KUBELET_FILES
+from etcd_dr.domain.snapshots.pod_access import PERMISSION_HINT
+from etcd_dr.hints import hint_commands
 from real.helm_chart import RECOMMENDED, Chart, Overrides
 
 pytestmark = pytest.mark.quick
@@ -14,7 +17,11 @@ CLUSTER = "config.clusters[0]"
 
 
 def host_paths(pod: dict) -> list[str]:
-    return [volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume]
+    """Return the node's paths that the operator's container mounts."""
+    mounted = {mount["name"] for mount in pod["containers"][0]["volumeMounts"]}
+    return [
+        volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume and volume["name"] in mounted
+    ]
 
 
 @pytest.mark.parametrize("overrides", [{}, {"onControlPlane": False}], ids=str)
@@ -29,6 +36,32 @@ def test_the_pod_reads_the_files_of_a_control_plane_node_and_nothing_else(chart:
     assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}
     assert terms == [{"matchExpressions": [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"}]}]
     assert {"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"} in pod["tolerations"]
+
+
+def test_the_init_container_copies_the_kubelet_files_that_are_not_mounted(chart: Chart) -> None:
+    [container] = chart.render(RECOMMENDED).pod["initContainers"]
+
+    assert set(container["args"]) == {path for path in KUBELET_FILES if not path.startswith("/etc/kubernetes/")}
+
+
+def test_additional_paths_are_mounted_once_and_read_only(chart: Chart) -> None:
+    paths = ["/srv/a/b", "/srv/a/", "/srv/ab", "/etc/kubernetes/pki"]
+
+    rendered = chart.render(RECOMMENDED, {"kubeadmHostPaths": paths})
+
+    assert host_paths(rendered.pod) == ["/etc/kubernetes", "/srv/a", "/srv/ab"]
+    assert {"name": "kubeadm-host-0", "mountPath": "/host/srv/a", "readOnly": True} in rendered.container[
+        "volumeMounts"
+    ]
+    assert rendered.container["securityContext"]["capabilities"] == {"drop": ["ALL"], "add": ["DAC_OVERRIDE"]}
+
+
+def test_the_values_for_an_unreadable_file_extend_the_security_contexts(chart: Chart) -> None:
+    rendered = chart.render(RECOMMENDED, yaml.safe_load("\n".join(hint_commands(PERMISSION_HINT))))
+
+    assert rendered.pod["securityContext"]["seLinuxOptions"] == {"type": "spc_t"}
+    assert rendered.pod["securityContext"]["runAsUser"] == 0
+    assert rendered.container["securityContext"]["capabilities"] == {"drop": ["ALL"], "add": ["DAC_OVERRIDE"]}
 
 
 def test_the_cli_reads_the_values_as_the_chart_does(chart: Chart) -> None:

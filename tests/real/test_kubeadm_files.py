@@ -13,9 +13,11 @@ import yaml
 from builders.kubeadm_files import static_pod
 from etcd_dr.hints import hint_commands
 from fakes.encrypted_values import encryption_config
+from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import Machine, wait_for
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG, KubeadmSite
 from real.kubeadm.user import User
+from real.peers.local_cluster import EtcdBinaries
 
 pytestmark = [pytest.mark.timeout(1800), pytest.mark.matrix]
 
@@ -106,7 +108,7 @@ def test_files_are_found_verified_and_stored_while_the_api_is_down(
     [reason] = run_json(root, "readiness")["rebuild"]["reasons"]
     assert (reason["code"], reason["answer"]) == ("rebuild.file_missing", "no")
     assert AUDIT_POLICY in reason["summary"]
-    values = [line for line in hint_commands(reason["next_step"]) if line.startswith("extra")]
+    values = [line for line in hint_commands(reason["next_step"]) if line.startswith("kubeadmHostPaths")]
     (root.home / "mounts.yaml").write_text("\n".join(values))
     upgrade = root.succeed(
         "sed -i 's/@hourly/* * * * */' values.yaml\nexport KUBECONFIG=/etc/kubernetes/admin.conf\n"
@@ -156,3 +158,29 @@ def test_the_operator_finds_a_member_that_joins_later(
         return sorted(member["label"] for member in json.loads(status)["members"] if member["is_configured"])
 
     wait_for("both members", lambda: configured_members() == ["cp1", "cp2"], seconds=120, every=5)
+
+
+class MinikubeLayoutSite(KubeadmSite):
+    def create(self, size: int, etcd: EtcdBinaries) -> None:
+        self.cluster = KubeadmCluster(self.network, kit=self._kit, etcd=etcd)
+        self.cluster.settings = {
+            "certificatesDir": "/var/lib/minikube/certs",
+            "etcd": {"local": {"imageTag": etcd.version, "dataDir": "/var/lib/minikube/etcd"}},
+        }
+        self.cluster.files = {"/etc/default/kubelet": "KUBELET_EXTRA_ARGS=--v=1\n"}
+        self.cluster.init("cp1")
+        self.machines = list(self.cluster.machines.values())
+
+
+def test_the_readme_works_with_the_directories_of_minikube(
+    make_site: Callable[..., KubeadmSite], stock_program: Callable[[str], Path]
+) -> None:
+    site = make_site(MinikubeLayoutSite, 1)
+    [node] = site.machines
+    root = site.user(node, "root")
+
+    site.install_by_the_readme(stock_program("helm"))
+
+    assert {"/var/lib/minikube/certs/ca.key", "/etc/default/kubelet"} <= stored_modes(root).keys()
+    assert run_json(root, "readiness")["rebuild"] == {"answer": "yes", "reasons": []}
+    assert not (node.disk / "etc/sysconfig").exists()

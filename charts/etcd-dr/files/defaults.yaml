@@ -8,6 +8,7 @@ image:
 imagePullSecrets: []
 commonLabels: {}
 config: {}
+kubeadmHostPaths: []
 etcdCertificates:
   secretName: ''
   hostPath: ''

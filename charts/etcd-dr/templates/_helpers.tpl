@@ -178,6 +178,11 @@ exist yet.
 {{- if or (lookup "v1" "ServiceAccount" .Release.Namespace "default") (lookup "v1" "Namespace" "" "kube-system") }}true{{ end }}
 {{- end }}
 
+{{- /* Returns "true" for the releases that only an administrator can install: those in kube-system, and those with CRDs. */}}
+{{- define "etcd-dr.isInstalledByAdmin" -}}
+{{- if or (eq .Release.Namespace "kube-system") (and .Values.crds.enabled (hasKey .Values.config "kubernetes")) }}true{{ end }}
+{{- end }}
+
 {{- /*
 Merges the user's settings into the defaults. A null setting removes the key. The arguments are the user's mapping and
 the defaults as YAML text.

@@ -13,13 +13,13 @@ Only the keys are compared, because the value is empty on kubeadm and OpenShift,
 Returns "true" unless the cluster is known to have no node whose only control-plane label is `master`. The API server
 warns about every pod template that selects this deprecated label.
 
-A denied lookup fails the release. The nodes are therefore listed only for releases that an administrator installs: those
-in kube-system, and those with CRDs. The result is cached, because the list can be large.
+A denied lookup fails the release. The nodes are therefore listed only for releases that an administrator installs.
+The result is cached, because the list can be large.
 */}}
 {{- define "etcd-dr.needsMasterLabel" -}}
 {{- if not (hasKey .Values "_needsMasterLabel") }}
 {{- $nodes := list }}
-{{- if or (eq .Release.Namespace "kube-system") (and .Values.crds.enabled (hasKey .Values.config "kubernetes")) }}
+{{- if include "etcd-dr.isInstalledByAdmin" . }}
 {{- $nodes = (lookup "v1" "Node" "" "").items }}
 {{- end }}
 {{- $roles := include "etcd-dr.controlPlaneRoles" . | fromYamlArray }}

@@ -8,6 +8,7 @@
 {{- $affinity := include "etcd-dr.operatorAffinity" . | fromYaml }}
 {{- $needsOwnNode := (default dict $affinity.podAntiAffinity).requiredDuringSchedulingIgnoredDuringExecution }}
 {{- $storeVolumes := include "etcd-dr.storeVolumes" . | fromYamlArray }}
+{{- $hostPaths := include "etcd-dr.kubeadmHostPaths" . | fromYamlArray }}
 {{- $podLabels := merge (dict "app.kubernetes.io/component" "operator") .Values.podLabels }}
 {{- if include "etcd-dr.usesWorkloadIdentity" (list . "azure") }}
 {{- /* Azure's webhook injects the token only into pods that have this label. */}}
@@ -46,6 +47,9 @@ spec:
       annotations:
         # The configuration is read only at startup. This checksum replaces the pods when it changes.
         etcd-dr/config: {{ include "etcd-dr.configFile" . | sha256sum }}
+        {{- if and .Values.kubeadm (not (hasKey .Values.podAnnotations "kubectl.kubernetes.io/default-container")) }}
+        kubectl.kubernetes.io/default-container: operator
+        {{- end }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -73,10 +77,13 @@ spec:
       {{- end }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       {{- if include "etcd-dr.runsAsRoot" . }}
-      # Only root can read kubeadm's keys (mode 0600), so the pod runs as root with all capabilities dropped.
+      # Only root can read kubeadm's keys (mode 0600), so the pod runs as root.
       securityContext: {{- include "etcd-dr.mergeWithDefaults" (list .Values.podSecurityContext "runAsUser: 0\nseccompProfile: {type: RuntimeDefault}") | nindent 8 }}
       {{- else }}
       securityContext: {{- include "etcd-dr.podSecurity" . | nindent 8 }}
+      {{- end }}
+      {{- if .Values.kubeadm }}
+      initContainers: {{- include "etcd-dr.kubeletSettingsContainer" . | nindent 8 }}
       {{- end }}
       containers:
         - name: operator
@@ -102,6 +109,10 @@ spec:
               value: "[::]:9379"
             - name: ETCD_DR_SCRATCH_DIR
               value: /var/lib/etcd-dr/scratch
+            {{- if .Values.kubeadm }}
+            - name: NODE_FILES_ROOT
+              value: /host
+            {{- end }}
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
               value: {{ include "etcd-dr.podTemplateDigest" . | quote }}
@@ -155,7 +166,15 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
           resources: {{- include "etcd-dr.resources" . | nindent 12 }}
+          {{- if $hostPaths }}
+          {{- $security := include "etcd-dr.defaultContainerSecurity" . | fromYaml }}
+          {{- $_ := set $security.capabilities "add" (list "DAC_OVERRIDE") }}
+          # Another user, such as etcd, can own the node's files. DAC_READ_SEARCH is not a safer choice: the mounts are
+          # read-only anyway, and it would allow open_by_handle_at(2), which reaches files outside them.
+          securityContext: {{- include "etcd-dr.mergeWithDefaults" (list .Values.securityContext (toYaml $security)) | nindent 12 }}
+          {{- else }}
           securityContext: {{- include "etcd-dr.containerSecurity" . | nindent 12 }}
+          {{- end }}
           volumeMounts:
             - {name: config, mountPath: /etc/etcd-dr/config, readOnly: true}
             - {name: scratch, mountPath: /var/lib/etcd-dr/scratch}
@@ -168,6 +187,13 @@ spec:
             {{- end }}
             {{- if include "etcd-dr.mountsKubeadmFiles" . }}
             - {name: kubeadm-files, mountPath: /etc/kubernetes, readOnly: true}
+            {{- end }}
+            {{- if .Values.kubeadm }}
+            # Not read-only, because the container runtime creates mount points in this emptyDir.
+            - {name: kubeadm-host, mountPath: /host}
+            {{- end }}
+            {{- range $index, $path := $hostPaths }}
+            - {name: kubeadm-host-{{ $index }}, mountPath: {{ print "/host" $path | quote }}, readOnly: true}
             {{- end }}
             {{- if or $certificates .Values.etcdCertificates.hostPath }}
             - {name: etcd-certificates, mountPath: /etc/etcd-dr/pki, readOnly: true}
@@ -214,6 +240,19 @@ spec:
         # The PKI, the static pod manifests, and the files that they refer to, such as the EncryptionConfiguration.
         - name: kubeadm-files
           hostPath: {path: /etc/kubernetes, type: Directory}
+        {{- end }}
+        {{- if .Values.kubeadm }}
+        - name: kubeadm-host
+          emptyDir: {sizeLimit: 16Mi}
+        # Only the init container mounts these two directories.
+        - name: kubeadm-etc
+          hostPath: {path: /etc, type: Directory}
+        - name: kubeadm-kubelet
+          hostPath: {path: /var/lib/kubelet, type: Directory}
+        {{- end }}
+        {{- range $index, $path := $hostPaths }}
+        - name: kubeadm-host-{{ $index }}
+          hostPath: {path: {{ quote $path }}}
         {{- end }}
         {{- if $certificates }}
         - name: etcd-certificates

@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from etcd_dr.adapters.node_mounts import locate_node_path
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, CompanionLimits, companion_name, permission_bits
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
@@ -141,17 +142,23 @@ class LocalKubeadmSource:
         return collection.result()
 
     def _list_files(self, collection: _Collection, paths: Sequence[str]) -> list[str]:
-        errors: dict[str, str] = {}
-        found: list[str] = []
+        files: list[str] = []
         for path in paths:
-            local_path = f"{self._root}{path}"
-            found += _walk_files(local_path, errors) if os.path.isdir(local_path) else [local_path]  # noqa: PTH112 - never raises
-        collection.missing |= {path.removeprefix(self._root): reason for path, reason in errors.items()}
-        return [path.removeprefix(self._root) for path in found]
+            located = self._locate(path)
+            if not os.path.isdir(located):  # noqa: PTH112 - never raises
+                files.append(path)
+                continue
+            errors: dict[str, str] = {}
+            files += [path + file.removeprefix(located) for file in _walk_files(located, errors)]
+            collection.missing |= {path + file.removeprefix(located): reason for file, reason in errors.items()}
+        return files
+
+    def _locate(self, path: str) -> str:
+        return locate_node_path(f"{self._root}{path}")
 
     def _read(self, path: str, limit_bytes: int) -> tuple[int, bytes] | None:
         try:
-            return _read_mode_and_content(f"{self._root}{path}", limit_bytes=limit_bytes)
+            return _read_mode_and_content(self._locate(path), limit_bytes=limit_bytes)
         except FileNotFoundError:
             return None
 
@@ -197,7 +204,7 @@ class _Collection:
 
 
 def _add_rebuild_files(collection: _Collection, *, list_files: _ListFiles, read: _ReadFile) -> None:
-    """Add the static pod manifests, the cluster's identity, and every file that the manifests lead to.
+    """Add the static pod manifests, the cluster's identity, the node's settings, and every file that they lead to.
 
     A file that does not exist is not recorded as missing here. The check of the files against the snapshot reports it.
     """
@@ -209,13 +216,13 @@ def _add_rebuild_files(collection: _Collection, *, list_files: _ListFiles, read:
     visited: set[str] = set()
     while True:
         needed = find_needed_paths({path: file.body for path, file in collection.files.items()})
-        pending = [path for path in (*needed.identity, *needed.referenced) if path not in visited]
+        pending = [path for path in (*needed.identity, *needed.referenced, *needed.optional) if path not in visited]
         if not pending:
             return
         visited.update(pending)
         # The identity comes first, so that a large directory cannot use up the limits.
         for path in sorted(list_files(pending), key=lambda path: (path not in needed.identity, path)):
-            if path in needed.identity or needed.is_referenced(path):
+            if path in needed.identity or needed.is_referenced(path) or needed.is_optional(path):
                 collection.add(path, read)
 
 

@@ -21,10 +21,12 @@ from functools import cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from etcd_dr.adapters.node_mounts import locate_node_path, node_files_root
 from etcd_dr.concurrency import run_all, start_task
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.urls import is_loopback
+from etcd_dr.domain.snapshots.pod_access import PERMISSION_HINT, mount_hint
 from etcd_dr.domain.snapshots.rebuild_files import DEFAULT_CERTIFICATES_DIRECTORY, MANIFESTS_DIRECTORY
 from etcd_dr.domain.snapshots.static_pod_files import Container, parse_static_pod
 from etcd_dr.domain.text import join_host_port
@@ -80,7 +82,7 @@ class KubeadmMembers:
         self._endpoints = _unique(self._node.urls, self._known)
 
     def section(self) -> EtcdSection:
-        """Return the settings with the node's certificates. Raises ConfigError if no member is known."""
+        """Return the settings with the node's certificates. Raises ConfigError if they cannot be determined."""
         configured = self._configured
         if not configured.endpoints and not self._endpoints:
             raise ConfigError(
@@ -90,12 +92,13 @@ class KubeadmMembers:
                     "Run the command as root on a kubeadm control-plane node, or specify a node with --ssh-node "
                     "ADDRESS.",
                     "In the operator's pod, set the Helm value `kubeadm: true`.",
+                    PERMISSION_HINT if node_files_root() else None,
                 ),
             )
         node = self._node
-        files = {} if configured.cacert else {"cacert": Path(node.cacert)}
+        files = {} if configured.cacert else {"cacert": _locate_tls_file(node.cacert)}
         if configured.cert is None:
-            files |= {"cert": Path(node.cert), "key": Path(node.key)}
+            files |= {"cert": _locate_tls_file(node.cert), "key": _locate_tls_file(node.key)}
         return configured.model_copy(update=files)
 
     def endpoints(self, list_members: ListMembers) -> tuple[str, ...]:
@@ -136,6 +139,22 @@ class KubeadmMembers:
             with os.fdopen(descriptor, "w") as file:
                 file.write("\n".join(addresses))
             Path(temporary).replace(self._address_file)
+
+
+def _locate_tls_file(path: str) -> Path:
+    """Return the location of a node's file. In the operator's pod, raises ConfigError if the file is unreadable."""
+    located = Path(locate_node_path(path))
+    if node_files_root():
+        try:
+            os.close(os.open(located, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK))
+        except OSError as error:
+            advice = PERMISSION_HINT if isinstance(error, PermissionError) else mount_hint([os.path.realpath(path)])
+            raise ConfigError(
+                f"cannot read a TLS file for etcd from the pod's node: {error.strerror}",
+                subject=path,
+                next_step=advice or "Check that the file exists on the node.",
+            ) from error
+    return located
 
 
 def _query(urls: Sequence[str], list_members: ListMembers) -> list[Sequence[Member]]:

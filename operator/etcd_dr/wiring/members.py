@@ -6,6 +6,7 @@ snapshot commands load only the modules that they use.
 
 from __future__ import annotations
 
+import os
 import tempfile
 from collections.abc import Collection, Sequence
 from contextlib import closing
@@ -16,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.context import CancellablePause
-from etcd_dr.config.connections import EtcdSection, NodeSection, StaticPodSection, TalosSection
+from etcd_dr.config.connections import EtcdSection, NodeSection, TalosSection
 from etcd_dr.config.fields import Section
 from etcd_dr.config.target import Target
 from etcd_dr.domain.members.observation import Observation
@@ -26,6 +27,7 @@ from etcd_dr.errors import (
     EtcdError,
     Failure,
     KubernetesError,
+    NodeError,
 )
 from etcd_dr.ports.context import Clock, Context
 from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
@@ -41,7 +43,7 @@ if TYPE_CHECKING:
     from etcd_dr.domain.nodes.statefulset import StatefulSetReport
     from etcd_dr.domain.snapshots.companions import CompanionFile
     from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds
-    from etcd_dr.ports.control_plane import ControlPlane
+    from etcd_dr.ports.control_plane import ControlPlane, Node
     from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
     from etcd_dr.workflows.health.check_health import HealthMonitor
     from etcd_dr.workflows.health.count_keys import KeyCounter
@@ -53,6 +55,7 @@ _HEALTH_CHECK_SHARE = (
     0.8  # The share of the `doctor` timeout that the health check may use. A late result would be discarded.
 )
 _FORWARDED_SECONDS = 8.0
+_MANIFEST_SECONDS = 30.0
 
 
 def connect_etcd(section: EtcdSection, context: Context) -> GrpcEtcdConnector:
@@ -257,24 +260,38 @@ def with_machine_configs(target: Target, context: Context) -> Target:
     return replace(target, talos=section.model_copy(update={"machine_configs": is_admin}))
 
 
-def with_kubeadm_files(target: Target) -> Target:
+def with_kubeadm_files(target: Target, context: Context) -> Target:
     """Return the target with a default applied to `control_plane_files.kubeadm` if it is unset.
 
-    If a command detected etcd in a static pod, it has access to a node, and an encrypted snapshot includes the node's
-    files. Otherwise, a manual snapshot would become the newest one without being sufficient for a rebuild.
+    If a command detected etcd on a kubeadm node, it has access to that node, and an encrypted snapshot includes the
+    node's files. Otherwise, a manual snapshot would become the newest one without being sufficient for a rebuild.
     """
     was_detected = target.local_setup is not None or bool(target.ssh_nodes)
-    plane = target.control_plane
-    # The default directory is kubeadm's.
-    is_static_pod = (
-        plane is not None
-        and plane.platform == "static-pod"
-        and plane.static_pod.manifests_dir == StaticPodSection().manifests_dir
-    )
     is_unset = "kubeadm" not in target.control_plane_files.model_fields_set
-    if was_detected and is_static_pod and is_unset and target.encryption.enabled:
+    if was_detected and is_unset and target.encryption.enabled and _has_kubeadm_node(target, context):
         return replace(target, control_plane_files=target.control_plane_files.model_copy(update={"kubeadm": True}))
     return target
+
+
+def _has_kubeadm_node(target: Target, context: Context) -> bool:
+    """Return whether etcd is a static pod in kubeadm's directory, or a service next to kubeadm's API server."""
+    from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, MANIFESTS_DIRECTORY
+
+    def has_api_server(node: Node) -> bool:
+        try:
+            return node.read_file(API_SERVER_MANIFEST, limit_bytes=1 << 20, deadline=_MANIFEST_SECONDS) is not None
+        except NodeError:
+            return False
+
+    section = target.control_plane
+    if section is None or section.platform not in ("static-pod", "systemd"):
+        return False
+    if section.platform == "static-pod":
+        return str(section.static_pod.manifests_dir) == MANIFESTS_DIRECTORY
+    if target.local_setup is not None:
+        return os.access(API_SERVER_MANIFEST, os.R_OK)
+    with closing(open_control_plane(target, context)) as plane:
+        return any(map(has_api_server, plane.nodes))
 
 
 def open_control_plane(target: Target, context: Context) -> ControlPlane:

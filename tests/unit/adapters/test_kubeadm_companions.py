@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
+import pytest
+
 from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, kubeadm_node, static_pod
 from etcd_dr.adapters.companions import LocalKubeadmSource
 from etcd_dr.adapters.context import CancellationSwitch
@@ -60,3 +62,33 @@ def test_a_machine_without_manifests_is_reported(tmp_path: Path) -> None:
 
 def test_the_static_pods_of_another_distribution_are_not_followed(tmp_path: Path) -> None:
     assert paths(gather(tmp_path, BALANCER | {"/etc/balancer/main.cfg": b""})) == BALANCER.keys()
+
+
+def test_collects_the_settings_of_the_kubelet_and_of_an_etcd_service(tmp_path: Path) -> None:
+    settings = {
+        API_SERVER: api_server("--etcd-servers=https://10.0.0.1:2379"),
+        "/etc/systemd/system/etcd.service": b"[Service]\nExecStart=/usr/local/bin/etcd\n",
+        "/etc/systemd/system/etcd.service.d/env.conf": b"[Service]\nEnvironmentFile=/etc/etcd.env\n",
+        "/etc/etcd.env": b"ETCD_TRUSTED_CA_FILE=/etc/ssl/etcd/ssl/ca.pem\n"
+        b"ETCD_CERT_FILE=/etc/ssl/etcd/ssl/member-cp1.pem\n",
+        "/etc/ssl/etcd/ssl/ca-key.pem": b"key",
+        "/var/lib/kubelet/kubeadm-flags.env": b"",
+    }
+
+    gathered = gather(tmp_path, settings | {"/etc/ssl/etcd/ssl/admin-cp1-key.pem": b"key"})
+
+    assert paths(gathered) == settings.keys()
+    assert gathered.missing == ()
+
+
+def test_a_pod_collects_the_same_files_from_its_mounts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    on_node = gather(tmp_path, kubeadm_node() | BALANCER | {"/etc/balancer/conf.d/main.cfg": b"global"})
+    (tmp_path / "etc/kubernetes/pki").rename(tmp_path / "etc/kubernetes/ssl")
+    (tmp_path / "etc/kubernetes/pki").symlink_to("/etc/kubernetes/ssl")
+    (tmp_path / "etc/balancer/loop").symlink_to("loop")
+    monkeypatch.setenv("NODE_FILES_ROOT", str(tmp_path))
+
+    in_pod = LocalKubeadmSource().gather(limits=CompanionLimits(), cancellation=CancellationSwitch())
+
+    assert set(in_pod.files) >= set(on_node.files)
+    assert "local/etc/balancer/loop" in [file.name for file in in_pod.missing]

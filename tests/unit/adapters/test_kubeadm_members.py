@@ -131,3 +131,19 @@ def test_a_machine_without_manifests_is_a_configuration_error(node: Node) -> Non
 
     with pytest.raises(ConfigError, match="cannot find etcd"):
         node.start().section()
+
+
+def test_a_pod_reads_the_certificates_from_its_mount_or_names_the_value_that_adds_it(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("NODE_FILES_ROOT", str(tmp_path))
+    with pytest.raises(ConfigError) as raised:
+        node.start().section()
+    assert "kubeadmHostPaths: [/srv/pki/etcd]" in raised.value.next_step
+
+    mount = tmp_path / "srv/pki/etcd"
+    mount.mkdir(parents=True)
+    for name in ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key"):
+        (mount / name).touch()
+
+    assert node.start().section().key == mount / "healthcheck-client.key"

@@ -188,7 +188,7 @@ def test_pages_show_that_a_backup_does_not_survive_the_loss_of_all_machines(clie
     page = visible_text(prod_page_with(client, catalog=catalog_of(incomplete)))
 
     assert "Survives the loss of all machines: no" in page
-    assert "hostPath: {path: /etc/haproxy}" in page
+    assert "kubeadmHostPaths: [/etc/haproxy]" in page
     assert "not on new machines" in client.request("/").body
     assert get_json(client, "prod")["readiness"]["rebuild"]["answer"] == "no"
 

@@ -252,7 +252,7 @@ def _save_snapshot(
 ) -> _SaveResult:
     access = destination.access
     context = access.context
-    target = with_kubeadm_files(access.target)
+    target = with_kubeadm_files(access.target, context)
     if target.talos is not None:
         target = with_machine_configs(target, context)
     request = TakeSnapshotRequest(

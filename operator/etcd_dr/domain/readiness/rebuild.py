@@ -7,8 +7,7 @@ an alert fires for it. Anything that the user may keep elsewhere, such as a Talo
 
 from __future__ import annotations
 
-import posixpath
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -17,8 +16,8 @@ from etcd_dr.domain.nodes.expectations import RebuildProblem
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage, machine_config_host
 from etcd_dr.domain.snapshots.file_sources import describe_node_changes, describe_secret_changes, find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts
+from etcd_dr.domain.snapshots.pod_access import PERMISSION_HINT, mount_hint
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
-from etcd_dr.domain.snapshots.rebuild_files import KUBERNETES_DIRECTORY
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.static_pod_files import is_below
 from etcd_dr.domain.text import escape_unprintable
@@ -285,52 +284,18 @@ def _to_reason(problem: RebuildProblem, *, is_talos: bool) -> Finding:
     elif problem.code == RebuildCode.FILE_MISSING:
         next_step = _missing_files_hint(problem.paths)
     elif problem.code == RebuildCode.IDENTITY_MISSING:
-        next_step = hint(_ENABLE_FILES, _mount_hint(problem.paths), _NEW_SNAPSHOT)
+        next_step = hint(_ENABLE_FILES, mount_hint(problem.paths), _NEW_SNAPSHOT)
     severity = Severity.UNKNOWN if problem.is_unknown else Severity.CRITICAL
     return Finding(problem.code, severity, escape_unprintable(problem.summary), next_step)
 
 
 def _missing_files_hint(paths: Sequence[str]) -> str:
-    mount_hint = _mount_hint(paths)
-    if mount_hint is not None:
-        return hint(mount_hint, "Without Helm, set `control_plane_files.kubeadm: true` in etcd-dr.yaml.", _NEW_SNAPSHOT)
+    mounts = mount_hint(paths)
+    if mounts is not None:
+        return hint(mounts, "Without Helm, set `control_plane_files.kubeadm: true` in etcd-dr.yaml.", _NEW_SNAPSHOT)
     return hint(
         _ENABLE_FILES,
-        "If that is set, check that each file exists on the node and is not a link to another directory. If root does "
-        "not own the file, add this Helm value:",
-        ShellCommand("securityContext: {capabilities: {add: [DAC_READ_SEARCH]}}"),
+        "If that is set, check that each file exists on the node and is not a link to another directory.",
+        PERMISSION_HINT,
         _NEW_SNAPSHOT,
     )
-
-
-def _mount_hint(paths: Iterable[str]) -> str | None:
-    """Return the Helm values that make the paths readable in the pod, or None if `kubeadm: true` mounts all of them."""
-    candidates = {
-        _directory_to_mount(escape_unprintable(path)) for path in paths if not is_below(path, KUBERNETES_DIRECTORY)
-    }
-    mounts = sorted(path for path in candidates if not any(is_below(path, other) for other in candidates - {path}))
-    if not mounts:
-        return None
-    names = {path: _volume_name(path) for path in mounts}
-    volumes = ", ".join(f"{{name: {names[path]}, hostPath: {{path: {path}}}}}" for path in mounts)
-    volume_mounts = ", ".join(f"{{name: {names[path]}, mountPath: {path}, readOnly: true}}" for path in mounts)
-    return hint(
-        f"The operator's pod can read only {KUBERNETES_DIRECTORY} on its node. Add these Helm values:",
-        ShellCommand(f"extraVolumes: [{volumes}]\nextraVolumeMounts: [{volume_mounts}]"),
-    )
-
-
-def _directory_to_mount(path: str) -> str:
-    """Return the file's directory, because a mounted file is not updated when an editor replaces it.
-
-    A directory that the image also has, such as /etc or /etc/ssl/certs, must not be hidden by a mount.
-    """
-    directory = posixpath.dirname(path)
-    is_in_image = directory.count("/") < 2 or any(is_below(directory, root) for root in ("/etc/ssl", "/usr"))
-    is_directory = not posixpath.splitext(path)[1]
-    return path if is_in_image or is_directory or directory == "/var/lib" else directory
-
-
-def _volume_name(path: str) -> str:
-    name = "".join(character if character.isascii() and character.isalnum() else "-" for character in path.lower())
-    return f"host{name[-58:]}".rstrip("-")

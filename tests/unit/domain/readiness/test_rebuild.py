@@ -119,8 +119,8 @@ def test_stores_that_may_be_lost_with_the_machines(settings: dict[str, object], 
     ("paths", "mounts"),
     [
         (("/etc/haproxy/a.cfg", "/etc/haproxy/tls/b.pem", "/etc/kubernetes/c.yaml"), ["/etc/haproxy"]),
-        (("/etc/audit.yaml", "/etc/balancer"), ["/etc/audit.yaml", "/etc/balancer"]),
-        (("/etc/ssl/certs/oidc.pem",), ["/etc/ssl/certs/oidc.pem"]),
+        (("/etc/audit.yaml", "/etc/balancer"), ["/etc"]),
+        (("/srv/balancer", "/var/lib/oidc.pem"), ["/srv/balancer", "/var/lib/oidc.pem"]),
     ],
 )
 def test_a_missing_file_is_reported_with_the_helm_values_that_mount_it(
@@ -130,12 +130,7 @@ def test_a_missing_file_is_reported_with_the_helm_values_that_mount_it(
 
     [reason] = evaluate_rebuild(backup(checked(problem)), remote_stores=REMOTE).reasons
 
-    values = yaml.safe_load("\n".join(hint_commands(reason.next_step)[:2]))
-    host_paths = {volume["name"]: volume["hostPath"]["path"] for volume in values["extraVolumes"]}
-    assert list(host_paths.values()) == mounts
-    assert values["extraVolumeMounts"] == [
-        {"name": name, "mountPath": path, "readOnly": True} for name, path in host_paths.items()
-    ]
+    assert yaml.safe_load(hint_commands(reason.next_step)[0]) == {"kubeadmHostPaths": mounts}
 
 
 def facts_of(*snapshots: Snapshot) -> ReadinessFacts:
