@@ -92,6 +92,12 @@ class ClusterObjects(Protocol):
 
     def restart_kube_proxy(self, *, deadline: float) -> None: ...
 
+    def spread_operator(self, *, deadline: float) -> None:
+        """Delete operator replicas that share a control-plane node, so that they are rescheduled on unused nodes.
+
+        The oldest replica on each node keeps running.
+        """
+
 
 class ApiServer(Protocol):
     """Administrator access to one kube-apiserver, for checking the control plane after a recovery.

@@ -59,11 +59,40 @@ class KubeClusterObjects:
         for pod in self._api.get(path, labelSelector="k8s-app=kube-proxy", seconds=deadline).get("items") or ():
             self._delete_pod(pod, deadline)
 
+    def operator_pods(self, *, deadline: float) -> list[KubernetesObject]:
+        listing = self._api.get("/api/v1/pods", labelSelector="app.kubernetes.io/component=operator", seconds=deadline)
+        return list(filter(_is_operator_pod, listing.get("items") or ()))
+
+    def spread_operator(self, *, deadline: float) -> None:
+        # No scheduling rule can replace this. A rule that waits for a second node never passes in a one-node cluster.
+        nodes = {node.name for node in self.nodes(deadline=deadline) if node.is_control_plane and _accepts_pods(node)}
+        replica_sets: dict[str, list[KubernetesObject]] = {}
+        for pod in sorted(self.operator_pods(deadline=deadline), key=lambda pod: pod["metadata"]["creationTimestamp"]):
+            metadata = pod["metadata"]
+            is_active = "deletionTimestamp" not in metadata and pod["status"].get("phase") in ("Pending", "Running")
+            if is_active and metadata.get("ownerReferences") and pod["spec"].get("nodeName") in nodes:
+                replica_sets.setdefault(metadata["ownerReferences"][0]["uid"], []).append(pod)
+        for pods in replica_sets.values():
+            oldest = {pod["spec"]["nodeName"]: pod for pod in reversed(pods)}
+            surplus = [pod for pod in pods if pod not in oldest.values()]
+            for pod in surplus[: len(nodes) - len(oldest)]:
+                self._delete_pod(pod, deadline)
+
     def _delete_pod(self, pod: KubernetesObject, deadline: float, *, grace_seconds: int | None = None) -> None:
         metadata = pod["metadata"]
         path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}"
         with suppress(ResourceMissing, ResourceConflict):
             self._api.delete(path, uid=metadata["uid"], grace_seconds=grace_seconds, seconds=deadline)
+
+
+def _is_operator_pod(pod: KubernetesObject) -> bool:
+    labels: Mapping[str, str] = pod["metadata"]["labels"]
+    return labels.get("app.kubernetes.io/name") == "etcd-dr" or labels.get("helm.sh/chart", "").startswith("etcd-dr-")
+
+
+def _accepts_pods(node: NodeObject) -> bool:
+    """Return false if the node is cordoned, not ready or unreachable."""
+    return not any(taint["key"].startswith("node.") and taint["effect"] == "NoSchedule" for taint in node.taints)
 
 
 def _config_map_path(name: str) -> str:

@@ -81,9 +81,8 @@ class KubeApiServer:
         )
 
     def operator_pods(self, *, since: int, deadline: float) -> tuple[OperatorPod, ...]:
-        listing = self._api.get("/api/v1/pods", labelSelector="app.kubernetes.io/component=operator", seconds=deadline)
         pods = []
-        for pod in filter(_is_operator_pod, listing.get("items") or ()):
+        for pod in self.objects.operator_pods(deadline=deadline):
             problem = _pod_problem(pod)
             if node := pod["spec"].get("nodeName"):
                 lease = self._get_if_exists(f"{_LEASES_PATH.format('kube-node-lease')}/{node}", deadline)
@@ -236,11 +235,6 @@ class KubeApiServer:
 
 def open_api_server(access: ApiAccess) -> KubeApiServer:
     return KubeApiServer(open_server(access.url, access.kubeconfig), host=access.host)
-
-
-def _is_operator_pod(pod: KubernetesObject) -> bool:
-    labels: Mapping[str, str] = pod["metadata"]["labels"]
-    return labels.get("app.kubernetes.io/name") == "etcd-dr" or labels.get("helm.sh/chart", "").startswith("etcd-dr-")
 
 
 def _pod_problem(pod: KubernetesObject) -> str:
