@@ -70,7 +70,7 @@ def test_collects_the_settings_of_the_kubelet_and_of_an_etcd_service(tmp_path: P
         "/etc/systemd/system/etcd.service": b"[Service]\nExecStart=/usr/local/bin/etcd\n",
         "/etc/systemd/system/etcd.service.d/env.conf": b"[Service]\nEnvironmentFile=/etc/etcd.env\n",
         "/etc/etcd.env": b"ETCD_TRUSTED_CA_FILE=/etc/ssl/etcd/ssl/ca.pem\n"
-        b"ETCD_CERT_FILE=/etc/ssl/etcd/ssl/member-cp1.pem\n",
+        b"ETCD_CERT_FILE=/etc/ssl/etcd/ssl/member-cp1.pem\nETCD_KEY_FILE=/etc/ssl/etcd/ssl/member-cp1-key.pem\n",
         "/etc/ssl/etcd/ssl/ca-key.pem": b"key",
         "/var/lib/kubelet/kubeadm-flags.env": b"",
     }
