@@ -138,7 +138,7 @@ def run_dialog(session: Any, request: RestoreRequest, prompter: Prompter, *, ver
     assert plan is not None
     dialog.show_plan(plan)
     if not request.yes:
-        dialog.confirm_plan(plan, ())
+        dialog.confirm_plan(plan)
     return plan
 
 

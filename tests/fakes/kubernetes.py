@@ -55,6 +55,7 @@ class FakeKubernetes:
     calls: list[tuple[str, str]] = field(default_factory=list)
     """The URL and the method name of each call."""
     unavailable_webhooks: tuple[BlockingWebhook, ...] = ()
+    webhook_exemptions: tuple = ()
     operators: dict[str, tuple[str, str]] = field(default_factory=dict)
     """The node and the waiting reason of each operator pod, by its name."""
     create_rejection: str = ""
@@ -171,10 +172,15 @@ class FakeApiServer:
         self._require_ready("advance_trial")
         return self._next_trial_state(name)
 
-    def delete_trial(self, name: str, *, deadline: float) -> None:
+    def delete_trial(self, name: str, *, deadline: float) -> str:
         self._require_ready("delete_trial")
         if self._cluster.trials.pop(name, None) is not None:
             self._cluster.deleted_trials.append(name)
+        return ""
+
+    def set_webhook_exemptions(self, exemptions, *, deadline: float) -> None:
+        self._require_ready("set_webhook_exemptions")
+        self._cluster.webhook_exemptions = tuple(exemptions)
 
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
         self._require_ready("nodes_and_requests")

@@ -27,6 +27,7 @@ from etcd_dr.domain.readiness.rebuild import RebuildAnswer, evaluate_rebuild
 from etcd_dr.domain.recovery import machine_checks
 from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.snapshots.companions import CompanionLimits
+from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import RecoveryError, UsageError
@@ -198,7 +199,7 @@ def restore_accepts(config_maps: Mapping[str, Mapping[str, str]], *, etcd_versio
     step = CheckMachines(id="03-check-machines", phase=0, machines=(machine,), lost=(), kept=(), **texts)
     try:
         settings = KubeadmSettings.parse(config_maps)
-        machine_checks.check_settings(step, settings)
+        machine_checks.check_settings(step, settings, select_rebuild_files(as_companions(NODE)))
         machine_checks.check_names(step, ())
         machine_checks.choose_endpoint(step, settings, port=6443)
     except RecoveryError:

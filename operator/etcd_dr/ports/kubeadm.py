@@ -41,6 +41,15 @@ class KubeadmNode(KubeletNode, Protocol):
     def read_static_pods(self, *, deadline: float) -> Mapping[str, MachineFile]:
         """Return the static pod manifests by their usual paths, including those that a recovery has moved aside."""
 
+    def find_existing(self, paths: Collection[str], *, deadline: float) -> frozenset[str]:
+        """Return the paths at which anything exists, including a directory or a socket."""
+
+    def read_etcd_version(self, program: str, *, deadline: float) -> str:
+        """Return the version of the etcd binary at this path, or an empty string if it cannot run."""
+
+    def enable_unit(self, name: str, *, deadline: float) -> None:
+        """Make systemd start a unit at boot."""
+
     def probe_endpoint(self, host: str, port: int, *, deadline: float) -> EndpointProbe: ...
 
     def write_work_files(self, files: Mapping[str, bytes], *, recovery_id: str, deadline: float) -> str:
@@ -55,13 +64,19 @@ class KubeadmNode(KubeletNode, Protocol):
         """Run kubeadm in the work directory, and return its standard output. Arguments must not contain secrets.
 
         kubeadm keeps running if the connection is lost. The next call waits until it has finished. With `--dry-run`,
-        kubeadm writes its files to the subdirectory `dry-run`.
+        kubeadm writes its files below the subdirectory `dry-run`.
         """
 
     def install_files(
-        self, files: Mapping[str, MachineFile], *, data_dir: str, recovery_id: str, deadline: float
+        self,
+        files: Mapping[str, MachineFile],
+        *,
+        directories: Sequence[str] = (),
+        data_dir: str,
+        recovery_id: str,
+        deadline: float,
     ) -> tuple[str, ...]:
-        """Start setting up a blank machine: create the files that it lacks, and return their paths.
+        """Start setting up a blank machine: create the directories and files that it lacks, and return the files.
 
         `data_dir` is the data directory that etcd will use.
         """

@@ -5,7 +5,7 @@ Failed API calls raise KubernetesError or one of its subclasses.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 from urllib.parse import urlsplit
@@ -14,6 +14,8 @@ from etcd_dr.domain.members.observation import KubernetesStatus
 from etcd_dr.domain.nodes.api_servers import ApiServerPod
 from etcd_dr.domain.nodes.node_objects import NodeMarks, NodeObject
 from etcd_dr.domain.objects.resources import ApiResource, ApiResources
+from etcd_dr.domain.objects.stored import StoredObject
+from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption
 from etcd_dr.domain.stale_state import BlockingWebhook
 
 KubernetesObject = dict[str, Any]
@@ -76,12 +78,16 @@ class ClusterObjects(Protocol):
     def update_config_map(self, name: str, data: Mapping[str, str], *, deadline: float) -> None:
         """Set these keys of a ConfigMap, and keep its other keys."""
 
+    def list_objects(self, path: str, *, deadline: float) -> list[StoredObject]:
+        """Return the objects of the collection at an API path."""
+
     def nodes(self, *, deadline: float) -> tuple[NodeObject, ...]: ...
 
     def delete_node(self, name: str, *, uid: str | None = None, deadline: float) -> None:
         """Delete a Node, and delete its pods without waiting for the kubelet.
 
-        If `uid` is given and another Node now has the name, nothing is deleted.
+        If `uid` is given and another Node now has the name, nothing is deleted. A pod that cannot be deleted, for
+        example because of a webhook, is left to Kubernetes' garbage collector.
         """
 
     def create_node(self, name: str, marks: NodeMarks, *, deadline: float) -> None:
@@ -137,6 +143,9 @@ class ApiServer(Protocol):
     def unavailable_webhooks(self, *, deadline: float) -> tuple[BlockingWebhook, ...]:
         """Return the fail-closed webhooks whose Service is missing or has no endpoints."""
 
+    def set_webhook_exemptions(self, exemptions: Sequence[WebhookExemption], *, deadline: float) -> None:
+        """Apply these exemptions, and remove all others that etcd-dr has added. Raises ResourceConflict."""
+
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
         """Return the readiness of the nodes and the pending certificate signing requests."""
 
@@ -147,10 +156,12 @@ class ApiServer(Protocol):
         The pod runs only on this API server's node (`match_api_server_pods`), because other nodes may be lost or still
         reconnecting. If the data shows a different Node for this API server later, the test continues on that Node. The
         pod uses an image that the node already has.
+
+        If a policy denies the namespace or the pod, the test continues in `default`, and then in `kube-system`.
         """
 
-    def delete_trial(self, name: str, *, deadline: float) -> None:
-        """Request deletion of the test pod's namespace, without waiting for it to disappear."""
+    def delete_trial(self, name: str, *, deadline: float) -> str:
+        """Request deletion of the test's objects. Return the reason if a policy denies that, or an empty string."""
 
     def close(self) -> None: ...
 

@@ -176,6 +176,13 @@ class KubernetesApi:
     ) -> KubernetesObject:
         return self._request_json("GET", path, query=query, accept=accept, seconds=seconds)
 
+    def get_if_exists(self, path: str, *, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS) -> KubernetesObject:
+        """Return the object, or an empty dictionary if it does not exist."""
+        try:
+            return self.get(path, seconds=seconds)
+        except ResourceMissing:
+            return {}
+
     def pages(
         self, path: str, *, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS, accept: str = JSON
     ) -> Iterator[KubernetesObject]:

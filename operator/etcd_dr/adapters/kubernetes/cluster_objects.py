@@ -6,11 +6,16 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.nodes.node_objects import NodeMarks, NodeObject
-from etcd_dr.errors import ResourceConflict, ResourceMissing
+from etcd_dr.domain.objects.body import ObjectBody
+from etcd_dr.domain.objects.stored import StoredObject
+from etcd_dr.domain.recovery.cluster_records import parse_node
+from etcd_dr.errors import KubernetesError, ResourceConflict, ResourceMissing
 from etcd_dr.ports.kubernetes import KubernetesObject
 
 _NODES = "/api/v1/nodes"
+_PARALLEL_DELETIONS = 16  # An unreachable webhook delays each deletion by its timeout.
 
 
 class KubeClusterObjects:
@@ -26,8 +31,13 @@ class KubeClusterObjects:
     def update_config_map(self, name: str, data: Mapping[str, str], *, deadline: float) -> None:
         self._api.merge(_config_map_path(name), {"data": dict(data)}, seconds=deadline)
 
+    def list_objects(self, path: str, *, deadline: float) -> list[StoredObject]:
+        listing = self._api.get(path, seconds=deadline)
+        type_names = (listing["apiVersion"], listing["kind"].removesuffix("List"), path.rpartition("/")[2])
+        return [StoredObject(*type_names, ObjectBody(item)) for item in listing.get("items") or ()]
+
     def nodes(self, *, deadline: float) -> tuple[NodeObject, ...]:
-        return tuple(map(_parse_node, self._api.get(_NODES, seconds=deadline).get("items") or ()))
+        return tuple(map(parse_node, self.list_objects(_NODES, deadline=deadline)))
 
     def delete_node(self, name: str, *, uid: str | None = None, deadline: float) -> None:
         try:
@@ -38,8 +48,12 @@ class KubeClusterObjects:
             return
         # The garbage collector would delete these pods only after a minute, and no replacement starts until then.
         pods = self._api.get("/api/v1/pods", fieldSelector=f"spec.nodeName={name}", seconds=deadline)
-        for pod in pods.get("items") or ():
-            self._delete_pod(pod, deadline, grace_seconds=0)
+
+        def delete(pod: KubernetesObject) -> None:
+            with suppress(KubernetesError):
+                self._delete_pod(pod, deadline, grace_seconds=0)
+
+        run_all(delete, pods.get("items") or (), limit=_PARALLEL_DELETIONS)
 
     def create_node(self, name: str, marks: NodeMarks, *, deadline: float) -> None:
         node = {"metadata": {"name": name, "labels": marks.labels}, "spec": {"taints": marks.taints}}
@@ -48,7 +62,7 @@ class KubeClusterObjects:
 
     def mark_node(self, name: str, marks: NodeMarks, *, deadline: float) -> None:
         current = self._api.get(f"{_NODES}/{name}", seconds=deadline)
-        node = _parse_node(current)
+        node = parse_node(StoredObject("v1", "Node", "nodes", ObjectBody(current)))
         metadata = {"resourceVersion": current["metadata"]["resourceVersion"], "labels": marks.label_changes(node)}
         patch = {"metadata": metadata, "spec": {"taints": marks.merged_taints(node)}}
         self._api.merge(f"{_NODES}/{name}", patch, seconds=deadline)
@@ -98,14 +112,3 @@ def _accepts_pods(node: NodeObject) -> bool:
 def _config_map_path(name: str) -> str:
     namespace, _, name = name.partition("/")
     return f"/api/v1/namespaces/{namespace}/configmaps/{name}"
-
-
-def _parse_node(node: KubernetesObject) -> NodeObject:
-    metadata = node["metadata"]
-    return NodeObject(
-        name=metadata["name"],
-        uid=metadata["uid"],
-        labels=metadata.get("labels") or {},
-        taints=(node.get("spec") or {}).get("taints") or (),
-        addresses=frozenset(entry["address"] for entry in (node.get("status") or {}).get("addresses") or ()),
-    )

@@ -1,47 +1,39 @@
 """Checks the health of the control plane through one kube-apiserver.
 
 The checks cover readiness, leader leases, node status and whether a test pod can run.
-
-The test pod is created only after its service account exists, because the API server reports a missing service account
-with an error that is indistinguishable from a missing permission.
-
-The pod runs `kube-apiserver --version`, because the kube-apiserver image is already on every control-plane node. The
-pod requests no resources, so it can be scheduled on a full node. It meets the restricted Pod Security Standard.
 """
 
 from __future__ import annotations
 
-import hashlib
 import ipaddress
 import re
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from typing import Any
+from collections.abc import Sequence
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.cluster_objects import KubeClusterObjects
 from etcd_dr.adapters.kubernetes.fields import parse_time
 from etcd_dr.adapters.kubernetes.login import open_server
+from etcd_dr.adapters.kubernetes.pod_trial import PodTrials
 from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
 from etcd_dr.domain.nodes.api_servers import ApiServerPod, match_api_server_pods
+from etcd_dr.domain.recovery.webhook_deadlocks import CONDITION_NAME, WebhookExemption
 from etcd_dr.domain.stale_state import WEBHOOK_KINDS, BlockingWebhook
 from etcd_dr.domain.text import collapse_whitespace
-from etcd_dr.errors import ApiDenied, ResourceConflict, ResourceInvalid, ResourceMissing
+from etcd_dr.errors import ResourceConflict, ResourceMissing
 from etcd_dr.ports.kubernetes import ApiAccess, KubernetesObject, LeaderLease, OperatorPod, PodTrial
 
 _CSR_PATH = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 _MAX_REASON_LENGTH = 300
 _WEBHOOKS_PATH = "/apis/admissionregistration.k8s.io/v1"
 _LEASES_PATH = "/apis/coordination.k8s.io/v1/namespaces/{}/leases"
-_TEST_CONTAINER_NAME = "trial"
 _ADVERTISE_ADDRESS_FLAG = re.compile(r"--advertise-address[= ](\S+)")
-_STARTED_PHASES = ("Running", "Succeeded")
 
 
 class KubeApiServer:
     def __init__(self, api: KubernetesApi, *, host: str = "") -> None:
         self._api = api
         self._host = host
+        self._trials = PodTrials(api, host=host)
         self.objects = KubeClusterObjects(api)
 
     def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]:
@@ -85,7 +77,7 @@ class KubeApiServer:
         for pod in self.objects.operator_pods(deadline=deadline):
             problem = _pod_problem(pod)
             if node := pod["spec"].get("nodeName"):
-                lease = self._get_if_exists(f"{_LEASES_PATH.format('kube-node-lease')}/{node}", deadline)
+                lease = self._api.get_if_exists(f"{_LEASES_PATH.format('kube-node-lease')}/{node}", seconds=deadline)
                 if not lease or _revision(lease) <= since:
                     problem = f"node {node} has not reported its status"
             pods.append(OperatorPod(pod["metadata"]["namespace"], pod["metadata"]["name"], problem))
@@ -123,28 +115,25 @@ class KubeApiServer:
             return True, False
         return True, any(subset.get("addresses") for subset in endpoints.get("subsets") or ())
 
+    def set_webhook_exemptions(self, exemptions: Sequence[WebhookExemption], *, deadline: float) -> None:
+        wanted = {(entry.kind, entry.configuration, entry.webhook): [entry.match_condition] for entry in exemptions}
+        for kind in WEBHOOK_KINDS:
+            path = f"{_WEBHOOKS_PATH}/{kind.lower()}s"
+            for configuration in self._api.get(path, seconds=deadline).get("items") or ():
+                name = configuration["metadata"]["name"]
+                is_changed = False
+                for webhook in configuration.get("webhooks") or ():
+                    current = webhook.get("matchConditions") or []
+                    others = [condition for condition in current if condition["name"] != CONDITION_NAME]
+                    webhook["matchConditions"] = others + wanted.get((kind, name, webhook["name"]), [])
+                    is_changed |= webhook["matchConditions"] != current
+                if is_changed:  # Webhooks are never called for their own configurations.
+                    self._api.replace(f"{path}/{name}", configuration, seconds=deadline)
+
     def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
-        if not self._get_if_exists(f"/api/v1/namespaces/{name}/serviceaccounts/default", deadline):
-            self._create_if_missing("/api/v1/namespaces", {"metadata": {"name": name}}, deadline)
-            return PodTrial(
-                "waiting for kube-controller-manager to create the default service account in the test namespace"
-            )
         servers = self._read_api_server_pods(deadline)
         server = match_api_server_pods(servers, {self._host: self._host}).get(self._host)
-        if server is None:
-            return PodTrial(f"waiting for the kubelet to register the kube-apiserver pod for {self._host}")
-
-        pods = f"/api/v1/namespaces/{name}/pods"
-        test_pod = _build_test_pod(servers[server])
-        if existing := self._get_if_exists(f"{pods}/{test_pod['metadata']['name']}", deadline):
-            return self._test_pod_progress(existing, name, deadline)
-        try:
-            self._create_if_missing(pods, test_pod, deadline)
-        except (ApiDenied, ResourceInvalid) as error:
-            if "is being terminated" in error.message:
-                return PodTrial("the namespace of a previous test pod is still terminating")
-            return PodTrial("", rejection=error.message)
-        return PodTrial("waiting for kube-scheduler to schedule the test pod")
+        return self._trials.advance(name, servers[server] if server is not None else None, deadline=deadline)
 
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
         nodes = self._api.get("/api/v1/nodes", seconds=deadline)
@@ -154,50 +143,17 @@ class KubeApiServer:
             requests=_pending_signing_requests(requests.get("items") or ()),
         )
 
-    def delete_trial(self, name: str, *, deadline: float) -> None:
-        try:
-            self._api.delete(f"/api/v1/namespaces/{name}", seconds=deadline)
-        except (ResourceMissing, ResourceConflict):
-            return
+    def delete_trial(self, name: str, *, deadline: float) -> str:
+        return self._trials.delete(name, deadline=deadline)
 
     def close(self) -> None:
         self._api.close()
-
-    def _test_pod_progress(self, pod: KubernetesObject, namespace: str, deadline: float) -> PodTrial:
-        node = str(pod["spec"].get("nodeName") or "")
-        status = pod.get("status") or {}
-        # Also check the container state. A finished pod's phase changes only after the kubelet removes its sandbox.
-        states = [
-            container.get("state") or {}
-            for container in status.get("containerStatuses") or ()
-            if container["name"] == _TEST_CONTAINER_NAME
-        ]
-        if status.get("phase") in _STARTED_PHASES or any(
-            state.get("terminated", {}).get("exitCode") == 0 for state in states
-        ):
-            return PodTrial("", node=node)
-        if status.get("phase") == "Failed":  # Kubernetes never restarts such a pod, even after its node has recovered.
-            with suppress(ResourceMissing, ResourceConflict):
-                path = f"/api/v1/namespaces/{namespace}/pods/{pod['metadata']['name']}"
-                self._api.delete(path, uid=pod["metadata"]["uid"], seconds=deadline)
-            return PodTrial("waiting for a new test pod", node=node, failure=_failure_reason(status, states))
-        if not node:
-            conditions = [
-                condition for condition in status.get("conditions") or () if condition["type"] == "PodScheduled"
-            ]
-            messages = [str(condition.get("message") or "") for condition in conditions]
-            return PodTrial(_append_last_reason("waiting for kube-scheduler to schedule the test pod", messages))
-        events = self._api.get(f"/api/v1/namespaces/{namespace}/events", seconds=deadline).get("items") or ()
-        warnings = [str(event.get("message") or "") for event in events if event.get("type") == "Warning"]
-        return PodTrial(
-            _append_last_reason(f"waiting for the kubelet on {node} to start the test pod", warnings), node=node
-        )
 
     def _read_api_server_pods(self, deadline: float) -> dict[ApiServerPod, KubernetesObject]:
         """Return the state of each kube-apiserver pod, mapped to the pod's object."""
         selector = "component=kube-apiserver,tier=control-plane"
         listing = self._api.get("/api/v1/namespaces/kube-system/pods", labelSelector=selector, seconds=deadline)
-        endpoints = self._get_if_exists("/api/v1/namespaces/default/endpoints/kubernetes", deadline)
+        endpoints = self._api.get_if_exists("/api/v1/namespaces/default/endpoints/kubernetes", seconds=deadline)
         endpoint_ips = {
             endpoint["ip"] for subset in endpoints.get("subsets") or () for endpoint in subset.get("addresses") or ()
         }
@@ -206,8 +162,8 @@ class KubeApiServer:
 
     def _describe_api_server_pod(self, pod: KubernetesObject, endpoint_ips: set[str], deadline: float) -> ApiServerPod:
         name = str(pod["spec"]["nodeName"])
-        node = self._get_if_exists(f"/api/v1/nodes/{name}", deadline)
-        lease = self._get_if_exists(f"{_LEASES_PATH.format('kube-node-lease')}/{name}", deadline)
+        node = self._api.get_if_exists(f"/api/v1/nodes/{name}", seconds=deadline)
+        lease = self._api.get_if_exists(f"{_LEASES_PATH.format('kube-node-lease')}/{name}", seconds=deadline)
         advertised = _advertised_address(pod)
         addresses = {name, *(entry["address"] for entry in (node.get("status") or {}).get("addresses") or ())}
         return ApiServerPod(
@@ -218,19 +174,6 @@ class KubeApiServer:
             heartbeat_revision=_revision(lease) if lease else 0,
             is_endpoint=not endpoint_ips.isdisjoint({advertised} if advertised else addresses),
         )
-
-    def _get_if_exists(self, path: str, deadline: float) -> KubernetesObject:
-        """Return the object, or an empty dictionary if it does not exist."""
-        try:
-            return self._api.get(path, seconds=deadline)
-        except ResourceMissing:
-            return {}
-
-    def _create_if_missing(self, path: str, body: Mapping[str, Any], deadline: float) -> None:
-        try:
-            self._api.create(path, body, seconds=deadline)
-        except ResourceConflict:
-            return
 
 
 def open_api_server(access: ApiAccess) -> KubeApiServer:
@@ -260,19 +203,6 @@ def _advertised_address(pod: KubernetesObject) -> str:
     except ValueError:
         return ""
     return "" if address.is_unspecified else str(address)
-
-
-def _append_last_reason(message: str, reasons: list[str]) -> str:
-    return f"{message} ({collapse_whitespace(reasons[-1])[:300]})" if reasons and reasons[-1] else message
-
-
-def _failure_reason(status: KubernetesObject, container_states: Sequence[KubernetesObject]) -> str:
-    exits = [state["terminated"] for state in container_states if "terminated" in state]
-    reasons = [
-        status.get("message"),
-        *(terminated.get("message") or f"exit status {terminated['exitCode']}" for terminated in exits),
-    ]
-    return collapse_whitespace(str(next(filter(None, reasons), "no reason was reported")))[:_MAX_REASON_LENGTH]
 
 
 def _readiness(node: KubernetesObject) -> NodeReadiness:
@@ -314,45 +244,3 @@ def _pending_signing_requests(requests: Sequence[KubernetesObject]) -> tuple[Sig
 
 def _revision(document: KubernetesObject) -> int:
     return int(document["metadata"]["resourceVersion"])
-
-
-def _build_test_pod(server: KubernetesObject) -> KubernetesObject:
-    """Return a test pod for the node of this kube-apiserver pod.
-
-    The pod's name depends on the node, so that a pod that is stuck on a lost node does not block the test.
-    """
-    container = server["spec"]["containers"][0]
-    program = next(iter(container.get("command") or ()), "kube-apiserver")
-    node = str(server["spec"]["nodeName"])
-    terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]
-    return {
-        "metadata": {"name": f"trial-{hashlib.sha256(node.encode()).hexdigest()[:10]}"},
-        "spec": {
-            "restartPolicy": "Never",
-            "terminationGracePeriodSeconds": 0,
-            "automountServiceAccountToken": False,
-            "tolerations": [{"operator": "Exists"}],
-            "affinity": {
-                "nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}
-            },
-            "securityContext": {
-                "runAsNonRoot": True,
-                "runAsUser": 65534,
-                "seccompProfile": {"type": "RuntimeDefault"},
-            },
-            "containers": [
-                {
-                    "name": _TEST_CONTAINER_NAME,
-                    "image": container["image"],
-                    "command": [program, "--version"],
-                    "terminationMessagePolicy": "FallbackToLogsOnError",
-                    "securityContext": {
-                        "allowPrivilegeEscalation": False,
-                        # The program in the official image has this file capability, and cannot be executed without
-                        # it (kubernetes/kubernetes#100914).
-                        "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]},
-                    },
-                }
-            ],
-        },
-    }

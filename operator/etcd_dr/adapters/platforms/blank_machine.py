@@ -1,14 +1,17 @@
-"""Determines whether a machine without an etcd manifest is ready for kubeadm to set it up. Nothing is modified."""
+"""Determines whether a machine without etcd's manifest or unit is ready to be set up. Nothing is modified."""
 
 from __future__ import annotations
 
 import ipaddress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from etcd_dr.adapters.platforms.data_directory import DataDirectory
 from etcd_dr.adapters.platforms.inspection import NodeProbe, ScriptSections
+from etcd_dr.adapters.platforms.shell import NodeSession
 from etcd_dr.domain.nodes.discovery import node_name
 from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.nodes.kubeadm import DEFAULT_DATA_DIRECTORY, client_url, peer_url
+from etcd_dr.domain.nodes.report import NodeReport
 
 # The CAs and other static pods are not traces of a node, because the user may have copied them to the machine.
 # Arguments: HOST MANIFESTS_DIR DATA_DIR.
@@ -31,7 +34,7 @@ section routes; ip -o route show default 2>/dev/null; ip -6 -o route show defaul
 
 @dataclass(frozen=True, slots=True)
 class UnconfiguredMachine:
-    """A machine without an etcd manifest, and the etcd settings that kubeadm would give it.
+    """A machine without etcd's manifest or unit, and the etcd settings that kubeadm would give it.
 
     `obstacle` states why kubeadm cannot set up the machine, and is empty if the machine is blank.
     """
@@ -54,6 +57,19 @@ def inspect_unconfigured(probe: NodeProbe, *, node: str, host: str, manifests_di
         obstacle = "the machine's IP address cannot be determined"
     urls = ((peer_url(address or host),), (client_url(address or host),))
     return UnconfiguredMachine(LaunchConfig(name, DEFAULT_DATA_DIRECTORY, *urls), obstacle)
+
+
+def with_blank_state(
+    report: NodeReport, probe: NodeProbe, session: NodeSession, *, host: str, manifests_dir: str
+) -> NodeReport:
+    """Mark a node without etcd's manifest or unit as blank, or add the reason why it is not."""
+    machine = inspect_unconfigured(probe, node=report.name, host=host, manifests_dir=manifests_dir)
+    if machine.obstacle:
+        return replace(report, not_blank_reason=machine.obstacle)
+    inspected = DataDirectory.from_launch(machine.launch, session).inspect(report, is_running=False)
+    if inspected.data is None:
+        return replace(report, not_blank_reason=str(inspected.missing_disk))
+    return replace(inspected, etcd=machine.launch, unknown_reason="", is_running=False, is_blank=True)
 
 
 def _advertise_address(host: str, sections: ScriptSections) -> str:

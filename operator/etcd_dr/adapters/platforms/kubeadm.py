@@ -10,6 +10,7 @@ import posixpath
 import tarfile
 from collections.abc import Collection, Mapping, Sequence
 
+from etcd_dr.adapters.platforms.inspection import parse_version_output
 from etcd_dr.adapters.platforms.node import ServiceT, ShellNode
 from etcd_dr.adapters.platforms.scripts import EXIT_CONFLICT, EXIT_NOT_FOUND
 from etcd_dr.adapters.platforms.shell import NodeSession
@@ -37,6 +38,12 @@ if [ $# -gt 0 ]; then tar -c -h -f - -- "$@" | head -c "$limit"; fi
 
 # Prints the manifests that recoveries have moved aside, oldest first. Arguments: KUBERNETES_DIRECTORY.
 _LIST_MOVED_MANIFESTS = 'ls -tr -- "$1"/etcd-dr-*/*.yaml 2>/dev/null || true\n'
+
+_FIND_EXISTING = """for path in "$@"; do if [ -e "$path" ]; then printf '%s\\n' "$path"; fi; done\n"""
+
+_PRINT_VERSION = 'bounded "$1" --version 2>/dev/null || true\n'
+
+_ENABLE_UNIT = 'systemctl enable -- "$1"\n'
 
 # Arguments: HOST PORT.
 _PROBE_ENDPOINT = """\
@@ -82,7 +89,8 @@ printf '%s\\n' "$said"
 """
 
 # Creates the files in the archive on standard input that the machine lacks, and prints their paths. `created` lists a
-# file before it exists, so that `_MAKE_BLANK` finds it after any interruption. Arguments: WORK_DIR DATA_DIR.
+# file before it exists, so that `_MAKE_BLANK` finds it after any interruption.
+# Arguments: WORK_DIR DATA_DIR DIRECTORY...
 _INSTALL_FILES = f"""\
 {_ENTER}if [ ! -d original ]; then
   printf '%s\\n' "$1" > data-dir
@@ -91,6 +99,8 @@ _INSTALL_FILES = f"""\
   if [ -d {KUBERNETES_DIRECTORY} ]; then cp -a {KUBERNETES_DIRECTORY}/. original.part/; fi
   mv original.part original
 fi
+shift
+for directory in "$@"; do (umask 022; mkdir -p -- "$directory"); done
 trap 'rm -rf -- "$work/staged"' EXIT
 rm -rf staged
 mkdir staged
@@ -111,10 +121,22 @@ systemctl enable kubelet >/dev/null 2>&1 || true  # kubeadm starts the kubelet, 
 # `kubeadm reset` as a whole would delete etcd's data. Arguments: WORK_DIR RECOVERY_ID.
 _MAKE_BLANK = f"""\
 if [ ! -d "$1/original" ]; then exit {EXIT_NOT_FOUND}; fi
-{_ENTER}kubeadm reset phase cleanup-node < /dev/null > output 2>&1 || {{ tail -n 5 output >&2; exit 1; }}
+{_ENTER}unit=$(sed -n '/\\.service$/p' created 2>/dev/null) || true
+if [ -f "$unit" ]; then
+  systemctl disable --now -- "${{unit##*/}}"
+  rm -f -- "$unit.d"/*etcd-dr*
+fi
+socket=$(sed -n 's/^  criSocket: //p' kubeadm.yaml)
+pki=$(sed -n 's/^certificatesDir: //p' kubeadm.yaml)
+kubeadm reset phase cleanup-node ${{socket:+"--cri-socket=$socket"}} ${{pki:+"--cert-dir=$pki"}} \\
+  < /dev/null > output 2>&1 || {{ tail -n 5 output >&2; exit 1; }}
 member=$(cat data-dir)/member
 if [ -e "$member" ]; then mv -- "$member" "$member.etcd-dr-$1-abandoned"; fi
 if [ -f created ]; then while read -r path; do rm -f -- "$path"; done < created; fi
+if [ -n "$unit" ]; then
+  systemctl daemon-reload
+  systemctl reset-failed -- "${{unit##*/}}" 2>/dev/null || true
+fi
 rm -rf -- "{KUBERNETES_DIRECTORY}/etcd-dr-$1"
 for entry in original/* original/.[!.]*; do
   if [ -e "$entry" ]; then cp -a -- "$entry" {KUBERNETES_DIRECTORY}/; fi
@@ -151,6 +173,16 @@ class ShellKubeadmNode(ShellNode[ServiceT]):
         }
         manifests = {path: file for path, file in manifests.items() if path in KUBEADM_MANIFESTS}
         return manifests | {path: file for path, file in files.items() if path not in moved}
+
+    def find_existing(self, paths: Collection[str], *, deadline: float) -> frozenset[str]:
+        output = self._shell.run(_FIND_EXISTING, *paths, deadline=deadline).output if paths else b""
+        return frozenset(output.decode(errors="replace").splitlines())
+
+    def read_etcd_version(self, program: str, *, deadline: float) -> str:
+        return parse_version_output(self._shell.run(_PRINT_VERSION, program, deadline=deadline).output) or ""
+
+    def enable_unit(self, name: str, *, deadline: float) -> None:
+        NodeSession.start(self._shell, deadline=deadline).output(_ENABLE_UNIT, name)
 
     def probe_endpoint(self, host: str, port: int, *, deadline: float) -> EndpointProbe:
         output = self._shell.run(_PROBE_ENDPOINT, host, str(port), deadline=deadline).output.decode(errors="replace")
@@ -190,11 +222,17 @@ class ShellKubeadmNode(ShellNode[ServiceT]):
         )
 
     def install_files(
-        self, files: Mapping[str, MachineFile], *, data_dir: str, recovery_id: str, deadline: float
+        self,
+        files: Mapping[str, MachineFile],
+        *,
+        directories: Sequence[str] = (),
+        data_dir: str,
+        recovery_id: str,
+        deadline: float,
     ) -> tuple[str, ...]:
         session, work_dir = self._start(recovery_id, deadline)
         archive = _pack(files)
-        result = session.run(_INSTALL_FILES, work_dir, data_dir, feed=lambda write: write(archive))
+        result = session.run(_INSTALL_FILES, work_dir, data_dir, *directories, feed=lambda write: write(archive))
         return tuple(sorted(result.output.decode().splitlines()))
 
     def make_blank(self, *, recovery_id: str, deadline: float) -> bool:

@@ -15,8 +15,7 @@ from pathlib import PurePosixPath
 
 from etcd_dr.adapters.etcd_settings import READ_CONFIG
 from etcd_dr.adapters.platforms import scripts, static_pod_scripts
-from etcd_dr.adapters.platforms.blank_machine import inspect_unconfigured
-from etcd_dr.adapters.platforms.data_directory import DataDirectory
+from etcd_dr.adapters.platforms.blank_machine import with_blank_state
 from etcd_dr.adapters.platforms.inspection import NodeProbe
 from etcd_dr.adapters.platforms.kubelet import (
     ETCD_GRACE_SECONDS,
@@ -110,7 +109,13 @@ class StaticPodService(KubernetesService):
 
     def _without_manifest(self, report: NodeReport, probe: NodeProbe) -> NodeReport:
         reason = f"the pod manifest {self._file} is missing from {self.kubelet.manifests_dir}"
-        report = self._inspect_unconfigured(replace(report, unknown_reason=reason), probe)
+        report = with_blank_state(
+            replace(report, unknown_reason=reason),
+            probe,
+            self.session,
+            host=self._address,
+            manifests_dir=self.kubelet.manifests_dir,
+        )
         if report.is_blank or not report.misplaced_etcd_manifest:
             return report
         return replace(
@@ -118,17 +123,6 @@ class StaticPodService(KubernetesService):
             unknown_reason=f"{reason}, but an etcd manifest was found at {report.misplaced_etcd_manifest}",
             launch_advice=report.move_back_hint(),
         )
-
-    def _inspect_unconfigured(self, report: NodeReport, probe: NodeProbe) -> NodeReport:
-        machine = inspect_unconfigured(
-            probe, node=report.name, host=self._address, manifests_dir=self.kubelet.manifests_dir
-        )
-        if machine.obstacle:
-            return replace(report, not_blank_reason=machine.obstacle)
-        inspected = DataDirectory.from_launch(machine.launch, self.session).inspect(report, is_running=False)
-        if inspected.data is None:
-            return replace(report, not_blank_reason=str(inspected.missing_disk))
-        return replace(inspected, etcd=machine.launch, unknown_reason="", is_running=False, is_blank=True)
 
     def is_running(self) -> bool | None:
         try:

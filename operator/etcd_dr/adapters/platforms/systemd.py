@@ -22,6 +22,7 @@ from functools import cached_property
 
 from etcd_dr.adapters.platforms import scripts, static_pod_scripts
 from etcd_dr.adapters.platforms.api_server_setup import API_SERVER_UNIT, read_api_server_setup, read_unit_flags
+from etcd_dr.adapters.platforms.blank_machine import with_blank_state
 from etcd_dr.adapters.platforms.inspection import PRINT_VERSION, NodeProbe, parse_unit_state, parse_version_output
 from etcd_dr.adapters.platforms.kubelet import (
     ManifestFile,
@@ -47,6 +48,7 @@ from etcd_dr.adapters.platforms.systemd_unit import (
 )
 from etcd_dr.adapters.programs import ProgramResult
 from etcd_dr.config.connections import ControlPlaneSection, NodeSection, StaticPodSection, SystemdSection
+from etcd_dr.domain.nodes import etcd_service
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import LaunchConfig, raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import NodeReport
@@ -54,6 +56,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 
 _SHOW = 'systemctl show -p "$2" -- "$1"\n'
+_HAS_KUBEADM_AND_ETCD = "if command -v kubeadm >/dev/null 2>&1; then command -v etcd || true; fi\n"
 # Stops and fences a unit, and prints whether it was running. Arguments: UNIT RECOVERY_ID DROP_IN_DIR STATE_DIR.
 _STOP = f"""\
 ran=$4/$2/$1.ran
@@ -168,11 +171,18 @@ class SystemdService(KubernetesService):
         self, session: NodeSession, settings: SystemdSection, pods: StaticPodSection, *, address: str = ""
     ) -> None:
         super().__init__(session, pods, address=address)
+        self._address = address
         self._settings = settings
         self._unit = settings.unit
 
     def inspect(self, probe: NodeProbe) -> NodeReport:
         report, startup = self._inspect_unit(probe)
+        has_no_unit = startup is None and not report.launch_advice and not probe.is_for_doctor
+        if has_no_unit and self._unit == etcd_service.UNIT and probe.output(_HAS_KUBEADM_AND_ETCD).strip():
+            directory = self.kubelet.manifests_dir
+            report = with_blank_state(report, probe, self.session, host=self._address, manifests_dir=directory)
+            if report.is_blank:
+                return report
         if startup is not None and startup.program:
             report = replace(report, etcd_version=parse_version_output(probe.output(PRINT_VERSION, startup.program)))
         report, manifests = self._with_api_server(report, probe)

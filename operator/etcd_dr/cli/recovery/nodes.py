@@ -16,6 +16,7 @@ from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of, is_pod_hostname
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
+from etcd_dr.domain.snapshots.file_coverage import FileCoverage, has_etcd_service
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.errors import EtcdDrError, NodeDenied, NothingPossible, StoreError
 from etcd_dr.hints import ROOT_SHELL, ShellCommand, hint
@@ -71,6 +72,8 @@ def find_nodes(
         target, discovery = detect_for_recovery(
             invocation, target, context, stored=stored, stored_urls=stored_urls, confirm=confirm, lost=lost
         )
+    if all(node.setup is None or node.setup.is_planned for node in discovery.nodes) and _had_etcd_service(archive):
+        target = target.replace(control_plane=target.require_control_plane().model_copy(update={"platform": "systemd"}))
     blocking = [node for node in discovery.nodes if isinstance(node.error, NodeDenied) or node.is_uncertain]
     if blocking and is_required:
         raise combine_errors(blocking)
@@ -78,6 +81,16 @@ def find_nodes(
     if not target.ssh_nodes and (discovery.was_confirmed or target.local_setup is None):
         invocation.add_to_hints([node.flag_value for node in discovery.nodes if not node.is_new])
     return target, combine_errors(blocking) if blocking else None
+
+
+def _had_etcd_service(archive: Archive | None) -> bool:
+    """Return whether the lost nodes ran etcd under systemd. Blank machines do not show how to set up etcd."""
+    try:
+        snapshots = read_catalog(archive).all_snapshots if archive is not None else ()
+    except StoreError:
+        return False
+    with_keys = [snapshot for snapshot in snapshots if snapshot.summary.file_coverage >= FileCoverage.SOME_KEYS]
+    return bool(with_keys) and has_etcd_service(max(with_keys, key=lambda snapshot: str(snapshot.id)).manifest)
 
 
 def _stored_urls(archive: Archive | None) -> list[str]:

@@ -52,6 +52,11 @@ control_plane_endpoint_option = click.option(
     show_default="the cluster's endpoint",
     help="Change the address of the Kubernetes API. Requires blank kubeadm machines.",
 )
+relax_webhooks_option = click.option(
+    "--relax-webhooks",
+    is_flag=True,
+    help="Let unreachable admission webhooks skip the writes that blank machines need, until the new nodes are ready.",
+)
 allow_cluster_mismatch_option = click.option(
     "--allow-cluster-mismatch",
     is_flag=True,
@@ -142,6 +147,7 @@ plan_options = collect_options(
     intact_option,
     new_node_option,
     control_plane_endpoint_option,
+    relax_webhooks_option,
     allow_cluster_mismatch_option,
     allow_version_mismatch_option,
     allow_data_loss_option,
@@ -167,6 +173,7 @@ class RestoreOptions:
     allow_cluster_mismatch: bool
     allow_version_mismatch: bool
     no_bump: bool
+    relax_webhooks: bool
     restore_files: tuple[str, ...]
     trust_unsigned: tuple[str, ...]
     ignore_check: tuple[str, ...]
@@ -195,6 +202,7 @@ class RestoreOptions:
                 "--allow-cluster-mismatch": self.allow_cluster_mismatch,
                 "--allow-version-mismatch": self.allow_version_mismatch,
                 "--no-bump": self.no_bump,
+                "--relax-webhooks": self.relax_webhooks,
                 "--restore-file": self.restore_files,
                 "--trust-unsigned": self.trust_unsigned,
                 "--ignore-check": self.ignore_check,

@@ -28,6 +28,7 @@ from etcd_dr.cli.recovery.parameters import (
     new_node_option,
     no_bump_option,
     no_store_writes_option,
+    relax_webhooks_option,
     restore_at_option,
     restore_files_option,
     restore_revision_option,
@@ -73,6 +74,7 @@ from etcd_dr.workflows.recovery.session import RecoverySession
 @intact_option
 @new_node_option
 @control_plane_endpoint_option
+@relax_webhooks_option
 @allow_cluster_mismatch_option
 @allow_version_mismatch_option
 @no_bump_option

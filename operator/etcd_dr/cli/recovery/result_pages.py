@@ -205,7 +205,7 @@ def _describe_kubernetes_check(results: StepFacts) -> Iterator[str]:
     if results.get("pod_ran_on"):
         yield f"a test pod ran on {results['pod_ran_on']}"
     if results.get("pod_refused"):
-        yield f"the test pod was skipped because the cluster rejected it: {results['pod_refused']}"
+        yield f"pods were not tested, because the cluster rejected the test pod: {results['pod_refused']}"
     if results.get("not_asked"):
         yield hint(
             f"not checked: {results['not_asked']}", "Check the nodes manually:", ShellCommand("kubectl get nodes")

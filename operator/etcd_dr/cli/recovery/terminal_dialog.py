@@ -37,6 +37,7 @@ from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, Ambiguity, Candidate, RestoreAlternative
+from etcd_dr.domain.recovery.machine_findings import MACHINE_WARNINGS
 from etcd_dr.domain.recovery.node_checks import IGNORABLE_CHECKS
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep
@@ -188,18 +189,21 @@ class TerminalDialog:
         reasons = [reason for reason in candidate.because if reason not in self._shown]
         self._draw("", [hint_block(reason, label="Confirmation required: ") for reason in reasons])
         for flag in candidate.needs:
-            if self._prompter.choose(f"Continue with {flag}?", ("yes", "no")) == "no":
-                raise Cancelled(
-                    f"{flag} was not confirmed, so nothing was changed",
-                    subject=flag,
-                    next_step=self._prompter.retry_hint,
-                )
+            self.confirm_flag(flag)
 
-    def confirm_plan(self, plan: Plan, warnings: Sequence[Finding]) -> None:
+    def confirm_flag(self, flag: str) -> None:
+        if self._prompter.choose(f"Continue with {flag}?", ("yes", "no")) == "no":
+            raise Cancelled(
+                f"{flag} was not confirmed, so nothing was changed", subject=flag, next_step=self._prompter.retry_hint
+            )
+
+    def show_warnings(self, plan: Plan, warnings: Sequence[Finding]) -> None:
         # The assessment and the plan have shown everything except the results of checking the nodes.
-        node_checks = IGNORABLE_CHECKS - {difference.code for difference in plan.surroundings}
+        node_checks = (IGNORABLE_CHECKS | MACHINE_WARNINGS) - {difference.code for difference in plan.surroundings}
         texts = [hint(warning.headline, warning.next_step) for warning in warnings if warning.code in node_checks]
         self._draw(warning_blocks(texts, style="doubtful"))
+
+    def confirm_plan(self, plan: Plan) -> None:
         if self._request.yes:
             raise_if_unconfirmed(plan, self._session.target)
             return

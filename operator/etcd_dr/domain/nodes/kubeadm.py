@@ -50,6 +50,7 @@ _TOLERATED_CHECKS = (
     "Mem",
     "FileContent--proc-sys-net-bridge-bridge-nf-call-iptables",
 )
+_EXTERNAL_ETCD_CHECKS = ("ExternalEtcdVersion", "ExternalEtcdClientCertificates")  # They run before etcd is set up.
 _ENDPOINT = re.compile(r"(?:https://)?(?P<host>[A-Za-z0-9.-]{1,253}|\[[0-9A-Fa-f:.]+\])(?::(?P<port>\d{1,5}))?/?")
 
 
@@ -145,8 +146,15 @@ class KubeadmSettings:
         return text if not text or re.search(r":\d+$", text) else f"{text}:{API_PORT}"
 
     @property
-    def has_external_etcd(self) -> bool:
-        return bool(_section(self.cluster, "etcd", "external"))
+    def external_etcd(self) -> Mapping[str, Any]:
+        return _section(self.cluster, "etcd", "external")
+
+    @property
+    def has_cloud_controller(self) -> bool:
+        arguments = _section(self.cluster, "controllerManager").get("extraArgs")
+        if isinstance(arguments, list):
+            return {"name": "cloud-provider", "value": "external"} in arguments
+        return _section(arguments).get("cloud-provider") == "external"
 
     @property
     def etcd_image_tag(self) -> str:
@@ -163,6 +171,15 @@ class KubeadmSettings:
 
     def with_endpoint(self, endpoint: str) -> Self:
         return replace(self, cluster={**self.cluster, "controlPlaneEndpoint": endpoint}) if endpoint else self
+
+    def with_external_members(self, addresses: Sequence[str], *, lost_hosts: Collection[str]) -> Self:
+        """Replace the lost members of an external etcd with the members at `addresses`."""
+        if not self.external_etcd:
+            return self
+        kept = [url for url in self.external_etcd.get("endpoints") or () if urlsplit(url).hostname not in lost_hosts]
+        external = {**self.external_etcd, "endpoints": list(dict.fromkeys((*kept, *map(client_url, addresses))))}
+        external.pop("httpEndpoints", None)  # Since 1.35, kubeadm stores a copy of the endpoints here by default.
+        return replace(self, cluster={**self.cluster, "etcd": {"external": external}})
 
     def for_certificate(self, directory: str, hosts: Collection[str]) -> Self:
         """Return settings that issue an API server certificate in `directory`, which is also valid for `hosts`."""
@@ -192,26 +209,40 @@ class KubeadmSettings:
     def cluster_yaml(self) -> str:
         return yaml.safe_dump(dict(self.cluster))
 
-    def init_config(self, *, name: str, address: str, port: int) -> bytes:
+    def init_config(self, node: NodeRegistration, *, address: str, port: int) -> bytes:
         """Return the file for `kubeadm init --config`."""
         data_check = f"DirAvailable-{self.data_directory.replace('/', '-')}"  # It also fails on lost+found.
         init = {
             **self._machine_document("InitConfiguration"),
             "localAPIEndpoint": {"advertiseAddress": address, "bindPort": port},
-            "nodeRegistration": {"name": name, "ignorePreflightErrors": [*_TOLERATED_CHECKS, data_check]},
+            "nodeRegistration": {
+                **self._registration(node),
+                "ignorePreflightErrors": [*_TOLERATED_CHECKS, *_EXTERNAL_ETCD_CHECKS, data_check],
+            },
             "bootstrapTokens": [{"ttl": "1m"}],  # kubeadm always creates a token, but each join gets its own.
         }
-        return yaml.safe_dump_all([init, dict(self.cluster), dict(self.kubelet)]).encode()
+        kubelet = {name: value for name, value in self.kubelet.items() if name != "providerID"}
+        return yaml.safe_dump_all([init, dict(self.cluster), kubelet]).encode()
 
-    def join_config(self, *, name: str, address: str, port: int, taints: Sequence[Mapping[str, str]]) -> bytes:
+    def join_config(
+        self, node: NodeRegistration, *, address: str, port: int, taints: Sequence[Mapping[str, str]]
+    ) -> bytes:
         """Return the file for `kubeadm join --config`. The credentials are in `DISCOVERY_FILE`."""
         join = {
             **self._machine_document("JoinConfiguration"),
             "controlPlane": {"localAPIEndpoint": {"advertiseAddress": address, "bindPort": port}},
-            "nodeRegistration": {"name": name, "taints": [dict(taint) for taint in taints]},
+            "nodeRegistration": {**self._registration(node), "taints": [dict(taint) for taint in taints]},
             "discovery": {"file": {"kubeConfigPath": DISCOVERY_FILE}},
+            "caCertPath": f"{self.certificates_directory}/ca.crt",
         }
         return yaml.safe_dump(join).encode()
+
+    def _registration(self, node: NodeRegistration) -> dict[str, Any]:
+        flags: object = node.kubelet_flags
+        if not str(self.cluster.get("apiVersion")).endswith("/v1beta3"):
+            flags = [{"name": name, "value": value} for name, value in node.kubelet_flags.items()]
+        fields = {"name": node.name, "criSocket": node.cri_socket, "kubeletExtraArgs": flags}
+        return {name: value for name, value in fields.items() if value}
 
     def _machine_document(self, kind: str) -> dict[str, Any]:
         return {"apiVersion": self.cluster.get("apiVersion"), "kind": kind, "patches": {"directory": PATCHES_DIRECTORY}}

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import posixpath
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -16,6 +17,7 @@ from typing import Any
 import yaml
 
 from etcd_dr.domain.nodes.kubeadm import API_PORT, MACHINE_FLAGS, mentions_address, replace_address
+from etcd_dr.domain.nodes.removed_settings import REMOVED_SETTINGS
 from etcd_dr.domain.yaml_loader import load_yaml
 
 _CONTAINER = "/spec/containers/0"
@@ -125,11 +127,14 @@ def _compare_flags(old: _Pod, generated: _Pod, edits: ManifestEdits, *, old_addr
     # `kubeadm join` changes etcd's command line, so it cannot be replaced as a whole. etcd uses a flag's last value.
     can_only_append = generated.command[:1] == ["etcd"]
     flags = generated.flags
+    old_flags = _with_spelling_of(flags, old.flags) if can_only_append else old.flags
     changed: list[str] = []
-    for name in dict.fromkeys((*generated.flags, *old.flags)):
-        words = old.flags.get(name, [])
+    for name in dict.fromkeys((*flags, *old_flags)):
+        words = old_flags.get(name, [])
         if name in _JOIN_FLAGS or words == flags.get(name):
             continue
+        if name == "etcd-servers" and mentions_address(generated.flag_value(name), new_address):
+            continue  # The members of an external etcd have changed.
         if name in MACHINE_FLAGS:
             moved = [replace_address(word, old_address, new_address) for word in words]
             if moved == flags.get(name):
@@ -152,6 +157,38 @@ def _compare_flags(old: _Pod, generated: _Pod, edits: ManifestEdits, *, old_addr
         edits.add(
             f"{_CONTAINER}/command", [generated.command[0], *(word for words in flags.values() for word in words)]
         )
+
+
+def _with_spelling_of(generated: Mapping[str, list[str]], old: Mapping[str, list[str]]) -> dict[str, list[str]]:
+    """Rename etcd's old flags to the names that kubeadm now uses for the same settings.
+
+    etcd 3.6 has two names for each formerly experimental setting, and exits if it gets both (server/embed/config.go).
+    """
+    flags = dict(old)
+    gates = _feature_gates(old)
+    for experimental, successor in REMOVED_SETTINGS[3, 7].items():
+        name, _, gate = successor.rstrip("=").partition("=")
+        if gate in _feature_gates(generated) and experimental in flags:
+            gates[gate] = _last_value(flags.pop(experimental))
+        elif gate in gates and experimental in generated:
+            flags[experimental] = [f"--{experimental}={gates.pop(gate)}"]
+        elif name and not gate:
+            for source, target in ((experimental, name), (name, experimental)):
+                if source in old and target in generated:
+                    flags[target] = [f"--{target}={_last_value(flags.pop(source))}"]
+    flags.pop("feature-gates", None)
+    if gates:
+        flags["feature-gates"] = [f"--feature-gates={','.join(f'{gate}={value}' for gate, value in gates.items())}"]
+    return flags
+
+
+def _feature_gates(flags: Mapping[str, list[str]]) -> dict[str, str]:
+    return dict(re.findall(r"([A-Z]\w*)=(\w+)", " ".join(flags.get("feature-gates", ()))))
+
+
+def _last_value(words: Sequence[str]) -> str:
+    word = words[-1]
+    return (word.partition("=")[2] or "true") if word.startswith("-") else word
 
 
 def _compare_volumes(old: _Pod, generated: _Pod, edits: ManifestEdits) -> None:

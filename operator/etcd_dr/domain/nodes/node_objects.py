@@ -17,7 +17,10 @@ _MACHINE_LABELS = (
     "beta.kubernetes.io/",
     "node.kubernetes.io/instance-type",
     "feature.node.kubernetes.io/",
+    "k8s.io/cloud-provider-",
 )
+# Cloud providers and CSI drivers set these, for example topology.kubernetes.io/zone and topology.ebs.csi.aws.com/zone.
+_LOCATION_LABELS = ("topology.", "failure-domain.")
 _CONDITION_TAINTS = ("node.kubernetes.io/", "node.cloudprovider.kubernetes.io/")
 
 
@@ -37,6 +40,17 @@ class NodeObject:
     labels: Mapping[str, str] = field(default_factory=dict)
     taints: Sequence[Mapping[str, str]] = ()
     addresses: frozenset[str] = frozenset()
+    provider_id: str = ""
+    cri_socket: str = ""
+
+    @property
+    def location_labels(self) -> list[str]:
+        return [key for key in self.labels if key.startswith(_LOCATION_LABELS)]
+
+    @property
+    def identifies_machine(self) -> bool:
+        """Whether another machine must not take over this Node. A kubelet sets these fields only on a new Node."""
+        return bool(self.provider_id or self.location_labels)
 
     @property
     def is_control_plane(self) -> bool:
@@ -59,7 +73,11 @@ class NodeMarks(BaseModel):
         if node is None or not node.is_control_plane:
             return cls()
         return cls(
-            labels={key: value for key, value in node.labels.items() if not key.startswith(_MACHINE_LABELS)},
+            labels={
+                key: value
+                for key, value in node.labels.items()
+                if not key.startswith(_MACHINE_LABELS + _LOCATION_LABELS)
+            },
             taints=tuple(
                 {name: taint[name] for name in ("key", "value", "effect") if name in taint}
                 for taint in node.taints

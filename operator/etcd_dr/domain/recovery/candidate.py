@@ -241,6 +241,7 @@ SWITCH_FIELDS = {
     "--allow-version-mismatch": "allow_version_mismatch",
     "--allow-data-loss": "allow_data_loss",
     "--no-bump": "no_bump",
+    "--relax-webhooks": "relax_webhooks",
 }
 """The field of `PlanOptions` that each option without a value sets."""
 
@@ -262,6 +263,7 @@ class PlanOptions:
     allow_data_loss: bool = False
     allow_version_mismatch: bool = False
     no_bump: bool = False
+    relax_webhooks: bool = False
     restore_files: tuple[str, ...] = ()
     trust_unsigned: tuple[str, ...] = ()
     volumes: tuple[str, ...] = ()

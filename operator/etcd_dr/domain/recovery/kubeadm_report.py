@@ -24,7 +24,8 @@ def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
             ShellCommand("kubeadm reset"),
         )
     elif old_endpoint != endpoint:
-        expression = f"s|server: https://.*|server: https://{endpoint}|"
+        # A worker that uses a local proxy keeps it.
+        expression = f"/localhost\\|127.0.0.1/!s|server: https://.*|server: https://{endpoint}|"
         yield hint(
             f"The API endpoint has changed from {old_endpoint} to {endpoint}, so update all workers and other clients.",
             "Run on each worker:",
@@ -44,5 +45,17 @@ def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
             "Add the manual edits of the old manifests to the kubeadm-config ConfigMap, or the next `kubeadm upgrade` "
             f"removes them. These edits were carried over: {carried}."
         )
+    if dropped := checked.get("dropped_kubelet_flags"):
+        yield f"If you need them, set these kubelet flags, which do not fit the new machines: {dropped}."
+    if labels := checked.get("location_labels"):
+        yield f"Unless a cloud controller does so, label the new Nodes with their own location: {labels}."
+    if files := checked.get("outdated_backends"):
+        yield f"On the surviving nodes, replace the lost machines with the new ones in {files}, and reload haproxy."
+    if checked.get("has_etcd_service"):
+        yield hint(
+            "Put the new machines in your installer's inventory, and run the installer (for Kubespray, cluster.yml).",
+            "Until then, surviving API servers use only the old etcd addresses, and a local proxy on the workers uses "
+            "only the old API servers. Kubespray's proxy reads them from /etc/nginx/nginx.conf.",
+        )
     if static_pods := checked.get("static_pods"):
-        yield f"Check these static pods, which were copied unchanged, for machine-specific settings: {static_pods}."
+        yield f"Check these copied static pods for settings that must differ between nodes: {static_pods}."

@@ -15,7 +15,7 @@ from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberAssessment
 from etcd_dr.domain.recovery.new_machines import lost_members, machine_name, pair_machines
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.step_list import StepList, step_id
 
 
 def check_machines(
@@ -78,3 +78,28 @@ def join_machines(plan: StepList, machines: Sequence[MemberAssessment], *, overl
         if machine.launch is not None:
             peer_urls = machine.launch.peer_urls
             plan.add(steps.JoinControlPlane, in_parallel=overlaps, node=machine.node, peer_urls=peer_urls)
+
+
+def with_webhook_steps(planned: Sequence[steps.Step]) -> tuple[steps.Step, ...]:
+    """Relax the webhooks from the first use of the API until the nodes are ready, if the plan has blank machines.
+
+    The final snapshot follows, so that it has the original webhooks. Earlier steps keep their IDs.
+    """
+    if not any(isinstance(step, steps.CheckMachines) for step in planned):
+        return tuple(planned)
+    first = next(s for s in planned if isinstance(s, steps.InitControlPlane | steps.UpdateEndpoint | steps.RecordNodes))
+    result: list[steps.Step] = []
+    added_phases = 0
+
+    def append(step: steps.Step, phase: int) -> None:
+        result.append(step.model_copy(update={"id": step_id(len(result) + 1, type(step), dict(step)), "phase": phase}))
+
+    for step in planned:
+        if step is first:
+            append(steps.RelaxWebhooks(id="", phase=0), step.phase)
+            added_phases += 1
+        append(step, step.phase + added_phases)
+        if isinstance(step, steps.AwaitNodes):
+            append(steps.RestoreWebhooks(id="", phase=0), step.phase + added_phases + 1)
+            added_phases += 2
+    return tuple(result)

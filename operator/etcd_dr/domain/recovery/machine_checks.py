@@ -10,31 +10,47 @@ import re
 from collections.abc import Iterable, Sequence
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.kubeadm import KubeadmSettings
-from etcd_dr.domain.nodes.node_objects import NodeObject, find_old_nodes
+from etcd_dr.domain.nodes.kubeadm import KubeadmSettings, endpoint_host
+from etcd_dr.domain.nodes.node_objects import NodeObject, find_node, find_old_nodes
 from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.snapshots import rebuild_check
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.domain.snapshots.rebuild_files import RebuildFiles
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import NodeFault, RecoveryError
 
 _MINOR_VERSION = re.compile(r"\d+\.\d+")
 _IMAGE_VERSION = re.compile(rb"(?m)^\s*image: \S+:v?(\d+\.\d+\.\d+)")
+_IP_ADDRESS = re.compile(r"[\d.]+|.*:.*")
 _CHANGE_ENDPOINT = "start a new recovery with --control-plane-endpoint HOST"
 _SETTINGS_ADVICE: dict[str, str] = {
     RebuildCode.EXTERNAL_ETCD: "Install etcd and its systemd unit on the new machines, and start a new recovery.",
+    RebuildCode.KEY_MISMATCH: "Restore another snapshot.",
     RebuildCode.VERSION_CONFLICT: "If the cluster is running, correct kubernetesVersion or "
     "etcd.local.imageTag in the ConfigMap kube-system/kubeadm-config. Otherwise, restore an earlier snapshot.",
 }
 
 
-def check_settings(step: CheckMachines, settings: KubeadmSettings) -> None:
-    if problem := next(rebuild_check.check_settings(settings, etcd_version=step.etcd_version), None):
+def check_settings(step: CheckMachines, settings: KubeadmSettings, files: RebuildFiles) -> None:
+    if problem := next(rebuild_check.check_settings(settings, files, etcd_version=step.etcd_version), None):
         raise RecoveryError(problem.summary, next_step=_SETTINGS_ADVICE[problem.code])
+
+
+def check_platform(platform: str, settings: KubeadmSettings) -> None:
+    needed = "systemd" if settings.external_etcd else "static-pod"
+    if platform != needed:
+        raise RecoveryError(
+            f"the cluster's kubeadm settings are for etcd on the {needed} platform, but the plan is for {platform}",
+            next_step=f"Set control_plane.platform to {needed}. See `etcd-dr docs set-up-node-access`.",
+        )
 
 
 def choose_endpoint(step: CheckMachines, settings: KubeadmSettings, *, port: int) -> str:
     """Return the `HOST:PORT` at which the recovered cluster's nodes reach the API."""
+    host = endpoint_host(settings.configured_endpoint)
+    is_lost = any(host in lost.addresses for lost in step.lost) and all(host != new.address for new in step.machines)
+    if is_lost and _IP_ADDRESS.fullmatch(host) and not step.endpoint and not step.donor:
+        return join_host_port(step.machines[0].address, port)  # As in Kubespray, the endpoint is the first node.
     if endpoint := step.endpoint or settings.configured_endpoint:
         return endpoint
     if step.donor or len(step.machines) > 1:
@@ -43,6 +59,13 @@ def choose_endpoint(step: CheckMachines, settings: KubeadmSettings, *, port: int
             next_step=f"To add an endpoint, {_CHANGE_ENDPOINT}.",
         )
     return join_host_port(step.machines[0].address, port)
+
+
+def with_node_names(step: CheckMachines, nodes: Sequence[NodeObject]) -> CheckMachines:
+    """Give each machine that is named after a lost member of an external etcd the name of that member's Node."""
+    node_names = {lost.name: node.name for lost in step.lost if (node := find_node(nodes, lost)) is not None}
+    machines = (new.model_copy(update={"name": node_names.get(new.name, new.name)}) for new in step.machines)
+    return step.model_copy(update={"machines": tuple(machines)})
 
 
 def check_names(step: CheckMachines, nodes: Iterable[NodeObject]) -> None:
@@ -78,6 +101,18 @@ def check_etcd_version(step: CheckMachines, machine: KubeadmMachine, etcd_manife
             subject=machine.node,
             next_step=f"Install a kubeadm release that includes etcd {old.major}.{old.minor}. For the releases, see "
             "`etcd-dr docs etcd-releases`.",
+        )
+
+
+def check_etcd_program(step: CheckMachines, machine: KubeadmMachine, program: str, version: str) -> None:
+    new = EtcdVersion.parse(version)
+    old = EtcdVersion.parse(step.etcd_version)
+    if new is None or (old is not None and not rebuild_check.can_use_data(new, old)):
+        problem = "is not installed" if new is None else f"is etcd {new}, which cannot use the data of etcd {old}"
+        raise NodeFault(
+            f"{program} {problem}",
+            subject=machine.node,
+            next_step=f"Install the binary of {f'etcd {old}' if old else 'etcd'} at this path. Do not create a unit.",
         )
 
 

@@ -109,6 +109,8 @@ STEP_NEEDS: Mapping[type[steps.PlanStep], Needs] = {
     steps.InitControlPlane: _KUBEADM,
     steps.JoinControlPlane: _KUBEADM,
     steps.UpdateEndpoint: _KUBEADM,
+    steps.RelaxWebhooks: _SHELL,
+    steps.RestoreWebhooks: _SHELL,
     steps.RecordNodes: _SHELL,
     steps.MarkNode: _SHELL,
     steps.DeleteNodes: _SHELL,

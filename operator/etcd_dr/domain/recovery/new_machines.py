@@ -62,7 +62,11 @@ def _obstacle(assessment: Assessment, machine: MemberAssessment) -> str:
         failure = machine.node_state.failure
         return f"cannot inspect the new machine {machine.node}" + (f": {failure.message}" if failure else "")
     if state.etcd is None and not state.not_blank_reason:
-        return hint(state.unknown_launch_message, "Install etcd and its unit on the new machine, but do not start it.")
+        return hint(
+            state.unknown_launch_message,
+            "Install etcd and its unit on the new machine, but do not start it.",
+            "For a Kubespray cluster, install only etcd's binary, kubeadm and the kubelet.",
+        )
 
     reason = state.not_blank_reason
     if machine.is_live or machine.verdict not in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):

@@ -22,6 +22,8 @@ from etcd_dr.domain.snapshots.talos_comparison import BLOCKING_CODES
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
+COPIED_FILES = "node.copied_files"
+WEBHOOK_DEADLOCK = "kubernetes.webhook_deadlock"
 _PROGRAMS = "node.programs"
 _READ_ONLY = "node.read_only"
 _IMAGES = "node.images"
@@ -34,7 +36,10 @@ _CODES_BY_REPAIR: Mapping[str, tuple[str, ...]] = {
 }
 """The findings that the manual step of a repair must remove."""
 IGNORABLE_CHECKS = CHECKED_FINDINGS.union(
-    (_PROGRAMS, _READ_ONLY, _IMAGES), _UNREADABLE_DATA, BLOCKING_CODES, *_CODES_BY_REPAIR.values()
+    (_PROGRAMS, _READ_ONLY, _IMAGES, COPIED_FILES, WEBHOOK_DEADLOCK),
+    _UNREADABLE_DATA,
+    BLOCKING_CODES,
+    *_CODES_BY_REPAIR.values(),
 )
 
 

@@ -34,6 +34,7 @@ from etcd_dr.domain.recovery.histories import (
     diverged_members,
     existing_cluster_loss,
 )
+from etcd_dr.domain.recovery.kubeadm_steps import with_webhook_steps
 from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.method_order import sort_candidates
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, expected_cluster, plan_new_cluster
@@ -476,7 +477,7 @@ def build_plan(
         snapshot_hash=_promised_snapshot_hash(situation, candidate),
         source=new_cluster.source if new_cluster else None,
         expected=new_cluster.expected if new_cluster else None,
-        steps=tuple(steps),
+        steps=with_webhook_steps(steps) if situation.options.relax_webhooks else tuple(steps),
         afterwards=(
             *(reserved.follow_up_tasks() if reserved is not None else ()),
             *lost_files.manual_steps(_nodes_with_step(steps, RestoreCompanions)),

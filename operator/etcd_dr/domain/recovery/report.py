@@ -43,6 +43,7 @@ _FACT_LABELS = {
     "pod_ran_on": "node of the test pod",
     "pod_ran_at": "time when the test pod ran",
     "pod_refused": "test pod rejected",
+    "pod_not_deleted": "test objects not deleted",
     "not_asked": "not checked",
     "silent_nodes": "nodes that have not reported their status",
     "operator": "etcd-dr operator",
@@ -255,6 +256,8 @@ def _stale_object_advice(facts: StepFacts) -> Iterator[str]:
             "If a machine is permanently gone, delete its Node object:",
             delete_nodes_hint(),
         )
+    if problem := facts.get("pod_not_deleted"):
+        yield f"Delete the objects of the Kubernetes test, which etcd-dr was not allowed to delete: {problem}."
     if blocking_webhooks := facts.get("closed_webhooks"):
         yield str(blocking_webhooks)
 

@@ -941,7 +941,7 @@ class PrepareMachine(NodeStep):
     kind: Literal["prepare-machine"] = "prepare-machine"
     title: str = "install the cluster's files on {node}, and issue its certificates"
     why: str = "with the old CAs and service account key, existing tokens, kubeconfigs and workers remain valid"
-    check: str = "kubeadm has written the node's certificates, its kubeconfigs and the etcd manifest"
+    check: str = "kubeadm has written the node's certificates and kubeconfigs, and etcd is configured"
     undo: str = "remove the keys and the Kubernetes configuration from the machine"
 
 
@@ -957,6 +957,23 @@ class InitControlPlane(PlanStep):
     title: str = "run kubeadm init on {node}"
     why: str = "kubeadm creates the control plane around the restored data. The add-ons are not reinstalled"
     check: str = "the control plane is healthy, and kubeadm's ConfigMaps describe it"
+
+
+class RelaxWebhooks(PlanStep):
+    """Apply the exemptions that `CheckMachines` has found. A plan has this step only with the user's consent."""
+
+    kind: Literal["relax-webhooks"] = "relax-webhooks"
+    title: str = "relax the admission webhooks that would block the recovery"
+    why: str = "the API server cannot reach these webhooks until the writes that they block have succeeded"
+    check: str = "the journal lists each webhook, and the resources and namespaces that it skips"
+    undo: str = "restore the webhooks"
+
+
+class RestoreWebhooks(PlanStep):
+    kind: Literal["restore-webhooks"] = "restore-webhooks"
+    title: str = "restore the admission webhooks"
+    why: str = "the new nodes have a pod network"
+    check: str = "no webhook has an exemption from etcd-dr"
 
 
 class UpdateEndpoint(PlanStep):
@@ -996,7 +1013,7 @@ class DeleteNodes(PlanStep):
 class JoinControlPlane(MemberStep):
     kind: Literal["kubeadm-join"] = "kubeadm-join"
     title: str = "run kubeadm join on {node}"
-    why: str = "kubeadm adds the member as a learner, promotes it, and starts the control plane on the machine"
+    why: str = "the member joins as a learner and is promoted, and kubeadm starts the control plane on the machine"
     check: str = "kubeadm succeeds, and the Node has the recorded labels and taints"
     undo: str = "remove the member and the Node, move the member's data aside, and make the machine blank again"
     peer_urls: tuple[str, ...]
@@ -1058,7 +1075,7 @@ _KubernetesStep = (
     RemoveAddresses | RestartKubelet | StartFirstApiServer | AwaitApiServer | VerifyKubernetes | AwaitNodes
 )
 _KubeadmStep = CheckMachines | PrepareMachine | StartKubelet | InitControlPlane | JoinControlPlane
-_NodeObjectStep = UpdateEndpoint | RecordNodes | MarkNode | DeleteNodes
+_NodeObjectStep = UpdateEndpoint | RecordNodes | MarkNode | DeleteNodes | RelaxWebhooks | RestoreWebhooks
 _NodeFixStep = RenewCertificates | MoveDuplicateManifests | StartStoppedKubelet
 _VolumeStep = ReserveVolume | BindVolume | CheckVolumes | AbandonVolumes
 Step = Annotated[

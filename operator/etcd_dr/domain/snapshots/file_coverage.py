@@ -64,7 +64,16 @@ def missing_identity_files(manifest: Manifest) -> list[str]:
     def is_stored(file: str) -> bool:
         return any(name.endswith(f"/{file}") and not name.endswith(f"/etcd/{file}") for name in names)
 
-    return [file for file in IDENTITY_FILES if not is_stored(file)]
+    missing = [file for file in IDENTITY_FILES if not is_stored(file)]
+    if has_etcd_service(manifest) and is_stored("ca-key.pem"):
+        return [file for file in missing if not file.startswith("etcd/")]
+    return missing
+
+
+def has_etcd_service(manifest: Manifest) -> bool:
+    """Return whether the files come from Kubernetes nodes on which etcd runs as a systemd service."""
+    names = {name.rpartition("/")[2] for name in _file_names(manifest)}
+    return {"etcd.service", "sa.key"} <= names and "etcd.yaml" not in names
 
 
 def _file_names(manifest: Manifest) -> list[str]:

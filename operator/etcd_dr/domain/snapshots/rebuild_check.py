@@ -23,6 +23,7 @@ from etcd_dr.domain.nodes.kubeadm import SETTINGS_CONFIG_MAPS, KubeadmSettings
 from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.protobuf import MalformedProtobuf
+from etcd_dr.domain.snapshots.companions import CompanionFile
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, RebuildFiles
 from etcd_dr.domain.text import singular_or_plural
@@ -73,7 +74,7 @@ class RebuildCode(StrEnum):
 
 
 def check_stored_settings(
-    config_maps: Mapping[bytes, bytes], *, etcd_version: str, uses_kms: bool
+    config_maps: Mapping[bytes, bytes], files: RebuildFiles, *, etcd_version: str, uses_kms: bool
 ) -> Iterator[RebuildProblem]:
     """Check kubeadm's settings in a snapshot. `config_maps` holds the decrypted values of `SETTINGS_KEYS`."""
     try:
@@ -87,17 +88,13 @@ def check_stored_settings(
             is_unknown=uses_kms,  # The KMS may encrypt ConfigMaps too.
         )
     else:
-        yield from check_settings(settings, etcd_version=etcd_version)
+        yield from check_settings(settings, files, etcd_version=etcd_version)
 
 
-def check_settings(settings: KubeadmSettings, *, etcd_version: str) -> Iterator[RebuildProblem]:
+def check_settings(settings: KubeadmSettings, files: RebuildFiles, *, etcd_version: str) -> Iterator[RebuildProblem]:
     """Yield the reasons why kubeadm cannot set up any machine for data that `etcd_version` wrote."""
-    if settings.has_external_etcd:
-        yield RebuildProblem(
-            code=RebuildCode.EXTERNAL_ETCD,
-            summary="the cluster uses an external etcd, so kubeadm cannot create its members",
-            is_unknown=True,  # The user may have another way to set up the machines.
-        )
+    if settings.external_etcd:
+        yield from _check_etcd_service(files)
         return
     data_version = EtcdVersion.parse(etcd_version)
     installable = _installable_etcd_versions(settings)
@@ -107,6 +104,18 @@ def check_settings(settings: KubeadmSettings, *, etcd_version: str) -> Iterator[
             summary=f"with the cluster's settings for Kubernetes {settings.kubernetes_version}, kubeadm would install "
             f"etcd {installable[-1].major}.{installable[-1].minor}, which cannot use the data of etcd {data_version}",
         )
+
+
+def _check_etcd_service(files: RebuildFiles) -> Iterator[RebuildProblem]:
+    if files.etcd_service is None:
+        yield RebuildProblem(
+            code=RebuildCode.EXTERNAL_ETCD,
+            summary=f"etcd-dr cannot set up the cluster's external etcd on blank machines: {files.etcd_obstacle}",
+            is_unknown=True,  # The user may have another way to set up the machines.
+        )
+        return
+    for paths in {(pair.authority_key, pair.authority) for pair in files.etcd_service.key_pairs}:
+        yield from _check_key_pair(files.optional, *paths)
 
 
 def can_use_data(version: EtcdVersion, data_version: EtcdVersion) -> bool:
@@ -163,23 +172,26 @@ def _describe_missing(paths: tuple[str, ...]) -> str:
 
 
 def check_key_pairs(files: RebuildFiles) -> Iterator[RebuildProblem]:
+    directory = files.certificates_directory
     for private_name, public_name in _KEY_PAIRS.items():
-        private_file = files.identity_file(private_name)
-        public_file = files.identity_file(public_name)
-        if private_file is None or public_file is None:
-            continue
-        private_keys = [block.key for block in fingerprint_pem(private_file.body) if block.is_private]
-        public_keys = [block.key for block in fingerprint_pem(public_file.body)]
-        # The API server accepts every key in sa.pub, but kubeadm signs with the first certificate of a CA bundle.
-        accepted = public_keys if public_name == "sa.pub" else public_keys[:1]
-        if not private_keys or private_keys[0] not in accepted:
-            private_path = f"{files.certificates_directory}/{private_name}"
-            public_path = f"{files.certificates_directory}/{public_name}"
-            yield RebuildProblem(
-                code=RebuildCode.KEY_MISMATCH,
-                summary=f"the stored {private_path} is not the private key of {public_path}",
-                paths=(private_path, public_path),
-            )
+        yield from _check_key_pair(files.identity, f"{directory}/{private_name}", f"{directory}/{public_name}")
+
+
+def _check_key_pair(
+    files: Mapping[str, CompanionFile], private_path: str, public_path: str
+) -> Iterator[RebuildProblem]:
+    if private_path not in files or public_path not in files:
+        return
+    private_keys = [block.key for block in fingerprint_pem(files[private_path].body) if block.is_private]
+    public_keys = [block.key for block in fingerprint_pem(files[public_path].body)]
+    # The API server accepts every key in sa.pub, but kubeadm signs with the first certificate of a CA bundle.
+    accepted = public_keys if public_path.endswith("/sa.pub") else public_keys[:1]
+    if not private_keys or private_keys[0] not in accepted:
+        yield RebuildProblem(
+            code=RebuildCode.KEY_MISMATCH,
+            summary=f"the stored {private_path} is not the private key of {public_path}",
+            paths=(private_path, public_path),
+        )
 
 
 def check_authorities(files: RebuildFiles, config_maps: Mapping[bytes, bytes]) -> Iterator[RebuildProblem]:

@@ -101,7 +101,7 @@ class NeededPaths:
     """The files and directories that are needed only if they exist."""
 
     def is_optional(self, path: str) -> bool:
-        return any(is_below(path, root) for root in self.optional)
+        return any(is_below(path, root) for root in self.optional) and "etcd-dr" not in path  # A recovery's own files.
 
     def is_referenced(self, path: str) -> bool:
         return (
@@ -185,6 +185,8 @@ def _has_external_etcd(pods: Mapping[str, StaticPod], files: Mapping[str, bytes]
 
 def _find_etcd_obstacle(service: EtcdService, files: Mapping[str, bytes]) -> str:
     api_server = parse_static_pod(files.get(API_SERVER_MANIFEST, b""))
+    if ETCD_MANIFEST in files:
+        return "etcd runs as a static pod that the cluster's kubeadm settings do not describe"
     if UNIT_FILE not in files:
         return f"the control-plane files do not include {UNIT_FILE}, so etcd may run on separate machines"
     if missing := [path for path in (*service.environment_files, *service.authority_files) if path not in files]:
@@ -272,7 +274,7 @@ def _select(files: Mapping[str, CompanionFile]) -> RebuildFiles:
         encryption_config=encryption_config,
         external_keys=needed.external_keys,
         optional={path: file for path, file in files.items() if needed.is_optional(path)},
-        etcd_service=None if etcd_obstacle or ETCD_MANIFEST in files else service,
+        etcd_service=None if etcd_obstacle else service,
         etcd_obstacle=etcd_obstacle,
     )
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -18,6 +19,7 @@ from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecut
 
 _UNAUTHORIZED = 401
 _DROPPED_PACKETS_TIMEOUT_SECONDS = 20.0
+UNREACHABLE_WEBHOOK = re.compile(r'failed calling webhook "([^"]+)"')
 NO_API_ACCESS = "the node has no kube-apiserver or no admin kubeconfig"
 _ETCD_IS_HEALTHY_HINT = "The problem is not in etcd, which has been verified and is serving requests."
 ResultT = TypeVar("ResultT")
@@ -88,6 +90,12 @@ class ApiServerPoller:
         except NodeError:
             log = ()
         webhook_hint = check_webhooks(self).get("closed_webhooks") if "webhook" in message else None
+        if not webhook_hint and (match := UNREACHABLE_WEBHOOK.search(message)):
+            webhook_hint = hint(
+                f"The API server cannot reach the webhook {match[1]}. Check its pods, and the pod network on this node.",
+                "If the webhook blocks the pods that it depends on, set its failurePolicy to Ignore until they run:",
+                ShellCommand("kubectl edit mutatingwebhookconfigurations,validatingwebhookconfigurations"),
+            )
         advice = webhook_hint or hint("Diagnose the node:", ShellCommand(f"etcd-dr doctor --node {self.node}"))
         return NodeFault(
             message,

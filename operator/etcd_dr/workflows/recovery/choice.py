@@ -34,6 +34,7 @@ class RecoveryPlanOptions:
     allow_version_mismatch: bool = False
     allow_data_loss: bool = False
     no_bump: bool = False
+    relax_webhooks: bool = False
     restore_files: Sequence[str] = ()
     trust_unsigned: Sequence[str] = ()
     ignore_check: Sequence[str] = ()
@@ -55,6 +56,7 @@ class RecoveryPlanOptions:
                 "--allow-version-mismatch": self.allow_version_mismatch,
                 "--allow-data-loss": self.allow_data_loss,
                 "--no-bump": self.no_bump,
+                "--relax-webhooks": self.relax_webhooks,
                 "--restore-file": self.restore_files,
                 "--trust-unsigned": self.trust_unsigned,
                 "--ignore-check": self.ignore_check,
@@ -109,6 +111,7 @@ def parse_plan_choice(flags: RecoveryPlanOptions, *, now: datetime) -> RecoveryC
         allow_data_loss=flags.allow_data_loss,
         allow_version_mismatch=flags.allow_version_mismatch,
         no_bump=flags.no_bump,
+        relax_webhooks=flags.relax_webhooks,
         restore_files=tuple(flags.restore_files),
         trust_unsigned=tuple(flags.trust_unsigned),
         ignored_checks=parse_ignored_checks(flags.ignore_check),

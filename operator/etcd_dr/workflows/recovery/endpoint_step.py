@@ -12,6 +12,7 @@ from etcd_dr.domain.nodes.kubeadm import (
     KUBE_PROXY,
     KUBEADM_CONFIG,
     KubeadmSettings,
+    NodeRegistration,
     endpoint_host,
     replace_server,
 )
@@ -36,6 +37,8 @@ _KUBECONFIGS = tuple(
 _SERVER_FILES = ("apiserver.key", "apiserver.crt")
 _CONFIG_FILE = "endpoint.yaml"
 _WORK_PKI = "pki"
+# The socket is not used. It keeps kubeadm from failing on a node that has several container runtimes.
+_ANY_NODE = NodeRegistration(name="kubernetes", cri_socket="unix:///run/containerd/containerd.sock")
 
 
 def update_endpoint(step: UpdateEndpoint, execution: RecoveryExecution) -> StepFacts:
@@ -108,7 +111,7 @@ def _reissue_certificate(name: str, settings: KubeadmSettings, host: str, execut
         authority = {f"{_WORK_PKI}/ca.crt": ca_certificate, f"{_WORK_PKI}/ca.key": ca_key}
         work_pki = f"{node.write_work_files(authority, recovery_id=recovery_id, deadline=deadline)}/{_WORK_PKI}"
         address, port = api_server_address(manifest)
-        config = settings.for_certificate(work_pki, hosts).init_config(name="kubernetes", address=address, port=port)
+        config = settings.for_certificate(work_pki, hosts).init_config(_ANY_NODE, address=address, port=port)
         node.write_work_files({_CONFIG_FILE: config}, recovery_id=recovery_id, deadline=deadline)
         run_kubeadm(execution, name, "init", "phase", "certs", "apiserver", f"--config={_CONFIG_FILE}")
         issued = node.read_files([work_pki], deadline=deadline)

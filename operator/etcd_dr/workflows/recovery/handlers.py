@@ -33,6 +33,7 @@ from etcd_dr.workflows.recovery import (
     talos_machines,
     talos_steps,
     volume_steps,
+    webhook_steps,
 )
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
 
@@ -162,6 +163,10 @@ _HANDLERS = (
     _handler(steps.RecordNodes, machine_steps.record_nodes, requires=KubeadmNode),
     _handler(steps.MarkNode, machine_steps.mark_node, requires=KubeadmNode),
     _handler(steps.DeleteNodes, machine_steps.delete_nodes, undo=machine_steps.recreate_nodes, requires=KubeadmNode),
+    _handler(
+        steps.RelaxWebhooks, webhook_steps.relax_webhooks, undo=webhook_steps.undo_relax_webhooks, requires=KubeadmNode
+    ),
+    _handler(steps.RestoreWebhooks, webhook_steps.restore_webhooks, requires=KubeadmNode),
     # Manual steps
     _handler(steps.ManualStep, manual_step.await_manual_step),
 )

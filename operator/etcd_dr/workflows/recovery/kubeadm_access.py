@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
 from typing import TypeVar
 
-from etcd_dr.domain.nodes.kubeadm import SETTINGS_CONFIG_MAPS, KubeadmSettings
-from etcd_dr.domain.recovery.steps import CheckMachines
+from etcd_dr.domain.nodes.kubeadm import SETTINGS_CONFIG_MAPS, KubeadmSettings, NodeRegistration
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, parse_name
 from etcd_dr.domain.snapshots.rebuild_files import RebuildFiles, find_needed_paths, select_rebuild_files
 from etcd_dr.errors import NodeUnreachable, SnapshotNotFound
 from etcd_dr.ports.kubeadm import MachineFile
-from etcd_dr.ports.kubernetes import ClusterObjects
+from etcd_dr.ports.kubernetes import ApiServer, ClusterObjects
 from etcd_dr.workflows.companions import read_companions
 from etcd_dr.workflows.recovery.api_server import ApiServerInaccessible, open_api_server
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
@@ -29,17 +31,44 @@ def planned_setup(execution: RecoveryExecution) -> CheckMachines:
     return next(step for step in execution.plan.steps if isinstance(step, CheckMachines))
 
 
+def checked_facts(execution: RecoveryExecution) -> StepFacts:
+    """Return the results of `CheckMachines`. If an earlier release ran that step, some are missing."""
+    return execution.facts_of(CheckMachines) or {}
+
+
+def checked_list(execution: RecoveryExecution, name: str) -> list[str]:
+    return str(checked_facts(execution).get(name) or "").splitlines()
+
+
+def registration_of(execution: RecoveryExecution, node: str) -> NodeRegistration:
+    registrations = json.loads(str(checked_facts(execution).get("registrations") or "{}"))
+    default = {"name": planned_setup(execution).machine(node).name}
+    return NodeRegistration.model_validate(registrations.get(node, default))
+
+
+def registered_machines(execution: RecoveryExecution) -> dict[str, KubeadmMachine]:
+    """Return the planned machines with the names of their Nodes, which can differ from those of their members."""
+    return {
+        machine.node: machine.model_copy(update={"name": registration_of(execution, machine.node).name})
+        for machine in planned_setup(execution).machines
+    }
+
+
 def run_kubeadm(execution: RecoveryExecution, node: str, *arguments: str) -> str:
     runner = execution.kubeadm_node(node)
     return runner.run_kubeadm(*arguments, recovery_id=execution.recovery_id, deadline=KUBEADM_SECONDS)
 
 
 def call_api(execution: RecoveryExecution, call: Callable[[ClusterObjects], ResultT]) -> ResultT:
+    return call_server(execution, lambda server: call(server.objects))
+
+
+def call_server(execution: RecoveryExecution, call: Callable[[ApiServer], ResultT]) -> ResultT:
     """Call the API server of the first node, and retry until the call succeeds."""
     node = planned_setup(execution).first_node
     try:
         with open_api_server(node, execution, seconds=execution.limits.node_deadline) as poller:
-            return poller.poll(lambda server: call(server.objects))
+            return poller.poll(call)
     except ApiServerInaccessible as reason:
         raise NodeUnreachable(
             f"cannot use the Kubernetes API: {reason}",
@@ -69,6 +98,7 @@ def read_stored_files(execution: RecoveryExecution) -> Files:
     stored = read_companions(execution.archive(), snapshot.id, snapshot.manifest.companions, decoder=decoder)
     selection = select_rebuild_files(stored)
     files = {parse_name(file.name)[1]: file for file in stored} | {
+        **selection.optional,
         **selection.identity,
         **selection.referenced,
         **selection.other_manifests,
@@ -90,7 +120,7 @@ def with_files_of_node(execution: RecoveryExecution, name: str, files: Files) ->
     requested: set[str] = set()
     while True:
         needed = find_needed_paths({path: file.body for path, file in files.items()})
-        paths = {*needed.identity, *needed.referenced} - requested
+        paths = {*needed.identity, *needed.referenced, *(needed.optional - files.keys())} - requested
         if not paths:
             return files
         requested |= paths
@@ -109,4 +139,7 @@ def shared_files(files: Files) -> tuple[RebuildFiles, Files]:
     selection = select_rebuild_files(as_companions(files))
     incomplete = {path.rpartition(".")[0] for path in selection.missing_identity}
     identity = [path for path in selection.identity if path.rpartition(".")[0] not in incomplete]
-    return selection, {path: files[path] for path in (*identity, *selection.referenced, *selection.other_manifests)}
+    paths = [*identity, *selection.referenced, *selection.other_manifests]
+    if (service := selection.etcd_service) is not None:
+        paths += (*service.unit_files, *service.authority_files)
+    return selection, {path: files[path] for path in paths}

@@ -8,19 +8,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.api_servers import control_plane_problems
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.machine_findings import relaxes_webhooks
 from etcd_dr.domain.recovery.plan import API_SERVER
 from etcd_dr.domain.stale_state import parse_masterlease_address
 from etcd_dr.errors import KubernetesError, NodeError, NodeFault
 from etcd_dr.ports.kubernetes import ApiServer
 from etcd_dr.workflows.recovery.api_server import (
     NO_API_ACCESS,
+    UNREACHABLE_WEBHOOK,
     ApiServerInaccessible,
     ApiServerPoller,
     check_webhooks,
@@ -30,6 +33,7 @@ from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecut
 
 _LEADER_ELECTED_COMPONENTS = ("kube-controller-manager", "kube-scheduler")
 _FAILED_POD_PAUSE_SECONDS = 5.0
+_ADMISSION_SECONDS = 35.0  # Longer than any webhook's timeout, so that the error names the webhook.
 _KUBELET_FAST_RETRY_SECONDS = 8.0
 """The period during which a newly started kubelet tries to reach the API server every few seconds.
 
@@ -87,20 +91,25 @@ def restart_kubelet(step: steps.RestartKubelet, execution: RecoveryExecution) ->
 
 
 def remove_addresses(step: steps.RemoveAddresses, execution: RecoveryExecution) -> StepFacts:
-    """Delete the etcd keys that hold API server addresses and have not been updated since the restore."""
+    removed = delete_restored_keys(filter(parse_masterlease_address, step.keys), step.endpoint, execution)
+    return {"removed": ", ".join(key.rpartition("/")[2] for key in removed)}
+
+
+def delete_restored_keys(keys: Iterable[str], endpoint: str, execution: RecoveryExecution) -> list[str]:
+    """Delete the etcd keys that have not been updated since the restore, and return them."""
     restored_revision = _restored_revision(execution)
     limits = execution.limits
     removed = []
-    with execution.admin(step.endpoint) as admin:
-        for key in filter(parse_masterlease_address, step.keys):
+    with execution.admin(endpoint) as admin:
+        for key in keys:
             raw_key = key.encode()
             versions = execution.retry(partial(admin.sample_keys, [raw_key], deadline=limits.call_deadline))
             revision = KeyVersion.parse(versions[raw_key]).revision if versions.get(raw_key) is not None else 0
             if not 0 < revision <= restored_revision:
                 continue
             if execution.retry(partial(admin.delete_unchanged, raw_key, revision, deadline=limits.change_deadline)):
-                removed.append(key.rpartition("/")[2])
-    return {"removed": ", ".join(removed)}
+                removed.append(key)
+    return removed
 
 
 def await_api_server(step: steps.AwaitApiServer, execution: RecoveryExecution) -> StepFacts:
@@ -131,10 +140,18 @@ def _run_test_pod(poller: ApiServerPoller) -> StepFacts:
     name = f"etcd-dr-{execution.recovery_id.lower()}"
     limits = execution.limits
     last_failure = ""
+    are_workers_disconnected = "endpoint" in (execution.facts_of(steps.UpdateEndpoint) or {})
 
     def advance_test(server: ApiServer) -> StepFacts:
         nonlocal last_failure
-        trial = server.advance_trial(name, deadline=limits.call_deadline)
+        try:
+            trial = server.advance_trial(name, deadline=_ADMISSION_SECONDS)
+        except KubernetesError as error:
+            if are_workers_disconnected and UNREACHABLE_WEBHOOK.search(error.message):
+                return {
+                    "pod_refused": f"{error.message}. The webhook may need the workers, which have the old endpoint"
+                }
+            raise
         if trial.failure:
             last_failure = f"; the previous test pod failed on {trial.node} ({trial.failure})"
             execution.ports.pause(_FAILED_POD_PAUSE_SECONDS)
@@ -145,7 +162,8 @@ def _run_test_pod(poller: ApiServerPoller) -> StepFacts:
         return {"pod_ran_on": trial.node, "pod_ran_at": execution.context.clock.now().isoformat()}
 
     facts = poller.poll(advance_test)
-    poller.poll(lambda server: server.delete_trial(name, deadline=limits.change_deadline))
+    if problem := poller.poll(lambda server: server.delete_trial(name, deadline=limits.change_deadline)):
+        facts["pod_not_deleted"] = problem
     return facts
 
 
@@ -168,6 +186,12 @@ def await_nodes(step: steps.AwaitNodes, execution: RecoveryExecution) -> StepFac
         accesses = {node: execution.kubelet_node(node).api_access(deadline=limits.node_deadline) for node in step.nodes}
         hosts = {node: access.host for node, access in accesses.items() if access is not None}
         facts = poller.poll(partial(check, hosts=hosts)) | check_webhooks(poller) | _check_operator(poller)
+        if not relaxes_webhooks(execution.plan):  # The restored snapshot may have been taken during a recovery.
+            with suppress(KubernetesError):
+                poller.server.set_webhook_exemptions((), deadline=limits.change_deadline)
+        if execution.facts_of(steps.CheckMachines) is not None:
+            with suppress(KubernetesError):  # The operator also works with all replicas on one node.
+                poller.server.objects.spread_operator(deadline=limits.change_deadline)
         if unchecked := [f"{node}: {NO_API_ACCESS}" for node in step.nodes if node not in hosts]:
             return facts | {"not_asked": "; ".join(unchecked)}
         return facts

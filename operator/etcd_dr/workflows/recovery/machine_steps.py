@@ -1,6 +1,6 @@
 """Recovery steps that set up blank machines with kubeadm, and that replace the Nodes of lost machines.
 
-- kubeadm issues all certificates and writes all manifests. Its phases reuse what already exists, so a step is resumed
+- kubeadm issues Kubernetes' certificates and writes its manifests. Its phases reuse what already exists, so a step is resumed
   by running kubeadm again. Its preflight checks are skipped, because `machine_check.py` has already run them.
 - A joining machine gets the keys directly from the first node. They are never stored in the cluster or on this machine.
 """
@@ -11,29 +11,44 @@ import json
 import re
 from contextlib import suppress
 
-from etcd_dr.domain.nodes.kubeadm import DISCOVERY_FILE, discovery_kubeconfig
+from etcd_dr.domain.nodes.etcd_service import UNIT
+from etcd_dr.domain.nodes.kubeadm import (
+    DISCOVERY_FILE,
+    KUBEADM_CONFIG,
+    KubeadmSettings,
+    client_url,
+    discovery_kubeconfig,
+)
 from etcd_dr.domain.nodes.node_objects import MachineName, NodeMarks, find_node, find_old_nodes
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.copied_files import adapt_file
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.errors import NodeError, NodeFault
+from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.ports.kubernetes import ClusterObjects
+from etcd_dr.workflows.recovery import etcd_service_setup
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.kubeadm_access import (
     CONFIG_FILE,
     KUBEADM_SECONDS,
     Files,
     call_api,
+    checked_facts,
+    checked_list,
     planned_setup,
     read_live_settings,
     read_node_files,
     read_stored_files,
+    registered_machines,
+    registration_of,
     run_kubeadm,
     shared_files,
 )
+from etcd_dr.workflows.recovery.kubernetes_steps import delete_restored_keys
 from etcd_dr.workflows.recovery.member_steps import await_earlier_joins, remove_promoted
 
 # The add-on phase would overwrite a customized kube-proxy or CoreDNS, and `mark_node` replaces mark-control-plane.
-_SKIPPED_INIT_PHASES = "preflight,certs,kubeconfig,etcd,mark-control-plane,addon,show-join-command"
+_SKIPPED_INIT_PHASES = "preflight,certs,kubeconfig,etcd,mark-control-plane,addon"
 _JOIN_CONFIG_FILE = "join.yaml"
 _ADMIN_KUBECONFIG = "--kubeconfig=/etc/kubernetes/admin.conf"
 _NODE_EXISTS = "already exists in the cluster"
@@ -42,8 +57,10 @@ _TOKEN = re.compile(r"(?m)^([a-z0-9]{6})\.[a-z0-9]{16}$")
 
 def prepare_machine(step: steps.PrepareMachine, execution: RecoveryExecution) -> StepFacts:
     stored = read_stored_files(execution)
-    paths = str(_checked(execution)["files"]).splitlines()
-    created = _install_files(step.node, {path: stored[path] for path in paths if path in stored}, execution)
+    files = {path: stored[path] for path in checked_list(execution, "files") if path in stored}
+    if (service := shared_files(stored)[0].etcd_service) is not None:
+        files |= etcd_service_setup.member_files(step.node, service, files, execution)
+    created = _install_files(step.node, files, execution)
     for phase in (("certs", "all"), ("kubeconfig", "all"), ("etcd", "local")):
         run_kubeadm(execution, step.node, "init", "phase", *phase, f"--config={CONFIG_FILE}")
     return {"written": ", ".join(created)}
@@ -58,10 +75,15 @@ def make_blank(step: steps.PrepareMachine | steps.JoinControlPlane, execution: R
 
 def start_kubelet(step: steps.StartKubelet, execution: RecoveryExecution) -> StepFacts:
     run_kubeadm(execution, step.node, "init", "phase", "kubelet-start", f"--config={CONFIG_FILE}")
+    if checked_facts(execution).get("has_etcd_service"):  # A reboot must not start etcd before it has its data.
+        execution.kubeadm_node(step.node).enable_unit(UNIT, deadline=execution.limits.node_deadline)
     return {}
 
 
 def init_control_plane(step: steps.InitControlPlane, execution: RecoveryExecution) -> StepFacts:
+    if key := checked_facts(execution).get("first_node_key"):
+        # The kubelet would take over this Node, with the old machine's identity, as soon as the API server starts.
+        delete_restored_keys([str(key)], client_url(planned_setup(execution).machine(step.node).address), execution)
     flags = (f"--config={CONFIG_FILE}", f"--skip-phases={_SKIPPED_INIT_PHASES}", "--skip-token-print")
     run_kubeadm(execution, step.node, "init", *flags)
     return {}
@@ -70,19 +92,22 @@ def init_control_plane(step: steps.InitControlPlane, execution: RecoveryExecutio
 def record_nodes(_: steps.RecordNodes, execution: RecoveryExecution) -> StepFacts:
     """Record the Nodes to delete, and the labels and taints that each new machine inherits."""
     setup = planned_setup(execution)
+    machines = list(registered_machines(execution).values())
     nodes = call_api(execution, lambda objects: objects.nodes(deadline=execution.limits.change_deadline))
     # If the first machine has an old name, its kubelet has already taken over that Node.
-    running = [] if setup.donor else [MachineName(name=setup.machines[0].name, addresses=())]
-    names = [machine.name for machine in setup.machines]
+    running = [] if setup.donor else [MachineName(name=machines[0].name, addresses=())]
+    names = [machine.name for machine in machines]
     old_nodes = find_old_nodes(nodes, lost=setup.lost, kept=[*setup.kept, *running], new_names=names)
 
     lost = {machine.name: machine for machine in setup.lost}
     marks = {}
-    for machine in setup.machines:
+    for machine in machines:
         predecessor = next((node for node in nodes if node.name == machine.name and node.is_control_plane), None)
         if predecessor is None and machine.replaces in lost:
             predecessor = find_node(old_nodes, lost[machine.replaces])
         marks[machine.node] = NodeMarks.inherited_from(predecessor).model_dump()
+    if first_marks := checked_facts(execution).get("first_node_marks"):
+        marks[setup.first_node] = json.loads(str(first_marks))
     return {
         "old_nodes": json.dumps({node.name: node.uid for node in old_nodes}),
         "old_marks": json.dumps({node.name: NodeMarks.inherited_from(node).model_dump() for node in old_nodes}),
@@ -117,7 +142,7 @@ def recreate_nodes(_: steps.DeleteNodes, execution: RecoveryExecution) -> StepFa
 
 
 def mark_node(step: steps.MarkNode | steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
-    name = planned_setup(execution).machine(step.node).name
+    name = registration_of(execution, step.node).name
     marks = _marks(step.node, execution)
     call_api(execution, lambda objects: objects.mark_node(name, marks, deadline=execution.limits.change_deadline))
     return {"labels": ", ".join(marks.labels), "taints": ", ".join(taint["key"] for taint in marks.taints)}
@@ -135,9 +160,17 @@ def join_control_plane(step: steps.JoinControlPlane, execution: RecoveryExecutio
 
     await_earlier_joins(step, execution, seconds=KUBEADM_SECONDS)
 
-    checked = _checked(execution)
-    config = read_live_settings(execution).join_config(
-        name=machine.name,
+    settings = read_live_settings(execution)
+    if (service := selection.etcd_service) is not None:
+        members = etcd_service_setup.read_members(step, execution)
+        own_files = etcd_service_setup.member_files(step.node, service, files, execution, members=members)
+        _install_files(step.node, own_files, execution)
+        etcd_service_setup.join_member(step, members, execution)
+        _publish_members(settings, execution)
+
+    checked = checked_facts(execution)
+    config = settings.join_config(
+        registration_of(execution, step.node),
         address=machine.address,
         port=int(checked["port"] or 0),
         taints=_marks(step.node, execution).taints,
@@ -157,6 +190,15 @@ def join_control_plane(step: steps.JoinControlPlane, execution: RecoveryExecutio
         node.delete_work_files([DISCOVERY_FILE], recovery_id=recovery_id, deadline=deadline)
         run_kubeadm(execution, setup.first_node, "token", "delete", token[1], _ADMIN_KUBECONFIG)
     return mark_node(step, execution)
+
+
+def _publish_members(settings: KubeadmSettings, execution: RecoveryExecution) -> None:
+    """List the new members of an external etcd in kubeadm's settings, from which a join writes --etcd-servers."""
+    addresses = [machine.address for machine in planned_setup(execution).machines]
+    updated = settings.with_external_members(addresses, lost_hosts=checked_list(execution, "lost_hosts"))
+    data = {"ClusterConfiguration": updated.cluster_yaml}
+    deadline = execution.limits.change_deadline
+    call_api(execution, lambda objects: objects.update_config_map(KUBEADM_CONFIG, data, deadline=deadline))
 
 
 def _run_join(step: steps.JoinControlPlane, execution: RecoveryExecution) -> None:
@@ -185,21 +227,24 @@ def undo_join(step: steps.JoinControlPlane, execution: RecoveryExecution) -> Ste
 
 
 def _delete_own_node(step: steps.JoinControlPlane, execution: RecoveryExecution) -> None:
-    name = planned_setup(execution).machine(step.node).name
+    name = registration_of(execution, step.node).name
     call_api(execution, lambda objects: objects.delete_node(name, deadline=execution.limits.change_deadline))
 
 
 def _install_files(node: str, files: Files, execution: RecoveryExecution) -> tuple[str, ...]:
+    machines = registered_machines(execution)
+    lost_hosts = checked_list(execution, "lost_hosts")
+    adapted = dict.fromkeys(checked_list(execution, "log_files"), MachineFile(0o600, b""))
+    for path, file in files.items():
+        body = adapt_file(path, file.body, machines[node], new_machines=list(machines.values()), lost_hosts=lost_hosts)
+        adapted[path] = MachineFile(file.mode, body)
     return execution.kubeadm_node(node).install_files(
-        files,
-        data_dir=str(_checked(execution)["data_dir"]),
+        adapted,
+        directories=checked_list(execution, "directories"),
+        data_dir=str(checked_facts(execution)["data_dir"]),
         recovery_id=execution.recovery_id,
         deadline=execution.limits.copy_deadline(0),
     )
-
-
-def _checked(execution: RecoveryExecution) -> StepFacts:
-    return execution.facts_of(steps.CheckMachines) or {}
 
 
 def _recorded(execution: RecoveryExecution) -> StepFacts:

@@ -16,7 +16,7 @@ from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.readiness.kit import passed_check, skipped_check, warning_check
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts
 from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.plan import Plan
@@ -25,7 +25,7 @@ from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import ShellCommand, combine_problems, hint
 from etcd_dr.ports.context import Clock
 from etcd_dr.workflows.journal.store import JournalRecorder
-from etcd_dr.workflows.recovery import preflight, source_data, talos_config_check
+from etcd_dr.workflows.recovery import machine_check, preflight, source_data, talos_config_check
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.dialog import RecoveryDialog
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
@@ -60,6 +60,7 @@ class CheckedSteps:
     download_id: str = ""
     snapshot_file: Path | None = None
     finished_at: float = 0.0
+    machine_facts: StepFacts | None = None
 
     def still_valid(self, clock: Clock) -> Mapping[str, JournalEntry]:
         is_fresh = clock.monotonic() - self.finished_at <= _FRESH_SECONDS
@@ -131,11 +132,12 @@ def _run_check(step: steps.Step, execution: RecoveryExecution, checks: CheckResu
         return
     if isinstance(step, steps.TalosPreflight):
         preflight.check_this_machine(step, execution, checks)
-    if isinstance(step, steps.CheckMachines):
-        cleanup.callback(run_all, lambda machine: _delete_work_directory(machine.node, execution), step.machines)
     name, passed = _CHECKS[type(step)]
     with checks.attempt(name, passed=passed):
-        if not checks.failures and (error := run_step(step, execution)) is not None:
+        if isinstance(step, steps.CheckMachines):
+            cleanup.callback(run_all, lambda machine: _delete_work_directory(machine.node, execution), step.machines)
+            execution.recorder.write(EntryKind.DONE, step=step, facts=machine_check.inspect_machines(step, execution))
+        elif not checks.failures and (error := run_step(step, execution)) is not None:
             if checks.raises and any(fault in error.context for fault in DataFault):
                 _remember_bad_data(execution, error)
             raise error
@@ -181,4 +183,10 @@ def _checked_steps(execution: RecoveryExecution) -> CheckedSteps:
     source = execution.plan.source
     is_unmodified = download_id in entries and source and entries[download_id].facts["digest"] == source.plain_digest
     snapshot_file = source_data.source_file(execution) if is_unmodified else None
-    return CheckedSteps(entries, download_id, snapshot_file, execution.context.clock.monotonic())
+    return CheckedSteps(
+        entries,
+        download_id,
+        snapshot_file,
+        execution.context.clock.monotonic(),
+        execution.facts_of(steps.CheckMachines),
+    )

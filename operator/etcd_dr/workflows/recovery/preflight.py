@@ -178,7 +178,8 @@ def _check_node(
             failure = error.message
     if failure:
         yield skipped_check(f"node {report.name}", f"not all checks could be made: {failure}")
-    if not is_deferred and not (plan.platform == "static-pod" and report.name in plan.new_machines):
+    is_blank = report.name in plan.new_machines and any(step.kind == "check-machines" for step in plan.steps)
+    if not is_deferred and not is_blank:
         yield from node_checks.check_findings(plan, report, needs, findings, now=execution.context.clock.now())
 
 

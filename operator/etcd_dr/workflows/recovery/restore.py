@@ -8,6 +8,8 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.kubeadm_steps import with_webhook_steps
+from etcd_dr.domain.recovery.machine_findings import RELAX_WEBHOOKS_FLAG, describe_machines, needs_consent
 from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -51,10 +53,16 @@ def restore_cluster(
         if plan is not None:
             dialog.show_plan(plan)
             checked = check_plan(selection.session, plan, checks, dialog, unless_started)
+            if checked.machine_facts is not None:
+                checks.add(*describe_machines(checked.machine_facts, plan, can_ask=not request.yes))
         if request.is_dry_run or plan is None:
             verified = record_dry_run(selection, checks, checked, dialog)
             return RestoreChecks(checks.findings, verified, selection.overview.result.gathered.snapshots)
-        dialog.confirm_plan(plan, checks.warnings)
+        dialog.show_warnings(plan, checks.warnings)
+        if request.is_interactive and needs_consent(checked.machine_facts or {}, plan):
+            dialog.confirm_flag(RELAX_WEBHOOKS_FLAG)
+            plan = plan.model_copy(update={"steps": with_webhook_steps(plan.steps)})
+        dialog.confirm_plan(plan)
         unless_confirmed.pop_all()
         return _execute(selection.session, plan, checked, request, dialog, on_start=unless_started.pop_all)
 
@@ -68,7 +76,7 @@ def run_saved_plan(
     CheckResults(raises=True).add(*check_environment(plan))  # Only a new plan can change this result.
     if not request.yes:
         dialog.show_plan(plan)
-        dialog.confirm_plan(plan, ())
+        dialog.confirm_plan(plan)
     return _execute(session, plan, CheckedSteps(), request, dialog)
 
 

@@ -12,6 +12,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 from itertools import groupby
 
 from etcd_dr.concurrency import run_all
@@ -44,7 +45,7 @@ from etcd_dr.errors import (
     StoreError,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.recovery import data_directories, node_steps, source_data
+from etcd_dr.workflows.recovery import data_directories, node_steps, source_data, webhook_steps
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 
@@ -52,8 +53,12 @@ from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 def execute_steps(execution: RecoveryExecution) -> None:
     """Execute all pending steps. Raises StepFailed, HandsNeeded, Cancelled or Busy."""
     pending = _pending_step_ids(execution)
-    for phase in _group_by_phase([step for step in execution.plan.steps if step.id in pending]):
-        _run_phase(phase, execution)
+    phases = _group_by_phase([step for step in execution.plan.steps if step.id in pending])
+    relaxed = webhook_steps.relaxed_phases(execution.plan)
+    for is_relaxed, group in groupby(phases, key=lambda phase: phase[0].phase in relaxed):
+        with webhook_steps.keep_relaxed(execution) if is_relaxed else nullcontext():
+            for phase in group:
+                _run_phase(phase, execution)
 
 
 def undo_steps(execution: RecoveryExecution) -> None:

@@ -560,7 +560,8 @@ class RecoverySession:
         Otherwise, the newest snapshot after the recovery would not be sufficient for a rebuild.
         """
         is_unset = "kubeadm" not in self.target.control_plane_files.model_fields_set
-        if not is_unset or plan.platform != "static-pod" or self.stores is None or not self._takes_snapshot(plan):
+        has_shell = plan.platform in ("static-pod", "systemd")
+        if not is_unset or not has_shell or self.stores is None or not self._takes_snapshot(plan):
             return False
         try:
             snapshots = read_catalog(self.archive).snapshots

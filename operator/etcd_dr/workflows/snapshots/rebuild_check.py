@@ -171,7 +171,7 @@ def _check(
             keys = read_keys(key_file.body, key_file.name)
             config_maps = {key: keys.decrypt(key, value) for key, value in config_maps.items()}
     yield from check_completeness(selection)
-    yield from check_stored_settings(config_maps, etcd_version=etcd_version, uses_kms=data.uses_kms)
+    yield from check_stored_settings(config_maps, selection, etcd_version=etcd_version, uses_kms=data.uses_kms)
     yield from check_key_pairs(selection)
     yield from check_authorities(selection, config_maps)
     yield from check_encryption(selection, trial, has_encrypted_values=bool(data.samples), uses_kms=data.uses_kms)

@@ -1,0 +1,51 @@
+"""The Kubernetes objects that decide how blank machines are set up. They come from a database or from the API."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from etcd_dr.domain.nodes.node_objects import NodeObject
+from etcd_dr.domain.objects.body import ObjectField
+from etcd_dr.domain.objects.stored import ANNOTATIONS, METADATA, SPEC, STATUS, StoredObject
+
+NODE_KEY = b"/minions/"
+COLLECTIONS = {
+    NODE_KEY: "/api/v1/nodes",
+    b"/namespaces/": "/api/v1/namespaces",
+    b"/services/specs/": "/api/v1/services",
+    b"/endpointslices/": "/apis/discovery.k8s.io/v1/endpointslices",
+    b"/daemonsets/": "/apis/apps/v1/daemonsets",
+    b"/mutatingwebhookconfigurations/": "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
+    b"/validatingwebhookconfigurations/": "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
+}
+"""The API path of each collection, by the part of its etcd keys that follows the cluster's prefix."""
+_TAINT_FIELDS = (ObjectField(1, "key"), ObjectField(2, "value"), ObjectField(3, "effect"))
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterRecords:
+    """The objects of `COLLECTIONS`. `key_prefix` is the API server's --etcd-prefix, if they come from a database."""
+
+    objects: Sequence[StoredObject]
+    key_prefix: str = ""
+
+    def of_kind(self, *kinds: str) -> Iterator[StoredObject]:
+        return (stored for stored in self.objects if stored.builtin_kind in kinds and not stored.encrypted)
+
+    @property
+    def nodes(self) -> list[NodeObject]:
+        return [parse_node(stored) for stored in self.of_kind("Node")]
+
+
+def parse_node(node: StoredObject) -> NodeObject:
+    taints = node.body.parts(SPEC, ObjectField(5, "taints"))
+    return NodeObject(
+        name=node.name,
+        uid=node.uid,
+        labels=node.labels,
+        taints=[{field.name: taint.text(field) for field in _TAINT_FIELDS if taint.text(field)} for taint in taints],
+        addresses=frozenset(node.body.texts(STATUS, ObjectField(5, "addresses"), ObjectField(2, "address"))),
+        provider_id=node.body.text(SPEC, ObjectField(3, "providerID")),
+        cri_socket=node.body.entries(METADATA, ANNOTATIONS).get("kubeadm.alpha.kubernetes.io/cri-socket", ""),
+    )

@@ -1,0 +1,85 @@
+"""The results of checking blank machines that the user must see, or consent to, before the confirmation."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.node_checks import COPIED_FILES, WEBHOOK_DEADLOCK, with_override
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.steps import RelaxWebhooks
+from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption
+from etcd_dr.hints import hint
+
+RELAX_WEBHOOKS_FLAG = "--relax-webhooks"
+_ENDPOINT = "api endpoint"
+_CLOUD_PROVIDER = "cloud provider"
+MACHINE_WARNINGS = frozenset({_ENDPOINT, _CLOUD_PROVIDER})
+_WITHOUT_MATCH_CONDITIONS = re.compile(r"v?1\.2[0-7]\.")
+
+
+def exemptions_of(checked: StepFacts) -> list[WebhookExemption]:
+    return [WebhookExemption.model_validate(entry) for entry in json.loads(str(checked.get("webhooks") or "[]"))]
+
+
+def relaxes_webhooks(plan: Plan) -> bool:
+    return any(isinstance(step, RelaxWebhooks) for step in plan.steps)
+
+
+def needs_consent(checked: StepFacts, plan: Plan) -> bool:
+    """Return whether webhooks should be relaxed, and the user has not decided about that yet."""
+    is_decided = relaxes_webhooks(plan) or WEBHOOK_DEADLOCK in plan.ignored_checks
+    return bool(exemptions_of(checked)) and _can_relax(checked) and not is_decided
+
+
+def _can_relax(checked: StepFacts) -> bool:
+    return not _WITHOUT_MATCH_CONDITIONS.match(str(checked["kubernetes_version"]))
+
+
+def describe_machines(checked: StepFacts, plan: Plan, *, can_ask: bool) -> Iterator[Finding]:
+    """Yield the findings in the facts of `CheckMachines`. `can_ask` is true if the user can still give consent."""
+    if problems := checked.get("unadapted_files"):
+        advice = "Put a corrected file at the same path on each of these machines. etcd-dr does not overwrite it."
+        summary = f"copied files do not fit the new machines: {problems}"
+        yield with_override(Finding(COPIED_FILES, Severity.CRITICAL, summary, advice), plan)
+    if checked["old_endpoint"] != checked["endpoint"]:
+        yield Finding(
+            _ENDPOINT,
+            Severity.WARNING,
+            f"the API endpoint changes from {checked['old_endpoint']} to {checked['endpoint']}",
+            "Workers and other clients stay disconnected until you update them. The report has the commands.",
+        )
+    if checked.get("lacks_cloud_provider"):
+        yield Finding(
+            _CLOUD_PROVIDER,
+            Severity.WARNING,
+            "the lost Nodes have a providerID, but the known kubelet settings do not enable a cloud provider",
+            "Before you continue, set KUBELET_EXTRA_ARGS to --cloud-provider=external or to --provider-id=ID in "
+            "/etc/default/kubelet or /etc/sysconfig/kubelet on each new machine.",
+        )
+    if exemptions_of(checked):
+        yield with_override(_describe_webhooks(checked, plan, can_ask=can_ask), plan)
+
+
+def _describe_webhooks(checked: StepFacts, plan: Plan, *, can_ask: bool) -> Finding:
+    exemptions = exemptions_of(checked)
+    is_required = any(exemption.is_required for exemption in exemptions)
+    summary = (
+        f"unreachable admission webhooks {'would' if is_required else 'may'} block the recovery: "
+        f"{'; '.join(exemption.description for exemption in exemptions)}"
+    )
+    if not _can_relax(checked):
+        advice = (
+            "etcd-dr can relax webhooks only in Kubernetes 1.28 and later. If a step waits, set their failurePolicy "
+            "to Ignore until the new nodes are ready."
+        )
+        return Finding(WEBHOOK_DEADLOCK, Severity.WARNING, summary, advice)
+    advice = hint(
+        f"With {RELAX_WEBHOOKS_FLAG}, the webhooks skip only these resources until the new nodes are ready.",
+        "etcd-dr also undoes this change if the recovery fails or is aborted.",
+    )
+    is_blocked = is_required and not relaxes_webhooks(plan) and not can_ask
+    return Finding(WEBHOOK_DEADLOCK, Severity.CRITICAL if is_blocked else Severity.WARNING, summary, advice)

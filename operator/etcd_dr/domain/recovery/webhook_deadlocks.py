@@ -1,0 +1,246 @@
+"""Predicts which admission webhooks would block the writes that make those webhooks reachable.
+
+An API server cannot call a webhook behind a Service in two situations:
+
+- No control-plane node has survived. The first machine has no pod network until the network's DaemonSet has a pod on it.
+- All pods of the webhook ran on lost machines.
+
+If such a webhook fails closed and matches a write that would end the situation, the cluster never recovers by itself.
+The matching rules are those of k8s.io/apiserver, pkg/admission/plugin/webhook/predicates.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+
+from pydantic import BaseModel, ConfigDict
+
+from etcd_dr.domain.objects.body import ObjectBody, ObjectField
+from etcd_dr.domain.objects.stored import LABELS, METADATA, SPEC, StoredObject
+from etcd_dr.domain.recovery.cluster_records import ClusterRecords
+from etcd_dr.domain.stale_state import WEBHOOK_KINDS
+
+CONDITION_NAME = "etcd-dr.io/recovery"
+_SERVICE = (ObjectField(2, "clientConfig"), ObjectField(1, "service"))
+_TEMPLATE = (SPEC, ObjectField(2, "template"))
+_RBAC = "rbac.authorization.k8s.io"
+
+
+class WebhookExemption(BaseModel):
+    """The requests that one webhook must skip during a recovery.
+
+    Each scope is a resource and a namespace, which is empty for a cluster-scoped resource. `is_required` is false if the
+    recovery may also succeed without the exemption.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    kind: str
+    configuration: str
+    webhook: str
+    scopes: tuple[tuple[str, str], ...]
+    is_required: bool
+
+    @property
+    def description(self) -> str:
+        scopes = (f"{resource} in {namespace}" if namespace else resource for resource, namespace in self.scopes)
+        return f"{self.webhook} ({', '.join(scopes)})"
+
+    @property
+    def match_condition(self) -> dict[str, str]:
+        """An entry for the webhook's `matchConditions`, which excludes exactly these scopes."""
+        scope = "request.resource.resource + ' ' + (has(request.namespace) ? request.namespace : '')"
+        excluded = json.dumps([" ".join(pair) for pair in self.scopes])
+        return {"name": CONDITION_NAME, "expression": f"!({scope} in {excluded})"}
+
+
+@dataclass(frozen=True, slots=True)
+class _Write:
+    """A request that the recovery depends on. `labels` is None if the object's labels are unknown."""
+
+    operation: str
+    resource: str
+    namespace: str = ""
+    group: str = ""
+    labels: Mapping[str, str] | None = None
+    is_required: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class _Webhook:
+    configuration: StoredObject
+    body: ObjectBody
+
+    @property
+    def service(self) -> tuple[str, str]:
+        return self.body.text(*_SERVICE, ObjectField(1, "namespace")), self.body.text(*_SERVICE, ObjectField(2, "name"))
+
+    def _field(self, validating_number: int, name: str) -> ObjectField:
+        """Return one of the last fields, whose protobuf numbers are higher by one in a mutating webhook."""
+        return ObjectField(validating_number + self.configuration.kind.startswith("Mutating"), name)
+
+    def matches(self, write: _Write, namespace_labels: Mapping[str, str] | None) -> bool | None:
+        """Return whether the API server calls the webhook for a write, or None if that cannot be determined."""
+        if not any(_rule_matches(rule, write) for rule in self.body.parts(ObjectField(3, "rules"))):
+            return False
+        results = [_selects(self.body.parts(self._field(10, "objectSelector")), write.labels)]
+        if write.namespace:
+            results.append(_selects(self.body.parts(ObjectField(5, "namespaceSelector")), namespace_labels))
+        if False in results:
+            return False
+        conditions = set(self.body.texts(self._field(11, "matchConditions"), ObjectField(1, "name")))
+        return None if None in results or conditions - {CONDITION_NAME} else True
+
+
+def predict_deadlocks(
+    records: ClusterRecords, *, lost_nodes: Collection[str], is_total_loss: bool, needs_network_pods: bool
+) -> list[WebhookExemption]:
+    """Return the narrowest exemptions with which the recovery can finish.
+
+    `lost_nodes` are the Nodes whose pods do not start again. `needs_network_pods` is false if the first machine takes
+    over the pods of an old Node, and can then reach the workers.
+    """
+    namespaces = {namespace.name: namespace.labels for namespace in records.of_kind("Namespace")}
+    network_writes = list(_network_writes(records))
+    node_addresses = {address for node in records.nodes for address in node.addresses}
+    webhooks = [(webhook, _find_backends(records, *webhook.service)) for webhook in _closed_webhooks(records)]
+    webhooks_down = [webhook for webhook, backends in webhooks if all(node in lost_nodes for node in backends.values())]
+    restarts = [write for webhook in webhooks_down for write in _restart_writes(records, *webhook.service)]
+
+    exemptions = []
+    for webhook, backends in webhooks:
+        writes: list[_Write] = []
+        is_on_pod_network = all(node and address not in node_addresses for address, node in backends.items())
+        if is_total_loss and is_on_pod_network and network_writes:
+            writes += _startup_writes()
+            if needs_network_pods:
+                writes += (*network_writes, _Write("CREATE", "nodes"))
+        if webhook in webhooks_down:  # A webhook that blocks only other pods may return without any help.
+            writes += (replace(write, is_required=write.namespace == webhook.service[0]) for write in restarts)
+            writes.append(_Write("DELETE", "nodes"))
+            if not backends:
+                writes += (replace(write, is_required=False) for write in network_writes)
+        if exemption := _exempt(webhook, writes, namespaces):
+            exemptions.append(exemption)
+    return exemptions
+
+
+def _exempt(
+    webhook: _Webhook, writes: Iterable[_Write], namespaces: Mapping[str, Mapping[str, str]]
+) -> WebhookExemption | None:
+    results = [(write, webhook.matches(write, namespaces.get(write.namespace))) for write in writes]
+    scopes = {(write.resource.partition("/")[0], write.namespace) for write, result in results if result is not False}
+    if not scopes:
+        return None
+    return WebhookExemption(
+        kind=webhook.configuration.kind,
+        configuration=webhook.configuration.name,
+        webhook=webhook.body.text(ObjectField(1, "name")),
+        scopes=tuple(sorted(scopes)),
+        is_required=any(result and write.is_required for write, result in results),
+    )
+
+
+def _closed_webhooks(records: ClusterRecords) -> Iterator[_Webhook]:
+    for configuration in records.of_kind(*WEBHOOK_KINDS):
+        for body in configuration.body.parts(ObjectField(2, "webhooks")):
+            webhook = _Webhook(configuration, body)
+            service = _find_service(records, *webhook.service)
+            is_external = service is not None and service.body.text(SPEC, ObjectField(4, "type")) == "ExternalName"
+            if body.text(ObjectField(4, "failurePolicy")) == "Fail" and body.has(*_SERVICE) and not is_external:
+                yield webhook
+
+
+def _find_service(records: ClusterRecords, namespace: str, name: str) -> StoredObject | None:
+    services = records.of_kind("Service")
+    return next((service for service in services if (service.namespace, service.name) == (namespace, name)), None)
+
+
+def _find_backends(records: ClusterRecords, namespace: str, service: str) -> dict[str, str]:
+    """Map each address of a Service to its Node, or to an empty string if the address is outside the cluster."""
+    backends = {}
+    for stored in records.of_kind("EndpointSlice"):
+        if (stored.namespace, stored.labels.get("kubernetes.io/service-name")) == (namespace, service):
+            for endpoint in stored.body.parts(ObjectField(2, "endpoints")):
+                backends[endpoint.text(ObjectField(1, "addresses"))] = endpoint.text(ObjectField(6, "nodeName"))
+    return backends
+
+
+def _network_writes(records: ClusterRecords) -> Iterator[_Write]:
+    """Yield the writes that start kube-proxy, and the DaemonSets that install a CNI plugin or its configuration."""
+    for daemon_set in records.of_kind("DaemonSet"):
+        volumes = daemon_set.body.parts(*_TEMPLATE, SPEC, ObjectField(1, "volumes"))
+        paths = [_embedded(volume, 2).text(ObjectField(1, "hostPath"), ObjectField(1, "path")) for volume in volumes]
+        is_network = daemon_set.name == "kube-proxy" or any("/cni" in path for path in paths)
+        if is_network and daemon_set.body.is_true(*_TEMPLATE, SPEC, ObjectField(11, "hostNetwork")):
+            yield from _pod_writes(daemon_set.namespace, daemon_set.body.entries(*_TEMPLATE, METADATA, LABELS))
+
+
+def _restart_writes(records: ClusterRecords, namespace: str, service: str) -> Iterator[_Write]:
+    if _find_service(records, namespace, service) is not None:
+        yield _Write("DELETE", "pods", namespace)
+        yield from _pod_writes(namespace, None)
+
+
+def _pod_writes(namespace: str, labels: Mapping[str, str] | None) -> Iterator[_Write]:
+    yield _Write("CREATE", "pods", namespace, labels=labels)
+    yield _Write("CREATE", "pods/binding", namespace, labels={})
+    yield _Write("CREATE", "serviceaccounts/token", namespace, labels={})
+
+
+def _startup_writes() -> Iterator[_Write]:
+    """Yield the writes of `kubeadm init` and of the control plane. They are retried, possibly until the network is up."""
+    targets = [
+        *(("configmaps", namespace, "") for namespace in ("kube-system", "kube-public")),
+        *(
+            (kind, namespace, _RBAC)
+            for kind in ("roles", "rolebindings")
+            for namespace in ("kube-system", "kube-public")
+        ),
+        *((kind, "", _RBAC) for kind in ("clusterroles", "clusterrolebindings")),
+        ("secrets", "kube-system", ""),
+        ("leases", "kube-system", "coordination.k8s.io"),
+        ("endpoints", "default", ""),
+        ("endpointslices", "default", "discovery.k8s.io"),
+    ]
+    for resource, namespace, group in targets:
+        for operation in ("CREATE", "UPDATE"):
+            yield _Write(operation, resource, namespace, group, labels={}, is_required=False)
+    for resource in ("nodes", "nodes/status"):
+        yield _Write("UPDATE", resource, is_required=False)
+
+
+def _embedded(body: ObjectBody, number: int) -> ObjectBody:
+    """Return an embedded Go struct, which is a nested message in protobuf, but is inlined in JSON."""
+    return body if body.is_json else next(body.parts(ObjectField(number, "")), ObjectBody(b""))
+
+
+def _rule_matches(rule_with_operations: ObjectBody, write: _Write) -> bool:
+    rule = _embedded(rule_with_operations, 2)
+    resource, _, subresource = write.resource.partition("/")
+    patterns = (pattern.partition("/") for pattern in rule.texts(ObjectField(3, "resources")))
+    return (
+        not {"*", write.operation}.isdisjoint(rule_with_operations.texts(ObjectField(1, "operations")))
+        and not {"*", write.group}.isdisjoint(rule.texts(ObjectField(1, "apiGroups")))
+        and not {"*", "v1"}.isdisjoint(rule.texts(ObjectField(2, "apiVersions")))
+        and rule.text(ObjectField(4, "scope")) != ("Cluster" if write.namespace else "Namespaced")
+        and any(name in ("*", resource) and sub in ("*", subresource) for name, _, sub in patterns)
+    )
+
+
+def _selects(selectors: Iterable[ObjectBody], labels: Mapping[str, str] | None) -> bool | None:
+    """Evaluate a label selector, which may be absent. Return None if the result depends on unknown labels."""
+    requirements: list[tuple[str, str, Collection[str]]] = []
+    for selector in selectors:
+        requirements += ((key, "In", [value]) for key, value in selector.entries(ObjectField(1, "matchLabels")).items())
+        for entry in selector.parts(ObjectField(2, "matchExpressions")):
+            operator = entry.text(ObjectField(2, "operator"))
+            requirements.append((entry.text(ObjectField(1, "key")), operator, entry.texts(ObjectField(3, "values"))))
+    if labels is None:
+        return None if requirements else True
+    return all(
+        (labels.get(key) in values if values else key in labels) == (operator in ("In", "Exists"))
+        for key, operator, values in requirements
+    )
