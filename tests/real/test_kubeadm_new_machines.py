@@ -13,34 +13,29 @@ import pytest
 
 from builders.restore_output import visible_text
 from etcd_dr.hints import hint_commands
-from real.kubeadm.machines import wait_for
+from real.kubeadm.cluster import PATCHES
+from real.kubeadm.machines import Machine
+from real.kubeadm.operator_replicas import assert_replicas_are_spread
 from real.kubeadm.production import ENCRYPTION_CONFIG, WORKER, ProductionSite
-from real.kubeadm.sites import CREDENTIALS, RELEASE, STORE_FLAG
-from real.kubeadm.user import Transcript, User
+from real.kubeadm.rebuilds import (
+    FLAGS,
+    KILLED,
+    assert_blank,
+    dry_run,
+    fail,
+    last_report,
+    recovery_files,
+    run,
+    run_until_killed,
+    succeed,
+)
+from real.kubeadm.sites import CREDENTIALS
+from real.kubeadm.user import User
 from real.readme_sandbox import REPLACE_MACHINES
 
 pytestmark = pytest.mark.timeout(2400)
 
-FLAGS = f"{STORE_FLAG} --identity etcd-dr.key"
 SAME_NAMES = {"cp1": "cp1", "cp2": "cp2", "cp3": "cp3"}
-KILLED = 137
-
-# Each step is killed once, after it has done its work and before the journal records that. Steps that run at the same
-# time are killed in the middle of their work.
-KILL_AFTER_EACH_STEP = """
-import os, pathlib
-from etcd_dr.workflows.journal.store import JournalRecorder
-
-def write_or_die(self, kind, *, step=None, write=JournalRecorder.write, **fields):
-    is_started = self._journal is not None
-    if is_started and kind == "done" and os.environ["KILL_AT"] in step.id and not pathlib.Path(f"killed-{step.id}").exists():
-        pathlib.Path(f"killed-{step.id}").touch()
-        os.kill(os.getpid(), 9)
-    return write(self, kind, step=step, **fields)
-
-JournalRecorder.write = write_or_die
-main()
-"""
 
 
 class SiteWithoutEndpoint(ProductionSite):
@@ -49,66 +44,54 @@ class SiteWithoutEndpoint(ProductionSite):
     endpoint = ""
 
 
-def run(user: User, command: str) -> Transcript:
-    return user.run_in_terminal(f"{CREDENTIALS}\netcd-dr {command} {FLAGS}")
+class HardenedSite(SiteWithoutEndpoint):
+    """The API server mounts a log file, and the machines also have the socket of a second container runtime."""
+
+    def prepare_machine(self, machine: Machine) -> None:
+        super().prepare_machine(machine)
+        machine.run("systemd-run", "socat", "UNIX-LISTEN:/var/run/cri-dockerd.sock,fork", "EXEC:true")
+
+    def configure(self) -> None:
+        super().configure()
+        path = "/var/log/kubernetes/audit/audit.log"
+        additions = {
+            "/spec/containers/0/volumeMounts/-": {"name": "log", "mountPath": path},
+            "/spec/volumes/-": {"name": "log", "hostPath": {"path": path, "type": "FileOrCreate"}},
+        }
+        patch = [{"op": "add", "path": field, "value": value} for field, value in additions.items()]
+        self.cluster.files |= {path: "", f"{PATCHES}/kube-apiserver1+json.json": json.dumps(patch)}
 
 
-def succeed(user: User, command: str) -> str:
-    result = run(user, command)
-    assert result.status == 0, result.output
-    return " ".join(result.output.split())
+def move_to_a_cloud(site: ProductionSite) -> None:
+    """Give the only control-plane node the settings and the Node of a machine that a cloud controller manages."""
+    file = site.machines[0].disk / "var/lib/kubelet/kubeadm-flags.env"
+    file.write_text(
+        file.read_text().replace('="', '="--cloud-provider=external --provider-id=vm://1 --node-ip=10.0.0.1 ')
+    )
+    patch = {"metadata": {"labels": {"topology.kubernetes.io/zone": "a"}}, "spec": {"providerID": "vm://1"}}
+    site.kubectl("patch", "node/cp1", "--patch", json.dumps(patch))
 
 
-def fail(user: User, command: str) -> str:
-    result = run(user, command)
-    assert result.status not in (0, KILLED), result.output
-    assert "Traceback" not in result.output
-    return " ".join(result.output.split())
+def match_conditions(site: ProductionSite) -> list[dict]:
+    [webhook] = site.get_json("validatingwebhookconfiguration", "pod-policy")["webhooks"]
+    return webhook.get("matchConditions", [])
 
 
-def dry_run(user: User, flags: str = "") -> str:
-    """Return the output of a dry run that has passed, possibly with warnings."""
-    result = run(user, f"restore {flags} --dry-run")
-    assert result.status in (0, 1), result.output
-    return " ".join(visible_text(result.output).split())
-
-
-def run_until_killed(user: User, command: str, *, at: str = "") -> Transcript:
-    """Run a command, and kill it at the next step whose ID contains `at`."""
-    programs = user.machine.disk / f"opt/{RELEASE.name}/bin"
-    (programs / "mortal").write_text((programs / "etcd-dr").read_text().replace("\nmain()\n", KILL_AFTER_EACH_STEP))
-    (programs / "mortal").chmod(0o755)
-    return user.run_in_terminal(f"{CREDENTIALS}\nKILL_AT={at} /opt/{RELEASE.name}/bin/mortal {command} {FLAGS} || exit")
-
-
-def recovery_files(user: User) -> list[Path]:
-    return [path for path in (user.home / ".local/state/etcd-dr").rglob("*") if path.is_file()]
-
-
-def last_report(user: User) -> dict:
-    return json.loads(max(path for path in recovery_files(user) if path.name == "report.json").read_text())
-
-
-def assert_blank(site: ProductionSite, *names: str) -> None:
-    for machine in (site.cluster.machines[name] for name in names):
-        assert [
-            path for path in (machine.disk / "etc/kubernetes").rglob("*") if path.stat().st_size and path.is_file()
-        ] == []
-        assert not (machine.disk / "var/lib/etcd/member").exists()
-
-
-def test_restores_three_machines_at_new_addresses(
+def test_restores_three_machines_with_new_names_and_addresses(
     make_site: Callable[..., ProductionSite], stock_program: Callable[[str], Path]
 ) -> None:
     site = make_site(ProductionSite, 3)
     user = site.install_with_frequent_backups(stock_program("helm"))
-    site.replace_machines(["cp1", "cp2", "cp3"], {"cp1": 7, "cp2": 8, "cp3": 9})
+    site.replace_machines(["cp1", "cp2", "cp3"], {"new1": 7, "new2": 8, "new3": 9})
 
-    result = user.run_in_terminal(f"{CREDENTIALS}\n{REPLACE_MACHINES}")
+    result = user.run_in_terminal(f"{CREDENTIALS}\n{REPLACE_MACHINES.replace('--new-node cp', '--new-node new')}")
 
     assert result.status == 0, result.output
-    assert result.prompts == ["addresses", "plan"]
-    site.assert_same_cluster(SAME_NAMES)
+    assert result.prompts == ["addresses", "lost", "lost", "lost", "condition", "plan"]
+    assert "pods.policy.example.com (pods in pod-network)" in " ".join(visible_text(result.output).split())
+    assert last_report(user)["kubernetes"]["pod_ran_on"] == "new1"
+    site.assert_same_cluster({"new1": "cp1", "new2": "cp2", "new3": "cp3"})
+    assert_replicas_are_spread(site)
     site.wait_for_scheduled_snapshot(user)
     key = (site.machines[0].disk / "etc/kubernetes/pki/ca.key").read_bytes().splitlines()[1]
     for text in (result.output.encode(), *(path.read_bytes() for path in recovery_files(user))):
@@ -119,14 +102,20 @@ def test_restores_three_machines_at_new_addresses(
 def test_restores_the_only_machine_at_its_old_address(
     make_site: Callable[..., ProductionSite], stock_program: Callable[[str], Path]
 ) -> None:
-    site = make_site(SiteWithoutEndpoint, 1)
+    site = make_site(HardenedSite, 1)
+    move_to_a_cloud(site)
     user = site.install_with_frequent_backups(stock_program("helm"))
     site.replace_machines(["cp1"], {"cp1": 1})
     assert "kubeadm passed" in dry_run(user)
     assert_blank(site, "cp1")
 
-    succeed(user, "restore")
+    assert "--relax-webhooks" not in succeed(user, "restore")
 
+    node = site.get_json("node/cp1")
+    assert "providerID" not in node["spec"]
+    assert "topology.kubernetes.io/zone" not in node["metadata"]["labels"]
+    # This command fails unless the Node is waiting for the cloud controller.
+    site.kubectl("taint", "node/cp1", "node.cloudprovider.kubernetes.io/uninitialized-")
     site.assert_same_cluster({"cp1": "cp1"})
     site.wait_for_scheduled_snapshot(user)
 
@@ -242,21 +231,19 @@ def run_advice_on_worker(site: ProductionSite, user: User, marker: str) -> None:
 @pytest.mark.matrix
 def test_changes_an_endpoint_that_was_the_address_of_the_lost_machine(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(SiteWithoutEndpoint, 1)
-    site.add_kube_proxy_addon()
-    old_pods = site.kube_proxy_pods_on_worker()
     user = site.save_snapshot()
     flags = site.replace_machines(["cp1"], {"cp1": 7, "cp2": 8})
     assert "--control-plane-endpoint HOST" in fail(user, f"restore {flags}")
 
-    succeed(user, f"restore {flags} --control-plane-endpoint {site.cluster.load_balancer}")
+    output = succeed(user, f"restore {flags} --control-plane-endpoint {site.cluster.load_balancer}")
 
+    assert "API endpoint changes" in output.partition("plan digest")[0]
     run_advice_on_worker(site, user, "endpoint has changed")
     site.assert_has_old_data()
-    site.wait_until_the_worker_runs_a_pod()
+    site.assert_works()
     server = f"server: https://{site.cluster.load_balancer}:6443"
     assert server in site.get_json("-n", "kube-public", "configmap", "cluster-info")["data"]["kubeconfig"]
     assert server in site.get_json("-n", "kube-system", "configmap", "kube-proxy")["data"]["kubeconfig.conf"]
-    wait_for("a new kube-proxy pod", lambda: site.kube_proxy_pods_on_worker() - old_pods, seconds=300, every=1)
 
 
 class SiteWithFirstNodeAsEndpoint(ProductionSite):
@@ -303,7 +290,7 @@ def test_creates_new_keys_if_the_backup_has_none(make_site: Callable[..., Produc
     site.cluster.machines[WORKER].run(
         "sh", "-c", f"kubeadm reset -f && {join} --ignore-preflight-errors=all", seconds=300
     )
-    site.wait_until_the_worker_runs_a_pod()
+    site.assert_works()
 
 
 @pytest.mark.matrix
@@ -317,3 +304,22 @@ def test_runs_on_the_new_machine_without_a_terminal(make_site: Callable[..., Pro
     root.succeed(f"{CREDENTIALS}\netcd-dr restore {FLAGS} --ssh-node cp1=10.0.0.1 {flags} --yes")
 
     site.assert_same_cluster({"cp1": "cp1"})
+
+
+@pytest.mark.matrix
+def test_relaxes_webhooks_only_with_consent_and_until_the_run_ends(make_site: Callable[..., ProductionSite]) -> None:
+    site = make_site(HardenedSite, 1)
+    user = site.save_snapshot()
+    command = f"restore {site.replace_machines(['cp1'], {'new1': 1})} --ssh-node 10.0.0.1 --assume-lost cp1 --yes"
+    assert "--relax-webhooks" in fail(user, command)
+    assert_blank(site, "new1")
+
+    assert run_until_killed(user, f"{command} --relax-webhooks", at="delete-nodes").status == KILLED
+    assert match_conditions(site)
+    assert run_until_killed(user, "recover resume", at="verify-kubernetes", signal="SIGINT").status not in (0, KILLED)
+    assert not match_conditions(site)
+    succeed(user, "recover abort --yes")
+    assert_blank(site, "new1")
+
+    succeed(user, f"{command} --relax-webhooks")
+    site.assert_same_cluster({"new1": "cp1"})
