@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 import yaml
 
+from builders.kubeadm_files import static_pod
 from etcd_dr.domain.nodes.manifest_edits import ManifestEdits, api_server_address, find_edits, with_encryption_config
 
 OLD = "10.0.0.1"
@@ -144,3 +145,27 @@ def test_reports_a_manifest_that_cannot_be_parsed(manifest: bytes) -> None:
 
     assert edits == ManifestEdits(dropped=["the entire manifest, which cannot be parsed"])
     assert api_server_address(manifest) == ("", 6443)
+
+
+ETCD_3_5 = ["--experimental-initial-corrupt-check=true", "--experimental-watch-progress-notify-interval=5s"]
+ETCD_3_6 = ["--feature-gates=InitialCorruptCheck=true", "--watch-progress-notify-interval=5s"]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "appended"),
+    [
+        (ETCD_3_5, ETCD_3_6, []),
+        (ETCD_3_6, ETCD_3_5, []),
+        (ETCD_3_6, ETCD_3_6, []),
+        (
+            ["--experimental-initial-corrupt-check=false", "--experimental-watch-progress-notify-interval", "1s"],
+            ETCD_3_6,
+            ["--feature-gates=InitialCorruptCheck=false", "--watch-progress-notify-interval=1s"],
+        ),
+    ],
+)
+def test_etcd_never_gets_both_names_of_a_setting(old: list[str], new: list[str], appended: list[str]) -> None:
+    edits = find_edits(static_pod("etcd", old), static_pod("etcd", new), old_address=OLD, new_address=NEW)
+
+    assert [operation["value"] for operation in edits.operations] == appended
+    assert edits.dropped == []

@@ -62,6 +62,19 @@ def test_chooses_the_flag_then_the_setting_then_the_only_machine() -> None:
     assert machine_checks.choose_endpoint(step(machines=(FIRST,)), settings(), port=8443) == "10.0.0.7:8443"
 
 
+@pytest.mark.parametrize(("donor", "endpoint"), [("", "10.0.0.7:6443"), ("cp3", "10.0.0.1:6443")])
+def test_an_endpoint_at_a_lost_address_moves_only_if_no_node_has_survived(donor: str, endpoint: str) -> None:
+    configured = settings(controlPlaneEndpoint="10.0.0.1")
+
+    assert machine_checks.choose_endpoint(step(donor=donor), configured, port=6443) == endpoint
+
+
+@pytest.mark.parametrize(("version", "message"), [("3.5.9", ""), ("", "is not installed"), ("3.4.13", "cannot use")])
+def test_an_etcd_service_needs_a_binary_that_can_open_the_data(version: str, message: str) -> None:
+    with failure(message):
+        machine_checks.check_etcd_program(step(), FIRST, "/usr/local/bin/etcd", version)
+
+
 def test_a_second_machine_requires_a_control_plane_endpoint() -> None:
     with pytest.raises(RecoveryError, match="no controlPlaneEndpoint"):
         machine_checks.choose_endpoint(step(), settings(), port=6443)

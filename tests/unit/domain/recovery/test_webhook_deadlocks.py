@@ -1,0 +1,99 @@
+"""The situations in which a webhook deadlocks a recovery. tests/real/test_admission.py tests the matching rules."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from builders.planning import ALL_MEMBERS, PlanningHarness
+from builders.webhook_cluster import POD_RULE, cluster_objects, webhook_configuration
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.objects.body import ObjectBody
+from etcd_dr.domain.objects.stored import StoredObject
+from etcd_dr.domain.recovery.candidate import PlanOptions
+from etcd_dr.domain.recovery.cluster_records import ClusterRecords
+from etcd_dr.domain.recovery.machine_findings import describe_machines, needs_consent
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption, predict_deadlocks
+
+NEW_NAME = {"is_total_loss": True, "needs_network_pods": True}
+OLD_NAME = {"is_total_loss": True, "needs_network_pods": False}
+SURVIVOR = {"is_total_loss": False, "needs_network_pods": True}
+EVERYWHERE = {"namespaceSelector": {}}
+CONDITIONAL = {"matchConditions": [{"name": "own", "expression": "true"}]}
+
+
+def predict(situation: dict[str, bool], webhook_node: str = "worker", **webhook: Any) -> list[WebhookExemption]:
+    manifests = [*cluster_objects(webhook_node=webhook_node), webhook_configuration(**webhook)]
+    records = ClusterRecords([StoredObject(m["apiVersion"], m["kind"], "", ObjectBody(m)) for m in manifests])
+    return predict_deadlocks(records, lost_nodes={"cp2"}, **situation)
+
+
+def plan_for(lost: list[str], **options: Any) -> Plan:
+    harness = PlanningHarness()
+    harness.save_snapshot()
+    harness.power_off(*lost)
+    harness.declare_lost(*lost)
+    for name in lost:
+        harness.add_blank_machine(f"new-{name}")
+    return harness.plan(PlanOptions(**options))
+
+
+@pytest.mark.parametrize(
+    ("situation", "webhook_node", "webhook", "scopes"),
+    [
+        (NEW_NAME, "worker", {}, [("pods", "network")]),
+        (NEW_NAME, "worker", EVERYWHERE, [("pods", "network")]),
+        (NEW_NAME, "cp2", EVERYWHERE, [("pods", "network"), ("pods", "policy")]),
+        (NEW_NAME, "worker", {"rules": [POD_RULE | {"resources": ["nodes"]}]}, [("nodes", "")]),
+        (NEW_NAME, "worker", {"clientConfig": {"url": "https://policy.example.com"}}, []),
+        (NEW_NAME, "", {}, []),
+        (OLD_NAME, "worker", EVERYWHERE, []),
+        (OLD_NAME, "cp2", EVERYWHERE, [("pods", "policy")]),
+        (SURVIVOR, "worker", EVERYWHERE, []),
+        (SURVIVOR, "cp2", {}, []),
+        (SURVIVOR, "cp2", EVERYWHERE, [("pods", "policy")]),
+    ],
+)
+def test_exempts_only_the_writes_that_make_the_webhook_reachable(
+    situation: dict[str, bool], webhook_node: str, webhook: dict[str, Any], scopes: list[tuple[str, str]]
+) -> None:
+    exemptions = predict(situation, webhook_node, **webhook)
+
+    assert [scope for exemption in exemptions for scope in exemption.scopes] == scopes
+    assert all(exemption.is_required for exemption in exemptions)
+
+
+@pytest.mark.parametrize(
+    ("webhook", "version", "options", "severity", "asks"),
+    [
+        ({}, "v1.34.3", {}, Severity.CRITICAL, True),
+        ({}, "v1.34.3", {"relax_webhooks": True}, Severity.WARNING, False),
+        ({}, "v1.34.3", {"ignored_checks": ("kubernetes.webhook_deadlock",)}, Severity.WARNING, False),
+        ({}, "v1.27.9", {}, Severity.WARNING, False),
+        (CONDITIONAL, "v1.34.3", {}, Severity.WARNING, True),
+    ],
+)
+def test_a_script_stops_only_for_a_certain_deadlock_without_consent(
+    webhook: dict[str, Any], version: str, options: dict[str, Any], severity: Severity, asks: bool
+) -> None:
+    exemptions = json.dumps([exemption.model_dump() for exemption in predict(NEW_NAME, **webhook)])
+    facts = {"webhooks": exemptions, "kubernetes_version": version, "old_endpoint": "api", "endpoint": "api"}
+    plan = plan_for(ALL_MEMBERS, **options)
+
+    [finding] = describe_machines(facts, plan, can_ask=False)
+
+    assert finding.severity is severity
+    assert needs_consent(facts, plan) == asks
+
+
+@pytest.mark.parametrize("lost", [["cp3"], ["cp2", "cp3"], ALL_MEMBERS])
+def test_webhooks_are_relaxed_until_the_nodes_are_ready_but_not_in_the_final_snapshot(lost: list[str]) -> None:
+    plan = plan_for(lost, relax_webhooks=True)
+
+    phases = {step.kind: step.phase for step in plan.steps}
+    kinds = ["check-machines", "relax-webhooks", "record-nodes", "await-nodes", "restore-webhooks", "take-snapshot"]
+    assert [phases[kind] for kind in kinds] == sorted({phases[kind] for kind in kinds})
+    assert Plan.model_validate_json(plan.model_dump_json()).digest == plan.digest
