@@ -499,6 +499,12 @@ class FakeEtcdMember(FakeConnection):
         keys = sum(count for key_prefix, count in cluster.live_keys.items() if key_prefix.startswith(prefix))
         return KeyCount(keys, cluster.revision, member.raft_term, member.cluster_id or cluster.cluster_id)
 
+    def list_keys(self, *, prefix: bytes, limit: int, deadline: float) -> tuple[bytes, ...]:
+        self._serve_voter("list_keys", deadline, needs_quorum=False)
+        return tuple(sorted(key for key, count in self._cluster.live_keys.items() if count and key.startswith(prefix)))[
+            :limit
+        ]
+
     def first_key(self, *, since: bytes, deadline: float) -> bytes | None:
         self._serve_voter("first_key", deadline, needs_quorum=True)
         return min(

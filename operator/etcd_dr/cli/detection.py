@@ -206,6 +206,7 @@ def _report_discovery(invocation: DetectionInvocation, discovery: NodeDiscoveryR
     if setup is None:
         return target
     nodes = [node for node in discovery.nodes if node.setup is None or not node.setup.is_planned]
+    nodes = [node for node in nodes if not node.is_api_server_only]
     names = ", ".join(f"{node.name} (this host)" if node.is_local else node.name for node in nodes)
     line = f"detected etcd as {setup.description} on {format_count(len(nodes), 'node')}: {names}"
     invocation.note(escape_unprintable(f"{line}{_certificate_text(target.etcd)}"))

@@ -18,7 +18,7 @@ import re
 from collections.abc import Iterable
 from typing import Annotated, Any
 
-from pydantic import BeforeValidator
+from pydantic import BeforeValidator, Field
 
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.hints import ShellCommand, hint
@@ -73,6 +73,8 @@ class StaleKubernetesState(StoredRecord):
 
     addresses: Annotated[tuple[str, ...], BeforeValidator(_filter_address_keys)] = ()
     """The keys of API server addresses that have no lease and therefore do not expire."""
+    api_servers: tuple[str, ...] = Field(default=(), exclude_if=lambda value: not value)
+    """The IP addresses of the API servers that were running."""
     nodes: tuple[RecordedNode, ...] = ()
     """The control-plane nodes."""
     webhooks: tuple[BlockingWebhook, ...] = ()

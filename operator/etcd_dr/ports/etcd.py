@@ -148,6 +148,9 @@ class EtcdMember(Protocol):
         same as for `count_keys`.
         """
 
+    def list_keys(self, *, prefix: bytes, limit: int, deadline: float) -> tuple[bytes, ...]:
+        """Return the first live keys with a prefix. The member responds from its own data, even without quorum."""
+
     def snapshot(self, *, stall_deadline: float, total_deadline: float) -> SnapshotStream: ...
 
     def close(self) -> None:

@@ -192,7 +192,7 @@ class ClusterDetector:
             ]
             if (endpoint := _endpoint_of(node)) is not None:
                 endpoints.append(endpoint.url)
-            elif not any(member_urls) and known_urls:
+            elif not any(member_urls) and known_urls and not node.is_api_server_only:
                 # Client URLs in the store are not trusted. Assume that the node uses the same port as the others.
                 example = urlsplit(known_urls[0])
                 endpoints.append(f"{example.scheme}://{join_host_port(node.address, example.port or CLIENT_PORT)}")
@@ -255,6 +255,8 @@ class ClusterDetector:
         setup = next(iter(setups.values()))
         section = ControlPlaneSection(platform=setup.platform, nodes=tuple(map(_section_of, nodes)), ssh=self._ssh)
         if setup.platform == "systemd":
+            if setup.manifests_dir not in ("", section.static_pod.manifests_dir):
+                section = section.model_copy(update={"static_pod": StaticPodSection(manifests_dir=setup.manifests_dir)})
             units = {name: other.location for name, other in setups.items() if other.location != setup.location}
             with_units = tuple(
                 node.model_copy(update={"unit": units[node.name]}) if node.name in units else node

@@ -125,10 +125,7 @@ class GrpcEtcdMember(_GrpcEtcdClient):
         return self._range(request, deadline).header.revision
 
     def count_keys(self, *, prefix: bytes = b"", deadline: float) -> KeyCount:
-        # A prefix range ends at the prefix with its last byte incremented. A zero byte means no upper bound
-        # (rpc.proto).
-        trimmed = prefix.rstrip(b"\xff")
-        end = trimmed[:-1] + bytes([trimmed[-1] + 1]) if trimmed else EVERY_KEY
+        end = _prefix_end(prefix)
         response = self._range(rpc_pb2.RangeRequest(key=prefix or EVERY_KEY, range_end=end, count_only=True), deadline)
         return KeyCount(
             keys=response.count,
@@ -141,8 +138,20 @@ class GrpcEtcdMember(_GrpcEtcdClient):
         request = rpc_pb2.RangeRequest(key=since or EVERY_KEY, range_end=EVERY_KEY, limit=1, keys_only=True)
         return next((bytes(row.key) for row in self._range(request, deadline).kvs), None)
 
+    def list_keys(self, *, prefix: bytes, limit: int, deadline: float) -> tuple[bytes, ...]:
+        request = rpc_pb2.RangeRequest(
+            key=prefix or EVERY_KEY, range_end=_prefix_end(prefix), limit=limit, keys_only=True, serializable=True
+        )
+        return tuple(bytes(row.key) for row in self._range(request, deadline).kvs)
+
     def snapshot(self, *, stall_deadline: float, total_deadline: float) -> GrpcSnapshotStream:
         return GrpcSnapshotStream(self._connection, stall_deadline=stall_deadline, total_deadline=total_deadline)
+
+
+def _prefix_end(prefix: bytes) -> bytes:
+    # A prefix range ends at the prefix with its last byte incremented. A zero byte means no upper bound (rpc.proto).
+    trimmed = prefix.rstrip(b"\xff")
+    return trimmed[:-1] + bytes([trimmed[-1] + 1]) if trimmed else EVERY_KEY
 
 
 class GrpcEtcdAdmin(_GrpcEtcdClient):

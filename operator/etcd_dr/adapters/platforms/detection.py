@@ -11,6 +11,7 @@ from pathlib import PurePosixPath
 
 from etcd_dr.adapters.etcd_settings import READ_CONFIG, EtcdSettings
 from etcd_dr.adapters.platforms import static_pod_scripts
+from etcd_dr.adapters.platforms.api_server_setup import API_SERVER_UNIT, read_api_server_setup, read_unit_flags
 from etcd_dr.adapters.platforms.blank_machine import inspect_unconfigured
 from etcd_dr.adapters.platforms.inspection import CLIENT_FLAGS, NodeProbe, ScriptSections
 from etcd_dr.adapters.platforms.manifest import ManifestUnreadable, describe_pod, host_path, read_manifest
@@ -20,14 +21,13 @@ from etcd_dr.adapters.platforms.systemd_discovery import describe_candidate, fin
 from etcd_dr.adapters.platforms.systemd_startup import UnitStartup, parse_process_record, read_likely_settings
 from etcd_dr.adapters.platforms.systemd_unit import PROPERTIES, SystemdUnit
 from etcd_dr.config.connections import StaticPodSection, SystemdSection
-from etcd_dr.domain.nodes.discovery import UNCERTAIN_SETUP, NodeClientFiles, NodeSetup
+from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
+from etcd_dr.domain.nodes.discovery import API_SERVER_ONLY, UNCERTAIN_SETUP, NodeClientFiles, NodeSetup, routable_hosts
 from etcd_dr.domain.nodes.distributions import DistributionServer, server_from_unit
-from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.units import ETCD_UNITS, choose_unit, unit_choice_hint
 
 _DEFAULTS = StaticPodSection.model_construct()
 _API_SERVER_MANIFEST = "kube-apiserver.yaml"
-_API_SERVER_UNIT = "kube-apiserver.service"
 _ENCRYPTION_FLAG = "encryption-provider-config"
 
 # Prints the kubelet's static pod path and the properties of systemd units. Arguments: PROPERTIES UNIT...
@@ -58,7 +58,7 @@ def detect_setup(
     without etcd if `is_new` is set, because an interrupted recovery may have started to set it up.
     """
     probe = NodeProbe(session, is_for_doctor=False)
-    sections = probe.query(_SHOW_UNITS, PROPERTIES, _API_SERVER_UNIT)
+    sections = probe.query(_SHOW_UNITS, PROPERTIES, API_SERVER_UNIT)
     units = {name: unit for name, text in sections.with_prefix("unit:") if (unit := SystemdUnit.parse(text)).exists}
     directory = (sections.text("staticPodPath") or "").strip("'\" ").rstrip("/") or _DEFAULTS.manifests_dir
     # This script also finds the manifests that an unfinished recovery moved away.
@@ -66,7 +66,9 @@ def detect_setup(
     manifests = _parse_manifests(
         probe.query(static_pod_scripts.FIND_MANIFESTS, directory, parent, _DEFAULTS.manifest, _API_SERVER_MANIFEST)
     )
-    api_server = _api_server_files(manifests.get(_API_SERVER_MANIFEST), units.get(_API_SERVER_UNIT), probe)
+    api_manifest = manifests.get(_API_SERVER_MANIFEST)
+    api_flags = _api_server_flags(api_manifest, units.get(API_SERVER_UNIT), probe)
+    api_server = _api_server_files(api_manifest, api_flags)
 
     if (manifest := manifests.get(_DEFAULTS.manifest)) is not None:
         try:
@@ -80,6 +82,8 @@ def detect_setup(
         files = _client_files(api_server, {}, launch.settings, to_host_path=partial(host_path, manifest))
         return NodeSetup("static-pod", directory, launch, tuple(files), api_server.get(_ENCRYPTION_FLAG, ""))
     startups = find_etcd_units(probe)
+    if not startups and not is_new:
+        _raise_if_api_server_only(session, read_api_server_setup(api_flags, probe, is_static_pod=bool(api_manifest)))
     if not startups and is_for_recovery and host:
         machine = inspect_unconfigured(probe, node=session.node, host=host, manifests_dir=directory)
         if is_new or not machine.obstacle:
@@ -96,7 +100,24 @@ def detect_setup(
         return server
     launch = startup.launch or _likely_settings(startup, probe, session).launch()
     files = _client_files(api_server, startup.command.environment, launch.settings, to_host_path=str)
-    return NodeSetup("systemd", startup.unit.name, launch, tuple(files), api_server.get(_ENCRYPTION_FLAG, ""))
+    return NodeSetup(
+        "systemd",
+        startup.unit.name,
+        launch,
+        tuple(files),
+        api_server.get(_ENCRYPTION_FLAG, ""),
+        manifests_dir=directory,
+    )
+
+
+def _raise_if_api_server_only(session: NodeSession, server: ApiServerSetup) -> None:
+    if server.has_remote_etcd:
+        flags = " ".join(f"--ssh-node {host}" for host in dict.fromkeys(routable_hosts(server.etcd_servers)))
+        raise session.fault(
+            f"etcd was not found: the node's kube-apiserver uses etcd at {', '.join(server.etcd_servers)}",
+            next_step=f"Also specify the etcd nodes: {flags}",
+            context=API_SERVER_ONLY,
+        )
 
 
 def _raise_if_manifest_was_moved(session: NodeSession, directory: str) -> None:
@@ -151,14 +172,14 @@ def _parse_manifests(sections: ScriptSections) -> dict[str, bytes]:
     return {file: text.partition("\n")[2].encode() for file, text in sections.with_prefix("at:")}
 
 
-def _api_server_files(manifest: bytes | None, unit: SystemdUnit | None, probe: NodeProbe) -> dict[str, str]:
-    """Return the host paths of kube-apiserver's etcd TLS files and encryption config, keyed by flag name."""
-    flags: Mapping[str, str] = {}
+def _api_server_flags(manifest: bytes | None, unit: SystemdUnit | None, probe: NodeProbe) -> Mapping[str, str]:
     if manifest is not None:
-        flags = describe_pod(_API_SERVER_MANIFEST, manifest).settings
-    elif unit is not None:
-        environment = unit.environment(probe.read_files(*unit.environment_files).values())
-        flags = parse_flags(unit.command(environment).words[1:])
+        return describe_pod(_API_SERVER_MANIFEST, manifest).settings
+    return read_unit_flags(unit, probe) if unit is not None else {}
+
+
+def _api_server_files(manifest: bytes | None, flags: Mapping[str, str]) -> dict[str, str]:
+    """Return the host paths of kube-apiserver's etcd TLS files and encryption config, keyed by flag name."""
     paths = {flag: flags.get(flag, "") for flag in (*CLIENT_FLAGS, _ENCRYPTION_FLAG)}
     return paths if manifest is None else {flag: host_path(manifest, path) for flag, path in paths.items()}
 

@@ -329,6 +329,9 @@ class TalosMember:
     def first_key(self, *, since: bytes, deadline: float) -> bytes | None:
         return self._require_etcd().first_key(since=since, deadline=deadline)
 
+    def list_keys(self, *, prefix: bytes, limit: int, deadline: float) -> tuple[bytes, ...]:
+        return self._require_etcd().list_keys(prefix=prefix, limit=limit, deadline=deadline)
+
     def _require_etcd(self) -> EtcdMember:
         if self.etcd is None:
             next_step = (

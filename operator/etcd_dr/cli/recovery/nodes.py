@@ -10,6 +10,7 @@ from etcd_dr.adapters.platforms.this_host import is_container, is_own_address
 from etcd_dr.cli.detection import combine_errors, detect_for_recovery, managed_cluster_error
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
+from etcd_dr.cli.recovery.api_servers import discover_api_servers, separate_api_servers
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.cli.recovery.talos_nodes import find_talos_nodes, with_default_talosconfig
 from etcd_dr.cli.wait_notices import WaitNotices
@@ -21,6 +22,7 @@ from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.errors import EtcdDrError, NodeDenied, NothingPossible, StoreError
 from etcd_dr.hints import ROOT_SHELL, ShellCommand, hint
 from etcd_dr.ports.context import Context
+from etcd_dr.wiring.api_servers import with_api_servers
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.nodes.discover import ssh_node_flags
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -36,6 +38,8 @@ def find_nodes(
     *,
     is_required: bool,
     lost: Collection[str] = (),
+    finds_api_servers: bool = True,
+    is_unattended: bool = False,
 ) -> tuple[Target, EtcdDrError | None]:
     """Discover the cluster's nodes. Return a target that includes them, and the error of any unusable nodes.
 
@@ -60,10 +64,13 @@ def find_nodes(
     if manifest is not None:
         _raise_if_not_over_ssh(manifest)
     notices = WaitNotices(Screen(invocation.stderr), lambda: "" if invocation.options.quiet else _DISCOVERY)
+    confirmed_servers: list[DiscoveredNode] = []
 
     def confirm(nodes: Sequence[DiscoveredNode], from_store: Sequence[DiscoveredNode]) -> None:
         notices.pause()
-        _confirm_addresses(invocation, context, manifest, nodes, from_store)
+        servers = separate_api_servers(nodes, manifest) if finds_api_servers else []
+        _confirm_addresses(invocation, context, manifest, nodes, from_store, api_servers=servers)
+        confirmed_servers.extend(servers)
         notices.reset()
 
     stored = manifest.topology if manifest is not None else ()
@@ -77,9 +84,16 @@ def find_nodes(
     blocking = [node for node in discovery.nodes if isinstance(node.error, NodeDenied) or node.is_uncertain]
     if blocking and is_required:
         raise combine_errors(blocking)
+    api_servers: dict[str, str] = {}
+    if finds_api_servers and not target.ssh_nodes:
+        api_servers = discover_api_servers(
+            invocation, target, manifest, context, confirmed=confirmed_servers, may_prompt=not is_unattended
+        )
+        target = with_api_servers(target, api_servers)
     # Without these flags, a follow-up command would prompt again or fail to find the nodes.
     if not target.ssh_nodes and (discovery.was_confirmed or target.local_setup is None):
-        invocation.add_to_hints([node.flag_value for node in discovery.nodes if not node.is_new])
+        old_nodes = [node.flag_value for node in discovery.nodes if not node.is_new]
+        invocation.add_to_hints([*old_nodes, *(f"{name}={address}" for name, address in api_servers.items())])
     return target, combine_errors(blocking) if blocking else None
 
 
@@ -139,6 +153,8 @@ def _confirm_addresses(
     manifest: Manifest | None,
     nodes: Sequence[DiscoveredNode],
     from_store: Sequence[DiscoveredNode],
+    *,
+    api_servers: Sequence[DiscoveredNode],
 ) -> None:
     """Prompt the user to approve SSH connections to addresses read from the store. Raises Cancelled if declined."""
     if os.geteuid() != 0 and not is_container() and any(is_own_address(node.address) for node in from_store):
@@ -148,7 +164,8 @@ def _confirm_addresses(
                 "Open a root shell, export the store's credentials there, and run the command again:", ROOT_SHELL
             ),
         )
-    addresses = {node.address for node in from_store}
+    nodes = [*nodes, *api_servers]
+    addresses = {node.address for node in (*from_store, *api_servers)}
     rows = []
     for node in nodes:
         if node.address in addresses:

@@ -1,4 +1,4 @@
-"""Finds the nodes of a plan that sets up new machines.
+"""Finds the nodes of a plan that sets up new machines or controls API servers on machines without etcd.
 
 Until such a recovery has finished, neither the configuration nor the newest snapshot lists the cluster's nodes.
 """
@@ -84,7 +84,7 @@ def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session:
     """Return the plan of the recovery to resume or abort, or None if there is none.
 
     The recovery sends the cluster's keys to any new machines. If the plan comes from the store, the user must therefore
-    confirm their addresses.
+    confirm their addresses, and those of any separate API servers.
     """
     try:
         recovery_id = session.resolve_recovery_id(id_prefix)
@@ -93,18 +93,37 @@ def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session:
         raise
     except EtcdDrError:
         return None  # The command reads the journal again and reports the error.
-    if plan is None or not plan.new_machines:
+    if plan is None or not (plan.new_machines or plan.api_servers):
         return plan
 
     local_plan = recovery_journal(None, session.cluster, state_dir=session.state_dir).plan(plan.recovery_id)
     specified = {node.address for node in session.target.ssh_nodes} | {
-        node.address for node in (session.target.control_plane.nodes if session.target.control_plane else ())
+        node.address or node.name
+        for node in (session.target.control_plane.nodes if session.target.control_plane else ())
     }
     if session.target.talos is not None:
         specified = {node.removesuffix(":50000") for node in session.target.talos.nodes}
     if local_plan != plan and not {plan.addresses.get(name) for name in plan.new_machines} <= specified:
         _confirm_addresses(invocation, session, plan)
+    if local_plan != plan and not set(plan.api_servers.values()) <= specified:
+        _confirm_api_servers(invocation, session, plan)
     return plan
+
+
+def _confirm_api_servers(invocation: Invocation, session: RecoverySession, plan: Plan) -> None:
+    def show(screen: Screen) -> None:
+        draw(screen, table(("API SERVER", "ADDRESS"), list(plan.api_servers.items())))
+        screen.line(f"These addresses come from the plan of recovery {plan.recovery_id} in the store.")
+
+    flags = " ".join(f"--ssh-node {shlex.quote(f'{name}={address}')}" for name, address in plan.api_servers.items())
+    confirm_stored_addresses(
+        invocation,
+        session.context.cancellation,
+        show=show,
+        without_terminal=f"If these are your API servers, add `{flags}` to the command, and specify the etcd nodes in "
+        "the same way.",
+        if_declined="If you do not recognize the addresses, check who has write access to the store.",
+    )
 
 
 def _confirm_addresses(invocation: Invocation, session: RecoverySession, plan: Plan) -> None:

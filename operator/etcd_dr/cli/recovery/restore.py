@@ -145,6 +145,7 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
         nodes=_node_search(request),
         verbose=options.verbose or options.dry_run,
         new_nodes=options.new_node,
+        is_unattended=options.yes,
         lost=() if options.dry_run else _declared_lost(options),  # A dry run has no later probe to rely on.
     ) as session:
         with open_dialog(invocation, session, request, verbose=options.verbose) as dialog:

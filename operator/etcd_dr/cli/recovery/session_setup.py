@@ -33,6 +33,7 @@ from etcd_dr.errors import (
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.wiring.api_servers import with_api_servers
 from etcd_dr.wiring.copies import open_archives, with_copies
 from etcd_dr.wiring.members import open_control_plane
 from etcd_dr.wiring.recovery import is_driven_by_talos
@@ -71,6 +72,7 @@ def open_session(
     resume_flags: Sequence[str] = (),
     new_nodes: Sequence[str] = (),
     lost: Collection[str] = (),
+    is_unattended: bool = False,
     find_plan: Callable[[RecoverySession], Plan | None] = lambda _: None,
 ) -> Iterator[RecoverySession]:
     """Open the configured store and control plane, and yield a recovery session.
@@ -82,7 +84,7 @@ def open_session(
 
     `new_nodes` are the values of `--new-node`. If the command runs an existing plan, `find_plan` returns it, so that
     the plan's new machines and its access to the store are used instead. If there are new machines, discovery waits
-    only briefly for the nodes in `lost`.
+    only briefly for the nodes in `lost`. If `is_unattended` is set, discovery skips its optional prompt.
 
     Raises UsageError if `changes_cluster` is true and TLS certificate verification is disabled.
     """
@@ -136,9 +138,20 @@ def open_session(
         if nodes is not NodeSearch.NONE and is_driven_by_talos(target):
             target = connect_for_recovery(target, archive, context, warn=invocation.warn)
         if _should_discover_nodes(invocation, target, nodes):
-            target, node_error = _discover_nodes(invocation, target, archive, context, nodes, lost=lost)
+            target, node_error = _discover_nodes(
+                invocation,
+                target,
+                archive,
+                context,
+                nodes,
+                lost=lost,
+                finds_api_servers=plan is None,
+                is_unattended=is_unattended,
+            )
             if changes_cluster:
                 require_tls_verification(target)
+        if plan is not None:
+            target = with_api_servers(target, plan.api_servers)
 
         plane = None
         if target.control_plane is not None:
@@ -173,12 +186,23 @@ def _discover_nodes(
     search: NodeSearch,
     *,
     lost: Collection[str],
+    finds_api_servers: bool,
+    is_unattended: bool,
 ) -> tuple[Target, EtcdDrError | None]:
     from etcd_dr.cli.recovery.nodes import find_nodes  # Loads cryptography, ssl and yaml.
 
     is_required = search in (NodeSearch.REQUIRED, NodeSearch.CHECKED)
     try:
-        detected, node_error = find_nodes(invocation, target, archive, context, is_required=is_required, lost=lost)
+        detected, node_error = find_nodes(
+            invocation,
+            target,
+            archive,
+            context,
+            is_required=is_required,
+            lost=lost,
+            finds_api_servers=finds_api_servers,
+            is_unattended=is_unattended,
+        )
     except (NodeError, ConfigError, NothingPossible, UsageError) as error:
         has_nothing_else = archive is None and not target.has_members
         needs_nodes = search is NodeSearch.REQUIRED or (not is_required and target.new_nodes)

@@ -27,6 +27,8 @@ _MAX_NAME_LENGTH = 63
 CLIENT_PORT = 2379
 UNCERTAIN_SETUP: Final[dict[str, str | int | float | bool | None]] = {"reason": "uncertain-setup"}
 """The context of an error that reports that a node runs etcd, but that its unit or its settings are uncertain."""
+API_SERVER_ONLY: Final[dict[str, str | int | float | bool | None]] = {"reason": "api-server-only"}
+"""The context of an error that reports that a node has no etcd, because its API server uses other machines."""
 
 
 class MemberListEntry(Protocol):
@@ -66,6 +68,8 @@ class NodeSetup:
     client_files: tuple[NodeClientFiles, ...] = ()
     encryption_config: str = ""
     is_planned: bool = False
+    manifests_dir: str = ""
+    """The kubelet's static pod directory, if `location` is a unit."""
 
     @property
     def description(self) -> str:
@@ -97,6 +101,10 @@ class DiscoveredNode:
     @property
     def is_uncertain(self) -> bool:
         return self.error is not None and UNCERTAIN_SETUP.items() <= self.error.context.items()
+
+    @property
+    def is_api_server_only(self) -> bool:
+        return self.error is not None and API_SERVER_ONLY.items() <= self.error.context.items()
 
     @property
     def flag_value(self) -> str:

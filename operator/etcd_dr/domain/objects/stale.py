@@ -40,16 +40,17 @@ def find_stale_objects(
     is encrypted at rest, the webhook is not reported, because its availability cannot be checked.
     """
     addresses: list[str] = []
+    api_servers: list[str] = []
     nodes: list[RecordedNode] = []
     service_records: dict[bytes, bytes] = {}
     configurations: list[tuple[bytes, StoredObject | None]] = []
     for key, record in records:
         if _ADDRESSES in key:
             text = key.decode(errors="replace")
-            if (
-                parse_masterlease_address(text)
-                and parse_protobuf(bytes(record)).integers.get(_LEASE_FIELD, 0) not in leases
-            ):
+            address = parse_masterlease_address(text)
+            if address and parse_protobuf(bytes(record)).integers.get(_LEASE_FIELD, 0) in leases:
+                api_servers.append(address)
+            elif address:
                 addresses.append(text)
         elif _NODES in key:
             if b"node-role.kubernetes.io/" in bytes(record[:_LABEL_SEARCH_BYTES]):
@@ -66,6 +67,7 @@ def find_stale_objects(
     )
     return StaleKubernetesState(
         addresses=tuple(addresses[:MAX_STALE_ENTRIES]),
+        api_servers=tuple(sorted(set(api_servers))[:MAX_STALE_ENTRIES]),
         nodes=tuple(sorted(nodes, key=lambda node: node.name)[:MAX_STALE_ENTRIES]),
         webhooks=tuple(webhook for webhook, _ in zip(webhooks, range(MAX_STALE_ENTRIES), strict=False)),
     )

@@ -34,6 +34,7 @@ from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
 from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.registered_api_servers import RegisteredApiServer
 from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions, revisions_between
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
@@ -346,6 +347,23 @@ class DataComparison:
 
 
 @dataclass(frozen=True, slots=True)
+class KubernetesLayout:
+    """Where Kubernetes runs, apart from the API servers in the reports of the members' nodes.
+
+    Attributes:
+        has_data: Whether the live data or the newest snapshot is known to be Kubernetes'.
+        registered: The API servers that this data refers to.
+        separate_nodes: The nodes that have an API server, but no etcd member.
+        obstacles: Why a recovery cannot control a separate node that was inspected, by node name.
+    """
+
+    has_data: bool = False
+    registered: tuple[RegisteredApiServer, ...] = ()
+    separate_nodes: tuple[NodeInspection, ...] = ()
+    obstacles: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
 class Assessment:
     """The assessed state of a cluster and its members, which are sorted by name.
 
@@ -393,6 +411,7 @@ class Assessment:
     store_ownership: StoreOwnership = StoreOwnership()
     uncompared_members: tuple[str, ...] = ()
     comparison: DataComparison = field(default_factory=DataComparison)
+    kubernetes: KubernetesLayout = field(default_factory=KubernetesLayout)
 
     def revisions_between(self, after: int | None, up_to: int | None) -> int | None:
         """Return the number of revisions written in the given range.
@@ -625,6 +644,7 @@ class AssessmentInput:
     foreign_catalogs: Mapping[str, Catalog] = field(default_factory=dict)
     comparison: DataComparison = field(default_factory=DataComparison)
     talos_ca_id: int | None = None
+    live_api_servers: tuple[str, ...] = ()
 
     def data_cluster_id(self, data: DataState) -> int | None:
         return data.cluster_id if self.talos_ca_id is None or data.is_empty else self.talos_ca_id

@@ -27,6 +27,7 @@ from etcd_dr.domain.recovery.assessment import (
     assess_quorum,
 )
 from etcd_dr.domain.recovery.divergence import Divergence, detect_divergence
+from etcd_dr.domain.recovery.kubernetes_layout import find_kubernetes_layout
 from etcd_dr.domain.recovery.member_table import MemberTable, build_member_table
 from etcd_dr.domain.recovery.member_verdicts import (
     ClusterEvidence,
@@ -73,6 +74,11 @@ def assess(inputs: AssessmentInput) -> Assessment:
     cluster_id, id_mismatch = _determine_cluster_id(inputs, view)
     table = build_member_table(inputs, view, cluster_id=cluster_id)
     _validate_declarations(inputs, table)
+    kubernetes = find_kubernetes_layout(inputs, table.rows)
+    if separate := {inspection.node for inspection in kubernetes.separate_nodes}:
+        inputs = replace(inputs, inspections=tuple(node for node in inspections if node.node not in separate))
+        cluster_id, id_mismatch = _determine_cluster_id(inputs, view)
+        table = build_member_table(inputs, view, cluster_id=cluster_id)
     inputs = replace(inputs, declarations={**_replaced_by_name(table), **inputs.declarations})
     table = replace(table, rows=tuple(skip_if_declared_lost(row, inputs.declarations) for row in table.rows))
     cluster, quorum_reason = _gather_evidence(inputs, view, table, cluster_id)
@@ -122,6 +128,7 @@ def assess(inputs: AssessmentInput) -> Assessment:
         store_ownership=evaluate_store_ownership(inputs, members),
         uncompared_members=_members_to_compare(members, verdict.quorum, cluster.divergence),
         comparison=inputs.comparison,
+        kubernetes=kubernetes,
         declarations=dict(inputs.declarations),
         access_problem=access_problem,
         highest_member_revision=_highest_member_revision(members),

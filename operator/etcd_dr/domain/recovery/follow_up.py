@@ -19,7 +19,7 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, get_platform, new_node_command, wipe_etcd_command
 from etcd_dr.domain.recovery import talos_machines
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
-from etcd_dr.domain.recovery.new_cluster import NewClusterSpec
+from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, writers_by_node
 from etcd_dr.domain.recovery.plan import API_SERVER, api_server_nodes, aside_suffix
 from etcd_dr.domain.recovery.talos import fallback_wipe_labels
 from etcd_dr.hints import ShellCommand, fill_hint, hint
@@ -183,6 +183,8 @@ def follow_up_tasks(
 def _stores_kubernetes(assessment: Assessment) -> bool:
     if assessment.is_talos or assessment.server is not None or get_platform(assessment.platform).has_kubelet:
         return True
+    if assessment.kubernetes.has_data or assessment.kubernetes.separate_nodes:
+        return True
     nodes = (member.node_state.value for member in assessment.members)
     return any(node is not None and API_SERVER in node.writers for node in nodes)
 
@@ -191,16 +193,13 @@ def _new_cluster_tasks(
     assessment: Assessment, new_cluster: NewClusterSpec, new_machines: Mapping[str, str]
 ) -> list[str]:
     is_talos = assessment.is_talos
-    has_writers = (
-        any(member.writers for member in new_cluster.membership.members)
-        or get_platform(assessment.platform).has_kubelet
-    )
+    writers = writers_by_node(assessment, new_cluster.membership)
     if is_talos:
         tasks = list(_TALOS_TASKS)
-    elif api_server_nodes(assessment, new_cluster.membership.nodes) or new_cluster.membership.founder:
+    elif api_server_nodes(assessment, writers) or new_cluster.membership.founder:
         tasks = list(_KUBEADM_TASKS)
     else:
-        tasks = list(_KUBERNETES_TASKS if has_writers else _OTHER_CLIENT_TASKS)
+        tasks = list(_KUBERNETES_TASKS if writers or _stores_kubernetes(assessment) else _OTHER_CLIENT_TASKS)
     if not new_cluster.bump_revision:
         tasks.insert(
             0,

@@ -42,6 +42,7 @@ from etcd_dr.domain.recovery.candidate import (
     format_size_estimate,
 )
 from etcd_dr.domain.recovery.histories import diverged_members
+from etcd_dr.domain.recovery.kubernetes_layout import separate_writers
 from etcd_dr.domain.recovery.new_machines import machine_name, pair_machines
 from etcd_dr.domain.recovery.plan import (
     ExpectedCluster,
@@ -277,10 +278,9 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
 
     # 2. Stop the clients.
     plan.start_phase()
-    for member in members:
-        if member.writers:
-            title = f"stop {' and '.join(member.writers)} on {member.node}"
-            plan.add(steps.FenceWriters, node=member.node, title=title)
+    writers = writers_by_node(assessment, spec.membership)
+    for node, names in writers.items():
+        plan.add(steps.FenceWriters, node=node, title=f"stop {' and '.join(names)} on {node}")
     if not is_stopped:
         add_build_steps(plan, spec)
 
@@ -295,7 +295,7 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
         plan.add_on_nodes(
             steps.StopEtcd, group, why="members of the old cluster must not run at the same time as the new cluster"
         )
-    plan.add_on_nodes(steps.RestartKubelet, api_server_nodes(assessment, nodes), why=KUBELET_BACKOFF_REASON)
+    plan.add_on_nodes(steps.RestartKubelet, api_server_nodes(assessment, writers), why=KUBELET_BACKOFF_REASON)
     plan.add_on_nodes(steps.CopyData, [member.node for member in copied], in_parallel=True)
     if is_stopped:
         add_fetch_step(plan, spec)
@@ -311,6 +311,12 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     _start_members(plan, nodes)
     _verify(plan, spec)
     _start_clients(plan, spec)
+
+
+def writers_by_node(assessment: Assessment, membership: NewMembers) -> dict[str, tuple[str, ...]]:
+    """Return the etcd clients that the recovery stops and restarts, on the members' nodes and on separate nodes."""
+    writers = {member.node: member.writers for member in membership.members if member.writers}
+    return writers | separate_writers(assessment, membership.nodes)
 
 
 def add_safety_snapshot(plan: StepList, spec: NewClusterSpec) -> None:
@@ -442,14 +448,13 @@ def _verify(plan: StepList, spec: NewClusterSpec) -> None:
 
 
 def _start_clients(plan: StepList, spec: NewClusterSpec) -> None:
-    nodes = api_server_nodes(plan.assessment, spec.membership.nodes)
+    writers = writers_by_node(plan.assessment, spec.membership)
+    nodes = api_server_nodes(plan.assessment, writers)
     if not spec.control_plane_endpoint:  # The test pod cannot run while the kubelet has the old endpoint.
         plan.start_first_api_server(nodes)
     plan.start_phase()
-    for member in spec.membership.members:
-        if member.writers:
-            title = f"start {' and '.join(member.writers)} on {member.node}"
-            plan.add(steps.LiftFence, node=member.node, title=title)
+    for node, names in writers.items():
+        plan.add(steps.LiftFence, node=node, title=f"start {' and '.join(names)} on {node}")
     plan.add(steps.AcceptClusterId, in_parallel=True, cluster_id=spec.expected.cluster_id)
     plan.await_api_servers(nodes)
     if not spec.membership.joiners:

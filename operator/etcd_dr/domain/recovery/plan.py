@@ -190,6 +190,16 @@ class Plan(RecoveryRecord):
         exclude_if=lambda value: not value,
         description="the nodes in `addresses` whose machines are permanently lost",
     )
+    api_servers: dict[str, str] = Field(
+        default_factory=dict,
+        exclude_if=lambda value: not value,
+        description="the address of each node in the steps that has an API server, but no etcd member",
+    )
+    kubernetes_gap: str = Field(
+        default="",
+        exclude_if=lambda value: not value,
+        description="why the recovery cannot verify the entire Kubernetes control plane that uses the data",
+    )
     is_store_foreign: bool = Field(
         default=False,
         exclude_if=lambda value: not value,
@@ -311,6 +321,7 @@ class NewMember:
 def api_server_nodes(assessment: Assessment, nodes: Iterable[str]) -> tuple[str, ...]:
     """Return the given nodes on which a kubelet runs the cluster's API server."""
     states = {member.node: member.node_state.value for member in assessment.members}
+    states |= {node.node: node.node_state.value for node in assessment.kubernetes.separate_nodes}
     return tuple(node for node in nodes if (state := states.get(node)) and _has_api_server_pod(assessment, state))
 
 

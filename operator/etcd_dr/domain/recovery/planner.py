@@ -18,6 +18,7 @@ from collections.abc import Iterator, Sequence
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.recovery import talos, talos_machines
+from etcd_dr.domain.recovery.api_server_coverage import with_api_server_coverage
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus, StoreOwnership
 from etcd_dr.domain.recovery.candidate import (
     NO_MISSING_COMPANIONS,
@@ -461,7 +462,7 @@ def build_plan(
     planned_nodes = {step.node for step in steps}
     planned_nodes |= {node for step in steps if isinstance(step, TalosPreflight) for node in step.nodes}
     new_machines = {node: lost for node, lost in pair_machines(assessment).items() if node in planned_nodes}
-    return Plan(
+    plan = Plan(
         recovery_id=origin.recovery_id,
         cluster=assessment.cluster,
         platform=assessment.platform,
@@ -503,6 +504,7 @@ def build_plan(
         ignored_checks=situation.options.ignored_checks,
         trusted_unsigned=tuple(str(s.id) for s in situation.snapshots if not s.signature.is_acceptable),
     )
+    return with_api_server_coverage(plan, assessment)
 
 
 def _promised_snapshot_hash(situation: RecoverySituation, candidate: Candidate) -> StoredHashKv | None:

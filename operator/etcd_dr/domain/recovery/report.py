@@ -126,6 +126,8 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     started_at = progress.started_at
     verified_at = _verified_at(plan, entries, progress)
     kubernetes = facts_by_kind["await-nodes"] | facts_by_kind["verify-kubernetes"]
+    if plan.kubernetes_gap and verified_at is not None:
+        kubernetes["not_asked"] = "; ".join(map(str, filter(None, (plan.kubernetes_gap, kubernetes.get("not_asked")))))
     snapshot = facts_by_kind["take-snapshot"]
     pod_ran_at = datetime.fromisoformat(str(kubernetes["pod_ran_at"])) if kubernetes.get("pod_ran_at") else None
     verification = facts_by_kind["verify-cluster"] or facts_by_kind["talos-verify"]

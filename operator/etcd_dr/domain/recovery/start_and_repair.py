@@ -28,6 +28,7 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus, cause_label
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod
 from etcd_dr.domain.recovery.histories import describe_histories
+from etcd_dr.domain.recovery.kubernetes_layout import separate_writers
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.plan import api_server_nodes
@@ -472,11 +473,13 @@ def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
     free_space_after_start(plan, started, serving, is_space_freed=cause is Cause.NO_SPACE)
     plan.verify(serving)
     without_etcd = started if assessment.has_quorum else serving
-    nodes = api_server_nodes(assessment, [member.node for member in without_etcd])
+    # API servers on other machines have lost etcd only if the cluster has lost quorum.
+    separate = {} if assessment.has_quorum else separate_writers(assessment, [member.node for member in serving])
+    nodes = api_server_nodes(assessment, [*(member.node for member in without_etcd), *separate])
     plan.restart_kubelets(nodes, why=KUBELET_BACKOFF_REASON)
     plan.await_api_servers(nodes)
     plan.take_snapshot(in_parallel=bool(nodes), why=IMMEDIATE_SNAPSHOT_REASON)
-    plan.verify_kubernetes(api_server_nodes(assessment, [member.node for member in serving]))
+    plan.verify_kubernetes(api_server_nodes(assessment, [*(member.node for member in serving), *separate]))
 
 
 def free_space_after_start(

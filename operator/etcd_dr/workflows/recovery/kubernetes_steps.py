@@ -237,8 +237,10 @@ def _query_any_api_server(
 def _release_stale_leases(server: ApiServer, execution: RecoveryExecution) -> list[str]:
     """Release the restored leader election leases, and return the affected component names.
 
-    This is safe because the recovery has stopped the lease holders.
+    This is safe only if the recovery has stopped every possible lease holder.
     """
+    if execution.plan.kubernetes_gap:
+        return []
     restored_revision = _restored_revision(execution)
     limits = execution.limits
     released = []

@@ -77,6 +77,7 @@ from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.markers import read_combined_marker
 from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
+from etcd_dr.workflows.nodes.api_servers import read_api_server_addresses
 from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.member_data import read_member_data
@@ -244,11 +245,19 @@ def assess_cluster(
         is_observed_last=must_observe_again,
         member_faults=find_member_faults(past_recoveries),
         foreign_catalogs=foreign_catalogs,
+        live_api_servers=_read_api_servers(ports, view),
     )
     if get_platform(gathered.platform).has_machine_api:
         gathered = _with_static_addresses(gathered, moves or plan_moves(assess(gathered)))
     gathered, assessment = _assess_with_member_data(ports, gathered)
     return AssessmentResult(assessment, gathered, past_recoveries)
+
+
+def _read_api_servers(ports: AssessPorts, view: ClusterView) -> tuple[str, ...]:
+    is_talos = ports.control_plane is not None and get_platform(ports.control_plane.platform).has_machine_api
+    if is_talos or ports.connector is None or view.members_from is None:
+        return ()
+    return read_api_server_addresses(ports.connector, [view.members_from])
 
 
 def _without_hosts(observation: Observation, hosts: Collection[str]) -> Observation:

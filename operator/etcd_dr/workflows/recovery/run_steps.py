@@ -219,7 +219,13 @@ def _is_verified(execution: RecoveryExecution) -> bool:
 def _describe_kubernetes(execution: RecoveryExecution) -> str:
     done = execution.recorder.progress.done
     checks = (step for step in execution.plan.steps if isinstance(step, AwaitApiServer | VerifyKubernetes | AwaitNodes))
-    return ", but Kubernetes has not been verified and may be down" if any(s.id not in done for s in checks) else ""
+    facts = execution.recorder.progress.facts
+    is_incomplete = any(step.id not in done or facts.get(step.id, {}).get("not_asked") for step in checks)
+    return (
+        ", but Kubernetes has not been verified and may be down"
+        if is_incomplete or execution.plan.kubernetes_gap
+        else ""
+    )
 
 
 def _resume_or_abort_hint(execution: RecoveryExecution, *, undo: bool) -> str:

@@ -27,6 +27,7 @@ from etcd_dr.domain.recovery.candidate import (
     RecoveryMethod,
 )
 from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.recovery.kubernetes_layout import separate_writers
 from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice, recommended_candidate, restore_candidate
 from etcd_dr.domain.recovery.method_order import less_destructive_methods
 from etcd_dr.domain.recovery.needs import needs_by_node
@@ -85,6 +86,7 @@ from etcd_dr.workflows.recovery.plan import (
     read_log,
     snapshot_with_companions,
 )
+from etcd_dr.workflows.recovery.separate_nodes import find_obstacles
 from etcd_dr.workflows.recovery.talos_config_check import find_config_differences
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.encryption import derive_encryption
@@ -406,6 +408,15 @@ class RecoverySession:
     def plan(
         self, overview: RecoveryOverview, options: PlanOptions = DEFAULT_OPTIONS, chosen: Candidate | None = None
     ) -> Plan:
+        plan = self._build_plan(overview, options, chosen)
+        if obstacles := find_obstacles(plan, self.control_plane, now=self.context.clock.now()):
+            layout = replace(overview.assessment.kubernetes, obstacles=obstacles)
+            result = replace(overview.result, assessment=replace(overview.assessment, kubernetes=layout))
+            plan = self._build_plan(replace(overview, result=result), options, chosen)
+        self.check_encryption(plan)
+        return plan
+
+    def _build_plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None) -> Plan:
         author = PlanAuthor(self.author, __version__, self.context)
         old_nodes = self._old_nodes(overview.assessment)
         find_lost = partial(self._find_lost_files, old_nodes, restore_files=options.restore_files)
@@ -419,7 +430,11 @@ class RecoverySession:
                 next_step="Remove --restore-file. It is only needed to overwrite files that differ from the snapshot. "
                 "Missing files are restored automatically.",
             )
-        self.check_encryption(plan)
+        if separate := {node.node for node in overview.assessment.kubernetes.separate_nodes} & {*plan.required_nodes}:
+            addresses = self._node_addresses(plan, overview.assessment)
+            plan = plan.model_copy(
+                update={"api_servers": {name: addresses.get(name, name) for name in sorted(separate)}}
+            )
         if plan.new_machines:
             lost = tuple(m.node for m in lost_members(overview.assessment) if m.node and not m.is_new_machine)
             plan = plan.model_copy(
@@ -449,10 +464,10 @@ class RecoverySession:
 
     def _old_nodes(self, assessment: Assessment) -> ControlPlane | None:
         """Return the nodes to compare with a snapshot. The files of the old nodes do not fit new machines."""
-        if self.control_plane is None or not assessment.new_machines:
+        if self.control_plane is None or not (assessment.new_machines or assessment.kubernetes.separate_nodes):
             return self.control_plane
         kept = {m.node for m in assessment.members if m.node_state.value is not None and not m.is_new_machine}
-        return SelectedNodes(self.control_plane, kept)
+        return SelectedNodes(self.control_plane, {*kept, *separate_writers(assessment, kept)})
 
     def _node_addresses(self, plan: Plan, assessment: Assessment) -> dict[str, str]:
         section = self.target.control_plane
@@ -478,7 +493,7 @@ class RecoverySession:
             restores=restores,
             restore_files={step.node: tuple(step.files) for step in plan.steps if isinstance(step, ReplaceFiles)},
         )
-        if any(isinstance(step, DeleteNodes) for step in plan.steps):
+        if plan.kubernetes_gap or any(isinstance(step, DeleteNodes) for step in plan.steps):
             differences = tuple(difference for difference in differences if difference.code != GONE_NODES)
         replaced = plan.new_machines.values()
         uninspected_nodes = [
