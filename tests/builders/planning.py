@@ -431,6 +431,7 @@ class PlanningHarness(FakeEnvironment):
         etcd_version: str = "3.5.30",
         content: ClusterFingerprint | None = None,
         is_safety: bool = False,
+        expects: Expectations | None = None,
     ) -> str:
         """Add a snapshot to the store and return its ID. `entries` is its applied Raft index."""
         template = snapshot(
@@ -457,7 +458,7 @@ class PlanningHarness(FakeEnvironment):
             source=template.manifest.source.replace(etcd_version=etcd_version),
             database=template.manifest.database.replace(size_bytes=size_bytes, total_size_bytes=size_bytes),
             trailer_digest=template.manifest.plain_digest,
-            expects=None if content is None else Expectations(content=content),
+            expects=expects if content is None else Expectations(content=content),
             labels={SAFETY_LABEL: "true"} if is_safety else {},
         )
         self.add_stored_snapshot(template.with_records(manifest=manifest), data=b"data")

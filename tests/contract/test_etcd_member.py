@@ -127,12 +127,14 @@ class EtcdMemberContract:
         with etcd.member() as member:
             counts = [etcd.call(member.count_keys, prefix=prefix) for prefix in (b"", b"/contract/", b"/contracu")]
             first, past_the_end = (etcd.call(member.first_key, since=key) for key in (b"/contract", b"/contracu"))
+            listed, unlisted = (etcd.call(member.list_keys, prefix=key, limit=1) for key in (b"/contract/", b"/a"))
             etcd.delete_one()
             after_deletion = etcd.call(member.count_keys)
 
         assert [count.keys for count in (*counts, after_deletion)] == [20, 20, 0, 19]
         assert first[:10] == b"/contract/"
         assert past_the_end is None
+        assert (listed, unlisted) == ((first,), ())
         assert after_deletion.revision == counts[0].revision + 1
         assert {counts[0].cluster_id, after_deletion.cluster_id} == {status(etcd).cluster_id}
         assert after_deletion.raft_term > 0
