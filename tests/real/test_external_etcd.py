@@ -77,5 +77,5 @@ def test_restore_controls_the_api_server_on_another_machine(
     # A script still gets its restore if the machine rejects the login.
     (separate.disk / "root/.ssh/authorized_keys").unlink()
     output = succeed(root, _RESTORE)
-    assert f"kube-apiserver was not restarted on {separate.name} ({separate.address})" in output
+    assert f"does not restart kube-apiserver on {separate.name} ({separate.address})" in output
     assert "the state of Kubernetes is unknown" in output

@@ -50,6 +50,15 @@ def test_recovery_ends_by_running_a_test_pod(recovery: RecoveryHarness) -> None:
     assert len(recovery.kubernetes.deleted_trials) == 1
 
 
+def test_test_pod_does_not_hide_an_api_server_that_was_not_restarted(recovery: RecoveryHarness) -> None:
+    """The leader leases are kept too, because their holders may still be running."""
+    report = recovery.run(recovery.plan.model_copy(update={"kubernetes_gap": "api1 keeps running"})).report
+
+    assert report.kubernetes["pod_ran_on"] in NODES
+    assert report.kubernetes["not_asked"] == "api1 keeps running"
+    assert all(lease.holder for lease in recovery.kubernetes.leader_leases.values())
+
+
 def test_tolerates_transient_failures_and_keeps_a_new_leader_lease(recovery: RecoveryHarness) -> None:
     """cp2's API server starts slowly. cp1, whose API server should start first, is briefly unreachable."""
     recovery.kubernetes.failures[api_url("cp2")] = [ApiUnreachable("connection refused"), ("poststarthook/rbac",)]

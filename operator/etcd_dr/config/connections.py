@@ -197,7 +197,7 @@ class SshSection(Section):
 
 
 class StaticPodSection(Section):
-    """Settings for etcd in a static pod, as installed by kubeadm."""
+    """Settings for kubeadm's static pods. The `systemd` platform also uses them, for kube-apiserver."""
 
     manifests_dir: str = Field(default="/etc/kubernetes/manifests", pattern="^/.+")
     """The kubelet's staticPodPath on the nodes."""

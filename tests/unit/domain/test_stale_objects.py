@@ -96,6 +96,7 @@ def test_finds_api_server_addresses_without_a_valid_lease() -> None:
     addresses = [parse_masterlease_address(key) for key in kubernetes.find_stale().addresses]
 
     assert addresses == ["10.0.0.2", "10.0.0.3", "fd00::4"]
+    assert kubernetes.find_stale().api_servers == ("10.0.0.1",)
 
 
 def test_forged_record_cannot_delete_other_keys_or_inject_commands() -> None:

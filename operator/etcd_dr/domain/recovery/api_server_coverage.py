@@ -11,7 +11,13 @@ from collections.abc import Collection, Iterator
 from etcd_dr.domain.nodes.discovery import hosts_of
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, NodeInspection
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    MemberAssessment,
+    MemberVerdict,
+    NodeInspection,
+    UserDeclaration,
+)
 from etcd_dr.domain.recovery.candidate import NodeEffect
 from etcd_dr.domain.recovery.kubernetes_layout import node_hosts
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
@@ -52,7 +58,7 @@ def with_api_server_coverage(plan: Plan, assessment: Assessment) -> Plan:
     gap = ""
     if reasons:
         names = ", ".join(reasons)
-        gap = f"{API_SERVER} was not restarted on {names}"
+        gap = f"the plan does not restart {API_SERVER} on {names}"
         causes = [f"{name}: {reason}." for name, reason in reasons.items()]
         warnings.append(
             hint(
@@ -108,7 +114,8 @@ def _find_uncontrolled(
 
     for node in layout.separate_nodes:
         remaining = [server for server in remaining if not server.is_on(node_hosts(node))]
-        if node.node not in fenced:
+        is_lost = node.node_state.value is None and assessment.declarations.get(node.node) is UserDeclaration.LOST
+        if node.node not in fenced and not is_lost:
             yield node.node, layout.obstacles.get(node.node) or _describe_obstacle(node)
 
     for member in assessment.members:

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.readiness.kit import skipped_check
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.kubeadm_steps import with_webhook_steps
 from etcd_dr.domain.recovery.machine_findings import RELAX_WEBHOOKS_FLAG, describe_machines, needs_consent
@@ -55,6 +56,8 @@ def restore_cluster(
             checked = check_plan(selection.session, plan, checks, dialog, unless_started)
             if checked.machine_facts is not None:
                 checks.add(*describe_machines(checked.machine_facts, plan, can_ask=not request.yes))
+        if request.is_dry_run and plan is not None and plan.kubernetes_gap:  # A dry run does not show the plan.
+            checks.add(skipped_check("API servers", plan.kubernetes_gap))
         if request.is_dry_run or plan is None:
             verified = record_dry_run(selection, checks, checked, dialog)
             return RestoreChecks(checks.findings, verified, selection.overview.result.gathered.snapshots)
