@@ -20,6 +20,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+from _pytest import runner
 from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling
 
@@ -65,6 +66,13 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, o
         with suppress(OSError):  # NFS cannot lock a file that is open only for reading.
             fcntl.flock(file, fcntl.LOCK_EX)
         return (yield)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
+    """Stop the shared API servers after their group. Idle, they would use 5% of a CPU for the rest of the run."""
+    if nextitem is not None and _group_of(item.path) == "api-server" != _group_of(nextitem.path):
+        runner.pytest_runtest_teardown(item, None)  # Without a next test, pytest also finalizes session fixtures.
 
 
 @pytest.hookimpl(trylast=True)

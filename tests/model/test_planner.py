@@ -1,7 +1,8 @@
 """The planner keeps the safety rules in every state of the model.
 
-`make test` checks a fixed sample of the states. The other states are marked `slow`, so CI checks all of them.
-On Talos, only the sample is checked, because each assessment reads real database files.
+A state combines the states of the members and of the store. `make test` covers every pair of these, CI covers every
+triple, and `make test-all` checks all states. CI therefore checks every possible cluster of up to three members.
+On Talos, only the pairs are checked, because each assessment reads real database files.
 """
 
 from __future__ import annotations
@@ -46,17 +47,17 @@ def sampled_worlds(size: int, count: int) -> list[WorldStates]:
     return worlds
 
 
-def covering_sample(worlds: Sequence[WorldStates]) -> list[WorldStates]:
-    """Return a sample with every pair of member states, and with every member state next to every store state."""
+def covering_sample(worlds: Sequence[WorldStates], *, strength: int) -> list[WorldStates]:
+    """Return a sample with every combination of `strength` states, each of a member or of the store."""
     covered: set[tuple[str, ...]] = set()
     sample = []
     shuffled = random.Random(_SEED).sample(worlds, len(worlds))
     for members, store in shuffled:
-        pairs = {*combinations(sorted(members), 2), *product(members, [store])}
+        groups = set(combinations([*sorted(members), store], min(strength, len(members) + 1)))
         if len(members) == 1:
-            pairs.add(members)  # A single member behaves differently from the same member in a cluster.
-        if not pairs <= covered:
-            covered |= pairs
+            groups.add(members)  # A single member behaves differently from the same member in a cluster.
+        if not groups <= covered:
+            covered |= groups
             sample.append((members, store))
     return sample
 
@@ -80,7 +81,12 @@ def assess_without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
 
 _SMALL_WORLDS = list(product(possible_clusters(1) + possible_clusters(3), STORE_STATES))
 _FIVE_MEMBER_WORLDS = sampled_worlds(5, _FIVE_MEMBER_SAMPLES)
-_QUICK_WORLDS = covering_sample(_SMALL_WORLDS) + _FIVE_MEMBER_WORLDS[:_QUICK_FIVE_MEMBER_SAMPLES]
+_QUICK_WORLDS = covering_sample(_SMALL_WORLDS, strength=2) + _FIVE_MEMBER_WORLDS[:_QUICK_FIVE_MEMBER_SAMPLES]
+_CI_WORLDS = {*covering_sample(_SMALL_WORLDS, strength=3), *_FIVE_MEMBER_WORLDS}
+_REMAINING_WORLDS = [
+    pytest.param(*world, marks=pytest.mark.slow if world in _CI_WORLDS else pytest.mark.matrix)
+    for world in sorted({*_SMALL_WORLDS, *_FIVE_MEMBER_WORLDS} - set(_QUICK_WORLDS))
+]
 
 
 @pytest.mark.parametrize(("members", "store"), _QUICK_WORLDS, ids=label)
@@ -88,11 +94,8 @@ def test_sampled_states(members: tuple[str, ...], store: str) -> None:
     check_world(World.of(members, store))
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("assess_without_threads")
-@pytest.mark.parametrize(
-    ("members", "store"), sorted({*_SMALL_WORLDS, *_FIVE_MEMBER_WORLDS} - set(_QUICK_WORLDS)), ids=label
-)
+@pytest.mark.parametrize(("members", "store"), _REMAINING_WORLDS, ids=label)
 def test_remaining_states(members: tuple[str, ...], store: str) -> None:
     check_world(World.of(members, store))
 

@@ -38,7 +38,6 @@ def label(events: Sequence[str]) -> str:
 _SEQUENCES = [
     *((disaster, *aftermath) for disaster, aftermath in product(_DISASTERS, _AFTERMATHS)),
     *sampled_sequences(_SEED, 60),
-    *sampled_sequences(_SEED + 1, 240),
 ]
 # The sample has every disaster and every aftermath, and a few of the random sequences.
 _QUICK_SEQUENCES = [
@@ -49,6 +48,12 @@ _QUICK_SEQUENCES = [
 
 @pytest.mark.parametrize("events", _QUICK_SEQUENCES, ids=label)
 def test_sampled_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
+    Player(tmp_path).play(events)
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("events", sampled_sequences(_SEED + 1, 240), ids=label)
+def test_more_random_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)
 
 

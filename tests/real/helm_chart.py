@@ -87,7 +87,7 @@ class Chart:
     home: Path
 
     def run(self, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
-        environ = {"HOME": str(self.home), "PATH": ""}
+        environ = {"HOME": str(self.home), "PATH": "", "GOGC": "off"}  # Garbage collection only slows short runs.
         return subprocess.run([self.helm, *arguments], capture_output=True, text=True, check=False, env=environ)
 
     def template(self, values: Path, overrides: Overrides, *arguments: str | Path) -> subprocess.CompletedProcess[str]:

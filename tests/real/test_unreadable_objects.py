@@ -71,10 +71,11 @@ def nodes(fresh_cluster: Callable[..., LocalCluster], cloud: SimulatedAzure, tmp
 
 
 @contextmanager
-def injected(cloud: SimulatedAzure, fault: Fault, key: str) -> Iterator[None]:
-    """Apply a fault to one object. On exit, undo all changes to the store."""
+def injected(cloud: SimulatedAzure, fault: Fault, *keys: str) -> Iterator[None]:
+    """Apply a fault to these objects. On exit, undo all changes to the store."""
     original = deepcopy(cloud.versions)
-    fault(cloud.find(key))
+    for key in keys:
+        fault(cloud.find(key))
     yield
     cloud.versions = original
 
@@ -86,6 +87,16 @@ def restores_everything(nodes: LocalNodes) -> bool:
         return False
     with nodes.cluster.gateway() as gateway:
         return "kvs" in gateway.call_with_retries("/v3/kv/range", {"key": to_base64(LAST_KEY)})
+
+
+def find_needed(nodes: LocalNodes, cloud: SimulatedAzure, fault: Fault, keys: list[str]) -> list[str]:
+    """Return the objects without which a restore fails. A restore that succeeds without all of them needs none."""
+    with injected(cloud, fault, *keys):
+        if restores_everything(nodes):
+            return []
+    if len(keys) == 1:
+        return keys
+    return find_needed(nodes, cloud, fault, keys[::2]) + find_needed(nodes, cloud, fault, keys[1::2])
 
 
 @pytest.mark.timeout(900)
@@ -100,13 +111,9 @@ def test_restore_succeeds_unless_a_problem_was_reported(nodes: LocalNodes, cloud
             reassured_by[key] = [command for command in commands if nodes.cli(*command).status == 0]
     assert len(reassured_by[examples["v1/prod/recoveries/ID/report.md"]]) == 2, "an unused object causes no warning"
 
-    broken_promises = {}
-    for key, commands in reassured_by.items():
-        with injected(cloud, fault, key):
-            if commands and not restores_everything(nodes):
-                broken_promises[key] = commands
+    needed = find_needed(nodes, cloud, fault, [key for key, commands in reassured_by.items() if commands])
 
-    assert broken_promises == {}
+    assert {key: reassured_by[key] for key in needed} == {}
 
 
 def example_name(key: str) -> str:
