@@ -18,6 +18,8 @@ from etcd_dr.ports.programs import EtcdProgram, ProgramName
 _VERSION_TIMEOUT_SECONDS = 30.0
 _VERSION_LINE = re.compile(r"^\w+ version: *(\S+)", re.IGNORECASE)
 _VERSION_ARGUMENTS: Mapping[ProgramName, str] = {"etcd": "--version", "etcdctl": "version", "etcdutl": "version"}
+_versions: dict[tuple[Path, int, int, int], EtcdVersion | None] = {}
+"""The version of each binary. It is shared because one recovery searches for the binaries many times."""
 
 
 class InstalledPrograms:
@@ -30,7 +32,6 @@ class InstalledPrograms:
     def __init__(self, directories: Sequence[Path], *, search_path: str = "") -> None:
         self._directories = tuple(directories)
         self._search_path = tuple(path for path in map(Path, search_path.split(os.pathsep)) if path.is_absolute())
-        self._version_cache: dict[tuple[Path, int, int, int], EtcdVersion | None] = {}
 
     @property
     def search_locations(self) -> Sequence[str]:
@@ -59,9 +60,9 @@ class InstalledPrograms:
             if not os.access(path, os.X_OK):
                 return None
             key = (path, file_stat.st_ino, file_stat.st_ctime_ns, file_stat.st_size)  # tar restores mtime, so use ctime
-            if key not in self._version_cache:
-                self._version_cache[key] = EtcdVersion.parse(_reported_version(path, _VERSION_ARGUMENTS[name]))
-            return self._version_cache[key]
+            if _versions.get(key) is None:
+                _versions[key] = EtcdVersion.parse(_reported_version(path, _VERSION_ARGUMENTS[name]))
+            return _versions[key]
         except (OSError, subprocess.TimeoutExpired):
             return None  # not cached, because a timeout or a failed fork may be temporary
 
