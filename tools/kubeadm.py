@@ -6,6 +6,8 @@
 The build requires root, Go, a Go module proxy and a Debian mirror, but no third-party Python packages. The tests
 download nothing, and are skipped if these files are missing or the machine cannot run nodes. With
 `ETCD_DR_TEST_REQUIRE_NODES=1`, both cases are errors.
+
+`ETCD_DR_TEST_KUBERNETES=1.29` selects another minor version, for both the build and the tests.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from . import kubernetes_programs, node_disk
+from . import conda_forge, kubeadm_releases, kubernetes_programs, node_disk
 from .go_modules import is_go_installed
 from .install_directory import InstallDirectory, shared_cache
 from .process import ToolError, log, run
@@ -50,7 +52,7 @@ class KubeadmAssets:
 
 def find(environ: Mapping[str, str]) -> KubeadmAssets | None:
     cache = _cache(environ)
-    programs = cache.installed_from(f"kubernetes-{kubernetes_programs.MINOR}")
+    programs = cache.installed_from(f"kubernetes-{_minor(environ)}")
     node = cache.installed_from(_disk_name(programs)) if programs else None
     return KubeadmAssets(programs, node) if programs and node else None
 
@@ -100,12 +102,12 @@ def build(environ: Mapping[str, str]) -> KubeadmAssets:
     """Build any missing test node assets under the cache lock. Cached assets are assumed to be complete."""
     cache = _cache(environ)
     with cache.lock():
-        programs = cache.installed_from(f"kubernetes-{kubernetes_programs.MINOR}")
+        programs = cache.installed_from(f"kubernetes-{_minor(environ)}")
         if programs is None:
             if not is_go_installed():
                 raise ToolError("Go is not installed")
             log("installing the Kubernetes binaries (the result is cached for all clones)")
-            programs = kubernetes_programs.build(cache)
+            programs = kubernetes_programs.build(cache, _minor(environ))
         node = cache.installed_from(_disk_name(programs))
         if node is None:
             log("building the node disk (1 to 4 minutes)")
@@ -124,8 +126,15 @@ def _file_system_type(path: str) -> str:
     return run("stat", "--file-system", "--format=%T", path).strip()
 
 
+def _minor(environ: Mapping[str, str]) -> str:
+    return environ.get("ETCD_DR_TEST_KUBERNETES") or kubernetes_programs.MINOR
+
+
 def _cache(environ: Mapping[str, str]) -> InstallDirectory:
-    return InstallDirectory(shared_cache(environ) / "kubeadm")
+    # Each version has its own directory and lock, so that a long build does not block the default version.
+    minor = _minor(environ)
+    name = "kubeadm" if minor == kubernetes_programs.MINOR else f"kubeadm-{minor}"
+    return InstallDirectory(shared_cache(environ) / name)
 
 
 def _disk_name(programs: Path) -> str:
@@ -147,6 +156,9 @@ def main() -> int:
         return 0
     try:
         assets = build(os.environ)
+        if conda_forge.is_micromamba_installed():
+            for minor in kubeadm_releases.CONDA_FORGE_MINORS:
+                kubeadm_releases.install(os.environ, minor)
     except ToolError as error:
         log(f"kubeadm nodes: {error}")
         return 1

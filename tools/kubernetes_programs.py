@@ -22,7 +22,7 @@ CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 NODE_PROGRAMS = ("kubelet", "kubeadm", "kubectl", "kube-proxy", "crictl")
 
 _KUBERNETES = (*CONTROL_PLANE, "kubelet", "kubeadm", "kubectl", "kube-proxy")
-_CONDA_PACKAGES = ("kubernetes-server", "kubernetes-node", "kubernetes-client")
+_CONDA_PACKAGES = {"kubectl": "kubernetes-client"} | dict.fromkeys(CONTROL_PLANE, "kubernetes-server")
 _CRICTL = "sigs.k8s.io/cri-tools"
 _COREDNS = "github.com/coredns/coredns"
 _COREDNS_MINOR = "1.14"
@@ -55,34 +55,36 @@ func main() {
 """
 
 
-def build(cache: InstallDirectory) -> Path:
+def build(cache: InstallDirectory, minor: str) -> Path:
     with cache.staging_directory() as scratch:
-        directory = fetch_kubernetes(scratch, _KUBERNETES)
+        directory = fetch_kubernetes(scratch, _KUBERNETES, minor=minor)
         _build_and_log("crictl", lambda: _build_crictl(_make_directory(scratch / "crictl"), directory / "crictl"))
         _build_and_log("coredns", lambda: _build_coredns(_make_directory(scratch / "coredns"), directory / "coredns"))
         _build_and_log("pause", lambda: _build_pause(_make_directory(scratch / "pause"), directory / "pause"))
-        return cache.put_directory(f"kubernetes-{MINOR}", directory)
+        return cache.put_directory(f"kubernetes-{minor}", directory)
 
 
-def fetch_kubernetes(scratch: Path, programs: Sequence[str]) -> Path:
+def fetch_kubernetes(scratch: Path, programs: Sequence[str], *, minor: str = MINOR) -> Path:
     """Return a new directory in `scratch` with these programs, from conda-forge or else built with Go."""
-    return _install_kubernetes(scratch, programs) or _build_kubernetes(scratch, programs)
+    return _install_kubernetes(scratch, programs, minor) or _build_kubernetes(scratch, programs, minor)
 
 
-def _install_kubernetes(scratch: Path, programs: Sequence[str]) -> Path | None:
+def _install_kubernetes(scratch: Path, programs: Sequence[str], minor: str) -> Path | None:
     directory = _make_directory(scratch / "conda-forge")
+    packages = {f"{_CONDA_PACKAGES.get(program, 'kubernetes-node')}={minor}" for program in programs}
     try:
-        conda_forge.download([f"{name}={MINOR}" for name in _CONDA_PACKAGES], directory, programs=programs)
+        conda_forge.download(sorted(packages), directory, programs=programs)
     except ToolError as error:
         log(f"cannot install Kubernetes from conda-forge ({error}); building it takes about 15 minutes")
         return None
-    version = run(directory / "kube-apiserver", "--version").split()[-1]
+    arguments = ["version", "--output=short"] if programs[0] == "kubeadm" else ["--version"]
+    version = run(directory / programs[0], *arguments).split()[-1]
     return directory.rename(scratch / f"kubernetes-{version.removeprefix('v')}")
 
 
-def _build_kubernetes(scratch: Path, programs: Sequence[str]) -> Path:
+def _build_kubernetes(scratch: Path, programs: Sequence[str], minor: str) -> Path:
     module = _make_directory(scratch / "module")
-    version = init_kubernetes_module(module, MINOR)
+    version = init_kubernetes_module(module, minor)
     directory = _make_directory(scratch / f"kubernetes-{version.removeprefix('v')}")
     for program in programs:
         build_program = partial(build_kubernetes, module, program, version=version)
