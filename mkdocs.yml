@@ -191,6 +191,7 @@ nav:
           - reference/readiness-reasons.md
           - reference/health-thresholds.md
       - Platforms:
+          - reference/installer-support.md
           - reference/store-support.md
           - reference/talos-support.md
           - reference/pod-support.md

@@ -12,7 +12,7 @@ from etcd_dr.domain.recovery.node_checks import COPIED_FILES, WEBHOOK_DEADLOCK, 
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import RelaxWebhooks
 from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption
-from etcd_dr.hints import hint
+from etcd_dr.hints import ShellCommand, hint
 
 RELAX_WEBHOOKS_FLAG = "--relax-webhooks"
 _ENDPOINT = "api endpoint"
@@ -42,7 +42,10 @@ def _can_relax(checked: StepFacts) -> bool:
 def describe_machines(checked: StepFacts, plan: Plan, *, can_ask: bool) -> Iterator[Finding]:
     """Yield the findings in the facts of `CheckMachines`. `can_ask` is true if the user can still give consent."""
     if problems := checked.get("unadapted_files"):
-        advice = "Put a corrected file at the same path on each of these machines. etcd-dr does not overwrite it."
+        advice = hint(
+            "Put a corrected file at the same path on each of these machines. To get the stored files, run:",
+            ShellCommand("etcd-dr snapshot download --control-plane-files NEW-DIRECTORY"),
+        )
         summary = f"copied files do not fit the new machines: {problems}"
         yield with_override(Finding(COPIED_FILES, Severity.CRITICAL, summary, advice), plan)
     if checked["old_endpoint"] != checked["endpoint"]:
