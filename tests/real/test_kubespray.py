@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from real.kubeadm.kubespray import CERTIFICATES, ETCD_CERTIFICATES, SCHEDULER_CONFIG, SECRETS_ENCRYPTION, KubespraySite
+from real.kubeadm.rebuilds import succeed
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG
 from real.kubeadm.user import User
 
@@ -27,14 +28,14 @@ REBUILD_FILES = {
 }
 
 
-def assert_newest_snapshot_has_all_files(user: User) -> None:
+def assert_newest_snapshot_has_all_files(user: User, paths: set[str] = REBUILD_FILES) -> None:
     output = user.succeed(f"{CREDENTIALS}\netcd-dr snapshot show latest {STORE_FLAG} -o json").stdout
     companions = json.loads(output)["manifest"]["companions"]
-    assert {f"/{file['name'].partition('/')[2]}" for file in companions["files"]} >= REBUILD_FILES
+    assert {f"/{file['name'].partition('/')[2]}" for file in companions["files"]} >= paths
     assert not companions.get("missing")
 
 
-def test_restores_a_cluster_that_was_installed_by_the_readme(
+def test_restores_and_rebuilds_a_cluster_that_was_installed_by_the_readme(
     make_site: Callable[..., KubespraySite], stock_program: Callable[[str], Path]
 ) -> None:
     site = make_site(KubespraySite, 1)
@@ -52,6 +53,15 @@ def test_restores_a_cluster_that_was_installed_by_the_readme(
     assert node.run("pgrep", "-x", "kube-apiserver") != old_api_server
     site.assert_has_old_data()
     site.assert_works()
+
+    output = succeed(user, f"restore {site.replace_machines(['cp1'], {'new1': 7})}")
+
+    assert "API endpoint changes from 10.0.0.1:6443 to 10.0.0.7:6443" in output
+    site.update_worker_proxy()
+    site.assert_same_cluster({"new1": "cp1"})
+    site.kubectl("-n", "kube-system", "rollout", "status", "deployment/etcd-dr")
+    site.kubectl("-n", "kube-system", "exec", "deployment/etcd-dr", "--", "etcd-dr", "snapshot", "save")
+    assert_newest_snapshot_has_all_files(user, {path for path in REBUILD_FILES if "/kubernetes/kubelet" not in path})
 
 
 @pytest.mark.matrix

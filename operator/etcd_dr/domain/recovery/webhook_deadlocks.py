@@ -208,8 +208,8 @@ def _startup_writes() -> Iterator[_Write]:
     for resource, namespace, group in targets:
         for operation in ("CREATE", "UPDATE"):
             yield _Write(operation, resource, namespace, group, labels={}, is_required=False)
-    for resource in ("nodes", "nodes/status"):
-        yield _Write("UPDATE", resource, is_required=False)
+    for operation, resource in (("CREATE", "nodes"), ("UPDATE", "nodes"), ("UPDATE", "nodes/status")):
+        yield _Write(operation, resource, is_required=False)
 
 
 def _embedded(body: ObjectBody, number: int) -> ObjectBody:
