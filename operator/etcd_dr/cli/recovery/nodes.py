@@ -79,8 +79,7 @@ def find_nodes(
         target, discovery = detect_for_recovery(
             invocation, target, context, stored=stored, stored_urls=stored_urls, confirm=confirm, lost=lost
         )
-    if all(node.setup is None or node.setup.is_planned for node in discovery.nodes) and _had_etcd_service(archive):
-        target = target.replace(control_plane=target.require_control_plane().model_copy(update={"platform": "systemd"}))
+    target = _with_stored_platform(target, discovery.nodes, archive)
     blocking = [node for node in discovery.nodes if isinstance(node.error, NodeDenied) or node.is_uncertain]
     if blocking and is_required:
         raise combine_errors(blocking)
@@ -97,14 +96,18 @@ def find_nodes(
     return target, combine_errors(blocking) if blocking else None
 
 
-def _had_etcd_service(archive: Archive | None) -> bool:
-    """Return whether the lost nodes ran etcd under systemd. Blank machines do not show how to set up etcd."""
+def _with_stored_platform(target: Target, nodes: Sequence[DiscoveredNode], archive: Archive | None) -> Target:
+    """Use the platform of the lost nodes if all machines are blank, and so do not show how to set up etcd."""
+    if archive is None or any(node.setup is not None and not node.setup.is_planned for node in nodes):
+        return target
     try:
-        snapshots = read_catalog(archive).all_snapshots if archive is not None else ()
+        snapshots = read_catalog(archive).all_snapshots
     except StoreError:
-        return False
+        return target
     with_keys = [snapshot for snapshot in snapshots if snapshot.summary.file_coverage >= FileCoverage.SOME_KEYS]
-    return bool(with_keys) and has_etcd_service(max(with_keys, key=lambda snapshot: str(snapshot.id)).manifest)
+    if not with_keys or not has_etcd_service(max(with_keys, key=lambda snapshot: str(snapshot.id)).manifest):
+        return target
+    return target.replace(control_plane=target.require_control_plane().model_copy(update={"platform": "systemd"}))
 
 
 def _stored_urls(archive: Archive | None) -> list[str]:
