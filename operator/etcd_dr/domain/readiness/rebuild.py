@@ -49,8 +49,12 @@ _NEXT_STEPS: dict[str, str] = {
         "that the cluster runs.",
         _NEW_SNAPSHOT,
     ),
-    RebuildCode.EXTERNAL_ETCD: "Keep the means to install etcd, its certificates and the control plane on new "
-    "machines outside the cluster. etcd-dr can then restore the data.",
+    RebuildCode.EXTERNAL_ETCD: hint(
+        "Keep the means to install etcd, its certificates and the control plane on new machines outside the cluster. "
+        "etcd-dr can then restore the data.",
+        "If etcd runs on the control-plane nodes and the operator does not store its files, add this Helm value:",
+        ShellCommand("kubeadmHostPaths: [/etc]"),
+    ),
     RebuildCode.NOT_CHECKED: hint(
         "Check them on a machine that has the key:", ShellCommand("etcd-dr drill run --identity KEYFILE")
     ),
