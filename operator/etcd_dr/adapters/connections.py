@@ -255,6 +255,18 @@ def create_verifying_context(material: TlsMaterial, *, protocols: Sequence[str] 
     """
     if material.skips_verification:
         return create_unverified_context(material, protocols=protocols)
+    if material.ca_file is None and material.identity is None:
+        return _shared_verifying_context(material, tuple(protocols))
+    return _new_verifying_context(material, protocols)
+
+
+@lru_cache(maxsize=4)
+def _shared_verifying_context(material: TlsMaterial, protocols: tuple[str, ...]) -> ssl.SSLContext:
+    """Load the system's CA bundle only once, because that takes about 0.1 s."""
+    return _new_verifying_context(material, protocols)
+
+
+def _new_verifying_context(material: TlsMaterial, protocols: Sequence[str]) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.hostname_checks_common_name = False
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN

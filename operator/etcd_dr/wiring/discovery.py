@@ -155,9 +155,10 @@ class ClusterDetector:
 
     def unreachable_endpoints(self, nodes: Sequence[DiscoveredNode]) -> list[str]:
         unreachable = []
-        for node in nodes:
+        needs_tunnel = run_all(self._needs_tunnel, nodes, limit=_PARALLEL_CONNECTIONS)
+        for node, is_tunneled in zip(nodes, needs_tunnel, strict=True):
             endpoint = _endpoint_of(node)
-            if endpoint is None or node.is_local or self._needs_tunnel(node):
+            if endpoint is None or node.is_local or is_tunneled:
                 continue
             error = None if is_loopback(endpoint.url) else try_direct_connection(endpoint)
             if is_loopback(endpoint.url) or not isinstance(error, ConnectionRefusedError | None):

@@ -16,6 +16,7 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Failure, MemberUnreachable, NodeDenied, NodeUnreachable, PlanStale
+from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.nodes import absent_machines
 from etcd_dr.workflows.nodes.absent_machines import AbsentMachines, OldMachineInspector
 from etcd_dr.workflows.recovery.session import RecoverySession
@@ -89,6 +90,16 @@ def test_machine_that_responds_slowly_stops_the_recovery(
 
     with pytest.raises(PlanStale, match="cp1"):
         session.current_facts(plan)
+
+
+def test_member_behind_a_tunnel_gets_no_further_requests_if_it_is_unreachable(planning: PlanningHarness) -> None:
+    planning.power_off(*ALL_MEMBERS)
+    options = ObserveOptions(deadline_seconds=60, connects_slowly=True)
+
+    observation = ClusterObserver(planning.connector, None, clock=planning.clock, options=options).observe()
+
+    assert {method for _, method in planning.cluster.calls} == {"status"}
+    assert {endpoint.quorum_read.failure_code for endpoint in observation.endpoints} == {MemberUnreachable.code}
 
 
 class SlowLogin:

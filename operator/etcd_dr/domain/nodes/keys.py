@@ -100,11 +100,12 @@ def fingerprint_node_files(
     tokens = []
     authorities = []
     for path, body in sorted(files.items()):
-        parts = fingerprint_pem(body)
+        is_token_key = path in key_paths or _TOKEN_KEY.search(path) is not None
+        parts = fingerprint_pem(body, validate=is_token_key)  # Other private keys are not recorded.
         if not parts:
             continue
         keys = tuple(dict.fromkeys(part.key for part in parts))
-        if path in key_paths or _TOKEN_KEY.search(path):
+        if is_token_key:
             tokens.append(KeyFile(path=path, keys=keys, is_private=any(part.is_private for part in parts)))
         elif all(part.is_authority for part in parts):
             authorities.append(KeyFile(path=path, keys=keys, certificates=tuple(part.certificate for part in parts)))

@@ -364,7 +364,7 @@ def _join_and_finish(plan: StepList, spec: NewClusterSpec, api_nodes: Sequence[s
         endpoints += [machine.launch.client_urls[0] for machine in joiners if machine.launch is not None]
         _await_cluster(plan, spec, endpoints)
         plan.add(steps.VerifyJoinedMembers, endpoints=endpoints, lowest_revision=spec.lowest_revision)
-    plan.verify_kubernetes([*api_nodes, *(machine.node for machine in joiners)])
+    plan.verify_kubernetes([*api_nodes, *(machine.node for machine in joiners)], in_parallel=bool(joiners))
     plan.take_snapshot(in_parallel=True, why=FIRST_SNAPSHOT_REASON)
 
 

@@ -147,10 +147,13 @@ class StepList(list[steps.Step]):
         if nodes:
             self.add_on_nodes(steps.RestartKubelet, nodes, why=why)
 
-    def verify_kubernetes(self, nodes: Sequence[str]) -> None:
+    def verify_kubernetes(self, nodes: Sequence[str], *, in_parallel: bool = False) -> None:
         if nodes:
-            self.start_phase()
-            self.add(steps.VerifyKubernetes, nodes=nodes, deadline_seconds=_KUBERNETES_TIMEOUT_SECONDS)
+            if not in_parallel:
+                self.start_phase()
+            self.add(
+                steps.VerifyKubernetes, in_parallel=True, nodes=nodes, deadline_seconds=_KUBERNETES_TIMEOUT_SECONDS
+            )
         self.await_nodes(nodes)
 
     def await_nodes(self, nodes: Sequence[str]) -> None:

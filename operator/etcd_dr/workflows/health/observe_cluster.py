@@ -35,7 +35,7 @@ from etcd_dr.domain.members.observation import (
 )
 from etcd_dr.domain.members.urls import HostPort, is_loopback, same_host_port, url_host_port
 from etcd_dr.domain.text import format_timeout
-from etcd_dr.errors import EtcdDrError, Failure, MemberTimeout
+from etcd_dr.errors import EtcdDrError, Failure, MemberTimeout, MemberUnreachable
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, MemberProbe
 from etcd_dr.workflows.health.observe_members import read_with_quorum
@@ -142,12 +142,22 @@ class _EndpointProbe:
         expires_at = self.observer.clock.monotonic() + self.deadline
         remaining = self.deadline
         if self.observer.options.connects_slowly:
+            is_connected = False
             with suppress(EtcdDrError):  # The read below reports the same error.
                 member.status(deadline=self.deadline)
+                is_connected = True
+            if not is_connected and self._is_unreachable(until=expires_at):
+                self._results |= dict.fromkeys(_QUERIES_BY_TASK["quorum"], self._results["status"])
+                return
             remaining = self._remaining_seconds(expires_at)
         self._run_query("quorum_read", lambda: read_with_quorum(member, deadline=remaining))
         if self.observer.clock.monotonic() < expires_at:
             self._run_query("alarms", lambda: member.alarms(deadline=self._remaining_seconds(expires_at)))
+
+    def _is_unreachable(self, *, until: float) -> bool:
+        """Return whether the status request could not connect. Each further attempt can take seconds to fail."""
+        wait(list(filter(None, [self.tasks.get("identity")])), self._remaining_seconds(until))
+        return self._results.get("status", NOT_PROBED).failure_code == MemberUnreachable.code
 
     def _probe_http(self, probe: MemberProbe) -> None:
         page_url = self.observer.options.http_urls.get(self.endpoint)
