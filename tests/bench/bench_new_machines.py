@@ -10,6 +10,7 @@ empty cluster, and includes no download, verification or snapshot. All machines 
 from __future__ import annotations
 
 import argparse
+import compileall
 import json
 import os
 import shutil
@@ -31,7 +32,12 @@ from tools import kubeadm
 from tools.image_archive import build_archive_from_checkout
 
 NODES = 3
-_ADDRESS_NUMBERS = {"old addresses": (1, 2, 3), "new addresses": (7, 8, 9)}
+# The label, the numbers of the new addresses, and whether packets to the old addresses are dropped without an error.
+_CASES = (
+    ("old addresses", (1, 2, 3), False),
+    ("new addresses, no route to the old ones", (7, 8, 9), False),
+    ("new addresses, the old ones drop packets", (1, 2, 3), True),
+)
 
 
 def main() -> int:
@@ -46,6 +52,7 @@ def main() -> int:
         print(f"not measured: {skip_reason or 'zstd is not installed: run `make tools`'}")
         return 0
 
+    compileall.compile_dir(Path(__file__).parents[2] / "operator", quiet=1)  # A release includes its bytecode.
     etcd = preferred_etcd_binaries(os.environ)
     programs = [path for path in (etcd.etcd, etcd.etcdctl, etcd.etcdutl) if path is not None]
     with (
@@ -59,23 +66,31 @@ def main() -> int:
         with site.cleanup:
             site.create(1 if options.smallest else NODES, etcd)
             user = site.save_snapshot()
-            print("| new machines at | kubeadm s | after the confirmation s | ratio | entire command s | ratio |")
+            print("| new machines at | kubeadm s | steps s | ratio | entire command s | ratio |")
             print("| --- | ---: | ---: | ---: | ---: | ---: |")
-            for label, numbers in _ADDRESS_NUMBERS.items():
-                cells = (f"{s:.1f} | {s / site.kubeadm_seconds:.2f}" for s in measure_restore(site, user, numbers))
+            for label, numbers, drops_packets in _CASES:
+                times = measure_restore(site, user, numbers, drops_packets=drops_packets)
+                cells = (f"{seconds:.1f} | {seconds / site.kubeadm_seconds:.2f}" for seconds in times)
                 print(f"| {label} | {site.kubeadm_seconds:.1f} | {' | '.join(cells)} |", flush=True)
     return 0
 
 
-def measure_restore(site: ProductionSite, user: User, numbers: Sequence[int]) -> tuple[float, float]:
-    """Replace all machines. Return the seconds from the confirmation to the end, and those of the entire command."""
+def measure_restore(
+    site: ProductionSite, user: User, numbers: Sequence[int], *, drops_packets: bool
+) -> tuple[float, float]:
+    """Replace all machines. Return the seconds from the first step to the end, and those of the entire command."""
     names = [machine.name for machine in site.machines]
+    old_addresses = [machine.address for machine in site.machines]
     flags = site.replace_machines(names, dict(zip(names, numbers, strict=False)))
+    user.machine.run("ip", "neighbor", "flush", "all")
+    for address in old_addresses if drops_packets else ():  # No machine has this MAC address.
+        user.machine.run("ip", "neighbor", "replace", address, "lladdr", "02:00:00:00:ff:ff", "dev", "eth0")
     started = time.monotonic()
     result = user.run_in_terminal(f"{CREDENTIALS}\netcd-dr restore {STORE_FLAG} --identity etcd-dr.key {flags}")
     seconds = time.monotonic() - started
     if result.status != 0:
         raise SystemExit(result.output)
+    site.assert_works()
     report = json.loads(max(user.home.glob(".local/state/etcd-dr/prod/recoveries/*/report.json")).read_text())
     recovery = datetime.fromisoformat(report["ended_at"]) - datetime.fromisoformat(report["begun_at"])
     return recovery.total_seconds(), seconds

@@ -112,7 +112,8 @@ EXPECTED_OUTPUT = {
     ],
     "bench_new_machines": [
         table_row("old addresses", numbers=5),
-        table_row("new addresses", numbers=5),
+        table_row("new addresses, no route to the old ones", numbers=5),
+        table_row("new addresses, the old ones drop packets", numbers=5),
     ],
     "bench_objects": [
         table_row("-A -o json", numbers=2),
