@@ -58,7 +58,7 @@ class KubeadmNode(KubeletNode, Protocol):
     def delete_work_files(self, names: Sequence[str], *, recovery_id: str, deadline: float) -> None: ...
 
     def delete_work_directory(self, *, recovery_id: str, deadline: float) -> None:
-        """Delete the work directory of a recovery that was checked, but never started."""
+        """Delete the work directory of a recovery that was never started, unless it has the errors of kubeadm."""
 
     def run_kubeadm(self, *arguments: str, recovery_id: str, deadline: float) -> str:
         """Run kubeadm in the work directory, and return its standard output. Arguments must not contain secrets.

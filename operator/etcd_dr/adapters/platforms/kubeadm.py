@@ -70,7 +70,11 @@ _WRITE_WORK_FILES = f"{_ENTER}tar -x -m -f -\n"
 
 _DELETE_WORK_FILES = f"""{_ENTER}rm -rf -- "$@"\n"""
 
-_DELETE_WORK_DIRECTORY = 'rm -rf -- "$1"\nrmdir -- "${1%/*}" 2>/dev/null || true\n'
+_DELETE_WORK_DIRECTORY = """\
+if [ -s "$1/errors" ]; then exit 0; fi
+rm -rf -- "$1"
+rmdir -- "${1%/*}" 2>/dev/null || true
+"""
 
 # kubeadm writes to files, because it would be killed by SIGPIPE if it wrote to a broken connection.
 _RUN_KUBEADM = f"""\
@@ -115,7 +119,7 @@ find staged -type f | while read -r file; do
   mv -- "${{path%/*}}/.etcd-dr-part" "$path"
   printf '%s\\n' "$path"
 done
-systemctl enable kubelet >/dev/null 2>&1 || true  # kubeadm starts the kubelet, but does not enable it.
+systemctl enable --no-reload kubelet >/dev/null 2>&1 || true  # kubeadm starts the kubelet, but does not enable it.
 """
 
 # `kubeadm reset` as a whole would delete etcd's data. Arguments: WORK_DIR RECOVERY_ID.

@@ -63,6 +63,10 @@ from etcd_dr.workflows.recovery.machine_files import (
 from etcd_dr.workflows.recovery.source_data import database_for_checks
 
 _DRY_RUN_DIRECTORY = "dry-run"
+_DRY_RUNS = [("phase", "etcd", "local"), ("phase", "control-plane", "all")]
+# kubeadm 1.25 has no dry run of the etcd phase alone. A dry run of all local phases also generates keys, which is slow.
+_API_PHASES = "upload-config,upload-certs,mark-control-plane,bootstrap-token,kubelet-finalize,addon"
+_DRY_RUNS_IN_1_25 = [(f"--skip-phases=preflight,{_API_PHASES}",)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,8 +278,9 @@ def _generate_manifests(
     node.delete_work_files([PATCHES_DIRECTORY, _DRY_RUN_DIRECTORY], recovery_id=recovery_id, deadline=deadline)
     config = blueprint.settings.init_config(registration, address=machine.address, port=blueprint.port)
     work_dir = node.write_work_files({CONFIG_FILE: config}, recovery_id=recovery_id, deadline=deadline)
-    for phase in (("preflight",), ("etcd", "local", "--dry-run"), ("control-plane", "all", "--dry-run")):
-        run_kubeadm(execution, machine.node, "init", "phase", *phase, f"--config={CONFIG_FILE}")
+    run_kubeadm(execution, machine.node, "init", "phase", "preflight", f"--config={CONFIG_FILE}")
+    for arguments in _DRY_RUNS_IN_1_25 if blueprint.settings.kubernetes_version.startswith("v1.25.") else _DRY_RUNS:
+        run_kubeadm(execution, machine.node, "init", *arguments, "--dry-run", f"--config={CONFIG_FILE}")
     # Before 1.32, kubeadm creates a subdirectory with a random name for each dry run.
     written = node.read_files([f"{work_dir}/{_DRY_RUN_DIRECTORY}"], deadline=deadline)
     bodies = {f"{MANIFESTS_DIRECTORY}/{posixpath.basename(path)}": file.body for path, file in written.items()}
