@@ -21,6 +21,7 @@ pytest_plugins = [
     "excluded_modules",
     "scheduling",
     "skips",
+    "yaml_cache",
     "real.peers.fixtures",
     "real.peers.cloud_fixtures",
     "real.peers.talos_fixtures",

@@ -20,7 +20,7 @@ from real.peers.talos import TalosRelease, TalosSettings, TalosSimulator
 
 @pytest.fixture
 def talos_simulator(
-    etcd_binaries: EtcdBinaries, stock_program: Callable[[str], Path]
+    etcd_binaries: EtcdBinaries, stock_program: Callable[[str], Path], cached_yaml: None
 ) -> Iterator[Callable[..., TalosSimulator]]:
     """A factory for simulators that last for one test. It takes TalosSettings fields, with `release` as a string."""
     talosctl = stock_program("talosctl")
@@ -35,7 +35,7 @@ def _module_talos(etcd_binaries: EtcdBinaries, stock_program: Callable[[str], Pa
 
 
 @pytest.fixture
-def shared_talos(_module_talos: TalosSimulator) -> TalosSimulator:
+def shared_talos(_module_talos: TalosSimulator, cached_yaml: None) -> TalosSimulator:
     """Three healthy nodes shared by a test module. Clear any faults that you inject, and do not change the members."""
     _module_talos.wait_until_healthy()
     return _module_talos

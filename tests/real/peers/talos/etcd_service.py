@@ -25,12 +25,13 @@ from grpclib import GRPCError
 from etcd_dr import linux
 from etcd_dr.adapters.programs import log_tail, start_child
 from real.peers.local_cluster import ClusterSettings
-from real.peers.talos.etcd_rpc import CONNECTION_ERRORS
+from real.peers.talos.etcd_rpc import CONNECTION_ERRORS, EtcdClient
 from real.peers.talos.joining import RetryErrors, join_cluster, request_promotion
 from real.peers.talos.node import ETCD_DIRECTORY, Node
 from real.peers.talos.restoring import PreStageFailed, recover_from_snapshot
 from real.peers.talos.service_history import ServiceEvent, ServiceHistory
 
+_CHECKS_PER_CONNECTION = 10  # A TLS handshake for each of the frequent checks would dominate the CPU time.
 _CONDITIONS = ("volumes /var/lib, ETCD to be mounted", 'service "cri" to be "up"', "time sync", "network", "etcd spec")
 
 
@@ -214,20 +215,23 @@ class EtcdService:
         timings = self._node.settings.timings
         await asyncio.sleep(timings.health_delay)
         while True:
-            error = await self._check_health()
-            self.history.record_health(is_healthy=error is None, message=error or "")
-            await asyncio.sleep(timings.health_interval)
+            async with self._node.etcd_client() as client:
+                for _ in range(_CHECKS_PER_CONNECTION):
+                    error = await self._check_health(client)
+                    self.history.record_health(is_healthy=error is None, message=error or "")
+                    await asyncio.sleep(timings.health_interval)
+                    if error is not None:
+                        break
 
-    async def _check_health(self) -> str | None:
-        async with self._node.etcd_client() as client:
-            try:
-                async with asyncio.timeout(self._node.settings.timings.health_timeout):
-                    await client.wait_until_listening()
-                    await client.check_quorum()
-            except GRPCError as error:
-                return error.message or str(error.status)
-            except CONNECTION_ERRORS:
-                return "context deadline exceeded"
+    async def _check_health(self, client: EtcdClient) -> str | None:
+        try:
+            async with asyncio.timeout(self._node.settings.timings.health_timeout):
+                await client.wait_until_listening()
+                await client.check_quorum()
+        except GRPCError as error:
+            return error.message or str(error.status)
+        except CONNECTION_ERRORS:
+            return "context deadline exceeded"
         return None
 
     def _command_line(self, arguments: list[str]) -> list[str]:

@@ -29,7 +29,7 @@ class MachineConfig:
 
     def __init__(self, text: str) -> None:
         self.text = text
-        self._parts = [(part, yaml.safe_load(part)) for part in re.split(r"(?m)^--- *\n", text)]
+        self._parts = [(part, yaml.load(part, yaml.CSafeLoader)) for part in re.split(r"(?m)^--- *\n", text)]
         self.documents: list[Document] = [document for _, document in self._parts if isinstance(document, dict)]
         self.main = next((document for document in self.documents if "kind" not in document), {})
 

@@ -78,9 +78,8 @@ def _definition(kind: str) -> state_pb2.Resource:
 def encode(namespace: str, kind: str, specs: Specs) -> dict[str, state_pb2.Resource]:
     resources = {}
     for name, spec in specs.items():
-        text = yaml.safe_dump(spec, sort_keys=False, default_style="|" if kind == _CONFIGS else None).removesuffix(
-            "...\n"
-        )
+        style = "|" if kind == _CONFIGS else None
+        text = yaml.dump(spec, Dumper=yaml.CSafeDumper, sort_keys=False, default_style=style).removesuffix("...\n")
         binary = BytesValue(value=spec.encode()).SerializeToString() if kind == _CONFIGS else b""
         metadata = state_pb2.Metadata(namespace=namespace, type=kind, id=name, version="1", phase="running")
         resources[name] = state_pb2.Resource(metadata=metadata, spec=state_pb2.Spec(proto_spec=binary, yaml_spec=text))
