@@ -5,12 +5,13 @@ An unreadable file is reported as missing, along with the reason, and does not s
 
 from __future__ import annotations
 
+import base64
 import os
 import posixpath
 import re
 import stat
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -41,6 +42,17 @@ for path; do
     for file; do if [ -f "$file" ]; then stat -L -c "%a %n" -- "$file"; fi; done' sh {} +; fi
 done
 """
+# Prints INDEX:BASE64; for each small file that could be read completely.
+_READ_SMALL_FILES = """\
+index=0
+for path; do
+  if [ -f "$path" ] && [ "$(wc -c < "$path")" -le 65536 ] && body=$(base64 < "$path"); then
+    printf '%s:%s;' "$index" "$body"
+  fi
+  index=$((index + 1))
+done
+"""
+_SMALL_FILE = re.compile(rb"(\d+):([A-Za-z0-9+/=\n]*);")
 _LISTED_FILE = re.compile(r"([0-7]{1,4}) (/.*)")
 _TOO_MANY_FILES = "control_plane_files.max_files exceeded"
 _GLOB_CHARACTERS = frozenset("*?[")
@@ -262,9 +274,12 @@ class NodeCompanionSource:
     def _gather_from_node(self, node: Node, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
         collection = _Collection(node.name, limits, cancellation)
         modes: dict[str, int] = {}
+        small_files: dict[str, bytes] = {}
 
         def read(path: str, limit_bytes: int) -> tuple[int, bytes] | None:
-            body = node.read_file(path, limit_bytes=limit_bytes, deadline=_FILE_TIMEOUT_SECONDS)
+            body = small_files.get(path)
+            if body is None or len(body) > limit_bytes:
+                body = node.read_file(path, limit_bytes=limit_bytes, deadline=_FILE_TIMEOUT_SECONDS)
             kubeadm_mode = 0o644 if path.endswith((".crt", ".pub")) else 0o600
             return None if body is None else (modes.get(path, kubeadm_mode), body)
 
@@ -273,18 +288,32 @@ class NodeCompanionSource:
             modes.update(listed)
             return list(listed)
 
-        path = MANIFESTS_DIRECTORY
+        path = next(iter(self._paths), MANIFESTS_DIRECTORY)
         try:
-            for path in self._paths:
-                collection.add(path, read, is_required=path in self._required_paths)
-            if self._open_shell is not None:
-                path = MANIFESTS_DIRECTORY
-                with closing(self._open_shell(node.name)) as shell:
+            with ExitStack() as stack:
+                shell = stack.enter_context(closing(self._open_shell(node.name))) if self._open_shell else None
+                if shell is not None:
+                    small_files.update(_read_small_files(shell, self._paths))
+                for path in self._paths:
+                    collection.add(path, read, is_required=path in self._required_paths)
+                if shell is not None:
+                    path = MANIFESTS_DIRECTORY
                     _add_rebuild_files(collection, list_files=partial(list_files, shell), read=read)
         except (NodeError, ConfigError) as error:
             unread = [required for required in self._required_paths if required not in collection.files]
             collection.missing |= dict.fromkeys(unread or [path], error.message)
         return collection.result()
+
+
+def _read_small_files(shell: Shell, paths: Sequence[str]) -> dict[str, bytes]:
+    """Read most files in one round trip. Reading each remaining file separately reveals why it was omitted."""
+    try:
+        output = shell.run(_READ_SMALL_FILES, *paths, deadline=_FILE_TIMEOUT_SECONDS).output
+        return {paths[int(index)]: base64.b64decode(body) for index, body in _SMALL_FILE.findall(output)}
+    except NodeUnreachable:
+        raise
+    except (NodeError, ValueError, IndexError):
+        return {}
 
 
 def _list_node_files(shell: Shell, paths: Sequence[str]) -> dict[str, int]:

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.companions import LocalCompanionSource, NodeCompanionSource
+from etcd_dr.adapters.companions import LocalCompanionSource, NodeCompanionSource, _read_small_files
 from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.adapters.platforms.shell import LocalShell
 from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.errors import Cancelled
 from etcd_dr.ports.files import CompanionSource, GatheredFiles
@@ -124,6 +125,16 @@ def test_prefixes_files_with_the_node_name_and_reports_inaccessible_nodes() -> N
     ]
     assert [file.name for file in after_denial.files] == [f"cp2{CA_KEY}"]
     assert f"cp1{ENCRYPTION_CONFIG}" in {file.name for file in after_denial.missing}
+
+
+def test_reads_small_files_in_one_round_trip_and_the_others_separately(tmp_path: Path) -> None:
+    small = {str(tmp_path / "a key"): bytes(range(256)) * 8, str(tmp_path / "empty"): b""}
+    large = str(tmp_path / "large")
+    for path, body in {**small, large: bytes(70_000)}.items():
+        Path(path).write_bytes(body)
+    shell = LocalShell("cp1", location="this host", cancellation=CancellationSwitch())
+
+    assert _read_small_files(shell, [str(tmp_path / "missing"), large, str(tmp_path), *small]) == small
 
 
 def test_finds_the_files_that_a_replaced_node_is_missing() -> None:
