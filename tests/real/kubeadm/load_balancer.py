@@ -10,18 +10,16 @@ from collections.abc import Callable, Iterator, Sequence
 
 from real.kubeadm.machines import TEST_HOST_ADDRESS, Network
 
-_PORT = 6443
-
 
 @contextlib.contextmanager
-def load_balancer(network: Network, backends: Callable[[], Sequence[str]]) -> Iterator[str]:
+def load_balancer(network: Network, backends: Callable[[], Sequence[str]], *, port: int = 6443) -> Iterator[str]:
     """Forward each connection to the first backend that accepts it, and yield the load balancer's address."""
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
             for address in backends():
                 try:
-                    backend = socket.create_connection((address, _PORT), timeout=5)
+                    backend = socket.create_connection((address, port), timeout=5)
                 except OSError:
                     continue
                 with backend:
@@ -31,7 +29,7 @@ def load_balancer(network: Network, backends: Callable[[], Sequence[str]]) -> It
                 return
 
     with network.entered():
-        server = socketserver.ThreadingTCPServer((TEST_HOST_ADDRESS, _PORT), Handler)
+        server = socketserver.ThreadingTCPServer((TEST_HOST_ADDRESS, port), Handler)
         server.daemon_threads = True
         threading.Thread(target=server.serve_forever, daemon=True).start()
     try:

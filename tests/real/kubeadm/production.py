@@ -59,7 +59,11 @@ _STATIC_POD = {
 }
 
 
-def _control_plane_files() -> dict[str, str]:
+def api_server_settings(*arguments: dict[str, str]) -> dict[str, Any]:
+    return {"extraArgs": [*_AUDIT_ARGUMENTS, *arguments], "extraVolumes": [_AUDIT_VOLUME]}
+
+
+def control_plane_files() -> dict[str, str]:
     key = {"name": "key1", "secret": base64.b64encode(secrets.token_bytes(32)).decode()}
     resources = [{"resources": ["secrets"], "providers": [{"aescbc": {"keys": [key]}}, {"identity": {}}]}]
     documents = {
@@ -109,11 +113,10 @@ class ProductionSite(KubeadmSite):
     def configure(self) -> None:
         """Set the attributes of `cluster`. The original machines are running, and kubeadm runs next."""
         self.cluster.load_balancer = self.cleanup.enter_context(load_balancer(self.network, self._backends))
-        arguments = [*_AUDIT_ARGUMENTS, *addons.api_server_arguments(self.cluster)]
-        self.cluster.settings = {"apiServer": {"extraArgs": arguments, "extraVolumes": [_AUDIT_VOLUME]}}
+        self.cluster.settings = {"apiServer": api_server_settings(*addons.api_server_arguments(self.cluster))}
         if self.endpoint is not None:
             self.cluster.settings["controlPlaneEndpoint"] = self.endpoint
-        self.cluster.files = _control_plane_files()
+        self.cluster.files = control_plane_files()
 
     def _boot(self, name: str, number: int) -> Machine:
         machine = self.cluster.machine(name, number=number)
@@ -125,7 +128,7 @@ class ProductionSite(KubeadmSite):
         return [machine for machine in tuple(self.cluster.machines.values()) if machine.name != WORKER]
 
     def _backends(self) -> list[str]:
-        return [machine.address for machine in self.machines]
+        return [machine.address for machine in self.machines if machine.is_on]
 
     def _create_objects(self) -> None:
         """Create the objects and credentials that must survive, and keep the credentials outside the cluster."""
