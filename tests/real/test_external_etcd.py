@@ -23,7 +23,6 @@ def command(arguments: str) -> str:
 
 def succeed(user: User, arguments: str) -> str:
     output = user.succeed(command(arguments)).stdout
-    print(output)
     return " ".join(output.split())
 
 
@@ -65,7 +64,7 @@ def test_restore_controls_the_api_server_on_another_machine(
 
     # The user lists the nodes, and has stopped a kubelet.
     nodes = f"--ssh-node {host.address} --ssh-node {separate.address}"
-    print(root.run(f"etcd-dr doctor {nodes} 2>&1").stdout)
+    assert "pod.etcd_missing" not in root.run(f"etcd-dr doctor {nodes}").stdout
     process = api_server_process(separate)
     separate.run("systemctl", "stop", "kubelet")
     output = succeed(root, f"{_RESTORE} {nodes}")
