@@ -122,7 +122,7 @@ def test_error_of_unreachable_nodes_is_quoted_once(planning: PlanningHarness) ->
 
     assert run.plan.method is RecoveryMethod.REBUILD
     assert run.output.count(error) == 1, run.output
-    assert "Never start etcd with its old data on cp1, cp2" in run.output
+    assert "Never start etcd with its old data on a lost machine (formerly cp1, cp2" in run.output
     assert_concise(run.output, max_lines=65)
 
 

@@ -11,7 +11,7 @@
 - Starting a unit does not wait for readiness, because etcd reports readiness only after it has quorum.
 - If etcd's settings are known only from its process (see `systemd_startup`), that process is recorded under
   `state_dir` before it is stopped.
-- kube-apiserver can be a unit, or a static pod as in Kubespray. It is ignored if it uses another etcd cluster.
+- kube-apiserver can be a unit, or a static pod as in Kubespray. A pod is ignored if it uses another etcd cluster.
 """
 
 from __future__ import annotations
@@ -199,13 +199,11 @@ class SystemdService(KubernetesService):
         name = _service_name(API_SERVER_UNIT)
         if name in report.writers:
             unit = SystemdUnit.parse(probe.output(_SHOW, API_SERVER_UNIT, PROPERTIES).decode())
-            is_declared = "writers" in self._settings.model_fields_set
+            # Next to a member, the default of `writers` is a declaration too.
+            is_declared = report.etcd is not None or "writers" in self._settings.model_fields_set
             flags = read_unit_flags(unit, probe)
-            report = _with_client(
-                report, read_api_server_setup(flags, probe, is_static_pod=False, is_declared=is_declared)
-            )
-            if report.api_server is None:
-                report = replace(report, writers={key: runs for key, runs in report.writers.items() if key != name})
+            unit_setup = read_api_server_setup(flags, probe, is_static_pod=False, is_declared=is_declared)
+            report = replace(report, api_server=unit_setup)
 
         kubelet = self.kubelet
         sections = probe.query(

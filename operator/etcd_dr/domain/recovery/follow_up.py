@@ -93,7 +93,8 @@ _EXCLUDED_NODE_HINT = hint(
     ShellCommand("etcd-dr restore"),
 )
 _LOST_NODE_HINT = hint(
-    "Never start etcd with its old data on {names}.", "{exclusion} That data belongs to the old cluster."
+    "Never start etcd with its old data on a lost machine (formerly {names}).",
+    "{exclusion} That data belongs to the old cluster.",
 )
 _UNCONFIGURED_MEMBER_HINT = hint(
     "Keep etcd stopped on {names}, unless it serves another cluster.",
