@@ -66,6 +66,18 @@ def test_missing_files_are_restored_before_etcd_starts(recovery: RecoveryHarness
     assert recovery.control_plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
 
 
+@pytest.mark.parametrize("path", ["/etc/default/kubelet", "/etc/systemd/system/etcd.service.d/force-new-cluster.conf"])
+def test_removed_service_settings_do_not_return(recovery: RecoveryHarness, path: str) -> None:
+    files = recovery.control_plane.node("cp3").files
+    files[path] = b"removed after the snapshot"
+    recovery.save_snapshot(
+        companions=CompanionRequest([NodeCompanionSource(lambda: recovery.control_plane, paths=[path])])
+    )
+    del files[path]
+
+    assert not missing_files(recovery).restorable_paths("cp3")
+
+
 def test_static_pod_manifests_must_be_restored_manually(recovery: RecoveryHarness) -> None:
     """The kubelet would start the API server too early.
 

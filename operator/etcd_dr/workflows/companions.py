@@ -21,7 +21,9 @@ from typing import TYPE_CHECKING
 from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.nodes.etcd_service import UNIT_FILE
 from etcd_dr.domain.nodes.keys import fingerprint_node_files
+from etcd_dr.domain.nodes.kubelet_settings import KUBELET_FILES
 from etcd_dr.domain.snapshots.companions import (
     CompanionFile,
     CompanionLimits,
@@ -222,9 +224,14 @@ def find_missing_companions(
             missing_paths = missing_companions(facts, node=node.name, has_file=has_file)
         except NodeError:
             continue
-        if missing_paths:
+        # The user may have removed such a file on purpose, and the recovery was planned without it.
+        if missing_paths := tuple(path for path in missing_paths if not _is_service_override(path)):
             missing_by_node[node.name] = missing_paths
     return missing_by_node
+
+
+def _is_service_override(path: str) -> bool:
+    return path in KUBELET_FILES or _is_below(path, f"{UNIT_FILE}.d")
 
 
 def _exists(node: Node, path: str, *, limit_bytes: int, deadline: float) -> bool:
@@ -294,8 +301,11 @@ def _choose_for_node(
         if any(not trusted.get(file.path, {*file.keys}) & {*file.keys} for file in current_keys.authorities):
             # A certificate authority has changed, so the certificates and kubeconfigs must be replaced with it.
             _raise_if_only_identity_is_stored(node, files, deadline=deadline)
-            return {path: file.name for path, file in saved_files.items()}
-        if not saved_keys.signing_keys & current_keys.verification_keys:
+            # The settings of the kubelet and of etcd's service describe the old machine.
+            chosen |= {
+                path for path in saved_files if not (_is_service_override(path) or path.endswith((".env", ".service")))
+            }
+        elif not saved_keys.signing_keys & current_keys.verification_keys:
             chosen |= {file.path for file in saved_keys.token_keys}
     return {path: saved_files[path].name for path in sorted(chosen)}
 

@@ -264,13 +264,6 @@ class KubespraySite(ProductionSite):
         assert "ETCD_ELECTION_TIMEOUT=5000" in (machine.disk / "etc/etcd.env").read_text()
         machine.run("systemctl", "is-enabled", "etcd")
 
-    def destroy_etcd_data(self) -> None:
-        """Delete the data of every member. systemd keeps restarting etcd, which finds no cluster to join."""
-        for machine in self.machines:
-            machine.run("sh", "-ec", "systemctl kill --signal=STOP etcd; rm -r /var/lib/etcd/member")
-        for machine in self.machines:
-            machine.run("systemctl", "kill", "--signal=KILL", "etcd")
-
 
 def _extra_args(arguments: Mapping[str, str]) -> list[dict[str, str]]:
     return [{"name": name, "value": value} for name, value in {**_COMMON_ARGUMENTS, **arguments}.items()]
