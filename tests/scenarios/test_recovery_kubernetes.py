@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 from collections.abc import Callable
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 
@@ -16,8 +17,9 @@ from etcd_dr.cli.recovery.result_pages import outcome_page
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind
 from etcd_dr.domain.stale_state import BlockingWebhook
-from etcd_dr.errors import ApiDenied, ApiUnreachable
+from etcd_dr.errors import ApiDenied, ApiUnreachable, NoUsableMember
 from etcd_dr.ports.kubernetes import LeaderLease
+from etcd_dr.workflows.recovery import cluster_steps
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
 from fakes.etcd_database import EtcdDatabase
 from fakes.kubernetes import FakeKubernetes
@@ -234,6 +236,20 @@ def test_recovery_succeeds_if_an_admission_policy_rejects_the_test_pod(recovery:
 
     assert report.kubernetes["pod_refused"] == "only signed images run here"
     assert report.kubernetes_seconds is None
+
+
+def test_removes_a_webhook_exemption_that_the_snapshot_contains(recovery: RecoveryHarness) -> None:
+    recovery.kubernetes.webhook_exemptions = ("left by the recovery during which the snapshot was taken",)
+
+    recovery.run()
+
+    assert recovery.kubernetes.webhook_exemptions == ()
+
+
+def test_repeats_the_final_snapshot_if_the_members_are_briefly_overloaded(recovery: RecoveryHarness) -> None:
+    results = [NoUsableMember("the connection timed out"), mock.DEFAULT]
+    with mock.patch.object(cluster_steps, "take_snapshot", wraps=cluster_steps.take_snapshot, side_effect=results):
+        assert recovery.run().report.snapshot["snapshot_id"]
 
 
 def test_resumes_after_the_kubelet_has_rejected_the_test_pod(recovery: RecoveryHarness) -> None:

@@ -84,6 +84,8 @@ def _outcome_headline(outcome: RecoveryOutcome) -> tuple[str, str]:
         return f"{plan.cluster} is available and verified, but {members} not recovered yet", "doubtful"
     if report.kubernetes.get("not_asked"):
         return f"etcd of {plan.cluster} is recovered and verified, but the state of Kubernetes is unknown", "doubtful"
+    if report.kubernetes.get("pod_refused"):
+        return f"{plan.cluster} is recovered, but whether it can run new pods was not tested", "doubtful"
     return f"{plan.cluster} is recovered and verified", "good"
 
 
@@ -205,7 +207,7 @@ def _describe_kubernetes_check(results: StepFacts) -> Iterator[str]:
     if results.get("pod_ran_on"):
         yield f"a test pod ran on {results['pod_ran_on']}"
     if results.get("pod_refused"):
-        yield f"pods were not tested, because the cluster rejected the test pod: {results['pod_refused']}"
+        yield f"the cluster rejected the test pod: {results['pod_refused']}"
     if results.get("not_asked"):
         yield hint(
             f"not checked: {results['not_asked']}", "Check the nodes manually:", ShellCommand("kubectl get nodes")

@@ -9,7 +9,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -31,6 +31,7 @@ from etcd_dr.errors import (
     MemberTimeout,
     NodeError,
     NodeFault,
+    NoUsableMember,
     RecoveryError,
     RevisionUnavailable,
     SnapshotDamaged,
@@ -66,6 +67,8 @@ _MAX_HASH_ATTEMPTS = 5
 _AGREEMENT_TIMEOUT_SECONDS = 60.0
 _WRITE_TEST_SKIPPED = "the write test was skipped because no etcd client certificates are configured"
 _VerifyStep = steps.VerifyClusterStep | steps.VerifyJoinedMembers
+_SNAPSHOT_RETRIES = 2
+_SNAPSHOT_RETRY_SECONDS = 2.0
 _SKIPPED_WITHOUT_STORE: StepFacts = {"skipped": "this recovery does not write to the store"}
 
 
@@ -717,7 +720,12 @@ def take_fresh_snapshot(step: steps.TakeSnapshot, execution: RecoveryExecution) 
         register_cluster_id(archive, request.cluster_id, by=execution.recorder.by)
 
     def save(store: Archive) -> tuple[Archive, SnapshotOutcome]:
-        return store, take_snapshot(request, dependencies=execution.ports.tools.with_archive(store))
+        take = partial(take_snapshot, request, dependencies=execution.ports.tools.with_archive(store))
+        for _ in range(_SNAPSHOT_RETRIES):  # The members can be slow while the control plane is starting.
+            with suppress(NoUsableMember):
+                return store, take()
+            execution.ports.pause(_SNAPSHOT_RETRY_SECONDS)
+        return store, take()
 
     store, outcome = next(write_to_each_store(archive, save, description="the snapshot"))
     level = outcome.snapshot.level
