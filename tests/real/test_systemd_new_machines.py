@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG, SystemdSite
+from real.local_nodes import TerminalSession
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -41,3 +42,24 @@ def test_replaces_lost_machines(
     }
     for index in range(3):
         assert site.etcdctl("get word --print-value-only", on=index).stdout.strip() == word
+
+
+@pytest.mark.matrix
+def test_member_that_returns_during_the_confirmation_stops_the_recovery(make_site: Callable[..., SystemdSite]) -> None:
+    site = make_site(SystemdSite, 1)
+    site.install_and_save_snapshot()
+    user = site.move_to_workstation()
+    old = site.machines.pop()
+    old.run("iptables", "-A", "INPUT", "-i", "eth0", "-j", "DROP")
+    [new] = site.add_machines({"new1": 7})
+    restore = f"etcd-dr restore {STORE_FLAG} --identity etcd-dr.key --assume-lost etcd1 --new-node new1={new.address}"
+    program, *arguments = [*user.machine.enter(), *user._shell(f"{CREDENTIALS}\n{restore}")]
+
+    with TerminalSession(program, arguments, encoding="utf-8", timeout=600, dimensions=(50, 200)) as terminal:
+        terminal.answer("Connect to these nodes", "yes")
+        confirmation = terminal.confirmation()
+        old.run("iptables", "-I", "INPUT", "-p", "tcp", "--dport", "2379", "-j", "ACCEPT")
+        terminal.sendline(confirmation)
+
+        assert terminal.status_after("the plan is out of date") != 0
+    assert not (new.disk / "var/lib/etcd/member").exists()
