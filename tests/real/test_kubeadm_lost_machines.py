@@ -13,7 +13,7 @@ from real.kubeadm.machines import Machine, wait_for
 from real.kubeadm.sites import CREDENTIALS, KubeadmSite
 from real.kubeadm.user import User
 
-pytestmark = pytest.mark.timeout(1800)
+pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
 
 _PKI = "/etc/kubernetes/pki/etcd"
 
@@ -86,7 +86,6 @@ def test_rebuilds_from_the_survivor_after_two_of_three_machines_are_destroyed(
     assert cluster.get_json("configmap", "survived", node="cp2")["data"] == {"word": "last"}
 
 
-@pytest.mark.matrix
 def test_restores_to_a_new_machine_that_is_configured_with_the_old_node_name(
     make_site: Callable[..., KubeadmSite],
 ) -> None:

@@ -1,6 +1,6 @@
 """The README and the tutorials on real machines: install, lose etcd's data, and restore with one command.
 
-CI runs the README's steps on a single kubeadm node. The other cases are marked `matrix`.
+CI runs the README's steps and the tutorials. The other cases are marked `matrix`.
 """
 
 from __future__ import annotations
@@ -146,6 +146,18 @@ def test_kubeadm_tutorial(make_site: Callable[..., KubeadmSite], stock_program: 
 
     assert result.status == 0, result.output
     assert site.cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
+
+    # A second disaster shares this cluster, because three nodes are expensive to create.
+    site.cluster.kubectl("create", "configmap", "survived", "--from-literal=word=last")
+    site.cluster.destroy("cp2", "cp3")
+
+    result = root.run_in_terminal(
+        f"{CREDENTIALS}\n{KUBEADM.real_restore().rstrip()} --assume-lost cp2 --assume-lost cp3"
+    )
+
+    assert result.status == 0, result.output
+    assert "a test pod ran on cp1" in result.output
+    assert site.cluster.get_json("configmap", "survived")["data"] == {"word": "last"}
 
 
 def test_systemd_tutorial_with_real_systemd(make_site: Callable[..., KubeadmSite]) -> None:
