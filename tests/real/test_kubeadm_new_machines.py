@@ -115,7 +115,7 @@ def test_restores_the_only_machine_at_its_old_address(
     assert "providerID" not in node["spec"]
     assert "topology.kubernetes.io/zone" not in node["metadata"]["labels"]
     # This command fails unless the Node is waiting for the cloud controller.
-    site.kubectl("taint", "node/cp1", "node.cloudprovider.kubernetes.io/uninitialized-")
+    site.kubectl("taint", "node", "cp1", "node.cloudprovider.kubernetes.io/uninitialized-")
     site.assert_same_cluster({"cp1": "cp1"})
     site.wait_for_scheduled_snapshot(user)
 
