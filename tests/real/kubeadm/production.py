@@ -224,10 +224,15 @@ class ProductionSite(KubeadmSite):
             assert "node-role.kubernetes.io/control-plane" in taints
         for machine in self.machines:
             self.assert_same_manifests(machine)
-        pods = self.get_json("pods", "--all-namespaces")["items"]
-        assert {pod["spec"].get("nodeName") for pod in pods} <= {*nodes, None}
         assert self._read_webhooks() == self._webhooks
         self.assert_works()
+
+        def has_no_lost_pods() -> bool:
+            """The garbage collector deletes the pods whose deletion the webhook has blocked."""
+            pods = self.get_json("pods", "--all-namespaces")
+            return bool(pods) and {pod["spec"].get("nodeName") for pod in pods["items"]} <= {*nodes, None}
+
+        wait_for("the deletion of the lost pods", has_no_lost_pods, seconds=300, every=2)
 
     def _read_webhooks(self) -> list[dict[str, Any]]:
         return self.get_json("validatingwebhookconfiguration", "pod-policy")["webhooks"]

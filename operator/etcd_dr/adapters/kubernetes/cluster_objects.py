@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from concurrent.futures import wait
 from contextlib import suppress
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
-from etcd_dr.concurrency import run_all
+from etcd_dr.concurrency import run_all, start_task
 from etcd_dr.domain.nodes.node_objects import NodeMarks, NodeObject
 from etcd_dr.domain.objects.body import ObjectBody
 from etcd_dr.domain.objects.stored import StoredObject
@@ -15,7 +16,8 @@ from etcd_dr.errors import KubernetesError, ResourceConflict, ResourceMissing
 from etcd_dr.ports.kubernetes import KubernetesObject
 
 _NODES = "/api/v1/nodes"
-_PARALLEL_DELETIONS = 16  # An unreachable webhook delays each deletion by its timeout.
+_PARALLEL_DELETIONS = 16
+_DELETION_WAIT_SECONDS = 1.0
 
 
 class KubeClusterObjects:
@@ -53,7 +55,9 @@ class KubeClusterObjects:
             with suppress(KubernetesError):
                 self._delete_pod(pod, deadline, grace_seconds=0)
 
-        run_all(delete, pods.get("items") or (), limit=_PARALLEL_DELETIONS)
+        # An unreachable webhook delays a deletion by its entire timeout. No later step depends on the result.
+        deletions = start_task(run_all, delete, pods.get("items") or (), limit=_PARALLEL_DELETIONS)
+        wait([deletions], _DELETION_WAIT_SECONDS)
 
     def create_node(self, name: str, marks: NodeMarks, *, deadline: float) -> None:
         node = {"metadata": {"name": name, "labels": marks.labels}, "spec": {"taints": marks.taints}}
