@@ -99,6 +99,7 @@ def test_restores_three_machines_with_new_names_and_addresses(
         assert b"PRIVATE KEY" not in text
 
 
+@pytest.mark.matrix
 def test_restores_the_only_machine_at_its_old_address(
     make_site: Callable[..., ProductionSite], stock_program: Callable[[str], Path]
 ) -> None:
