@@ -27,7 +27,7 @@ def test_plan_uses_only_the_operations_of_its_platform(
     assert recovery.is_recovered()
 
 
-@pytest.mark.parametrize(("planned", "configured"), [("static-pod", "systemd"), ("systemd", "pods")])
+@pytest.mark.parametrize(("planned", "configured"), [("static-pod", "local"), ("systemd", "pods")])
 def test_run_changes_nothing_if_the_platform_lacks_an_operation(
     recovery: RecoveryHarness, planned: str, configured: str
 ) -> None:

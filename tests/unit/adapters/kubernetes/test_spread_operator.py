@@ -45,7 +45,8 @@ def pod(number: int, *, on: str = "cp1", phase: str = "Running", **changes: Any)
 )
 def test_deletes_only_replicas_that_can_move(other_node: dict, pods: list[dict], deleted: list[str]) -> None:
     api = create_autospec(KubernetesApi, instance=True)
-    api.get.side_effect = lambda path, **_: {"items": pods if path.endswith("/pods") else [node("cp1"), other_node]}
+    nodes = {"apiVersion": "v1", "kind": "NodeList", "items": [node("cp1"), other_node]}
+    api.get.side_effect = lambda path, **_: {"items": pods} if path.endswith("/pods") else nodes
 
     KubeClusterObjects(api).spread_operator(deadline=1)
 
