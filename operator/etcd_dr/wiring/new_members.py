@@ -8,7 +8,7 @@ from typing import Any
 from etcd_dr.adapters.connections import DeferredFile
 from etcd_dr.config.target import Target
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.etcd_service import UNIT_FILE, EtcdService
+from etcd_dr.domain.nodes.etcd_service import UNIT_FILE, SystemdEtcd
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, PrepareMachine
 from etcd_dr.domain.snapshots.rebuild_files import ETCD_MANIFEST, find_needed_paths
@@ -69,8 +69,8 @@ def _deferred_tls_files(node: Node, platform: str) -> dict[str, DeferredFile]:
             files |= {
                 path: file.body for path, file in node.read_files([f"{UNIT_FILE}.d"], deadline=_FILE_SECONDS).items()
             }
-            files |= {path: read(path) for path in EtcdService.parse(files).environment_files}
-            pair = EtcdService.parse(files).key_pairs[0]
+            files |= {path: read(path) for path in SystemdEtcd.parse(files).environment_files}
+            pair = SystemdEtcd.parse(files).key_pairs[0]
             return {"cacert": pair.authority, "cert": pair.certificate, "key": pair.key}
         directory = find_needed_paths({ETCD_MANIFEST: read(ETCD_MANIFEST)}).certificates_directory
         return {setting: f"{directory}/{name}" for setting, name in _TLS_FILES.items()}

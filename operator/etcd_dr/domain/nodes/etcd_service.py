@@ -43,7 +43,7 @@ class KeyPairPaths:
 
 
 @dataclass(frozen=True, slots=True)
-class EtcdService:
+class SystemdEtcd:
     """`unit_files` includes the drop-ins, and `environment` holds the variables of `environment_files`."""
 
     unit_files: tuple[str, ...]

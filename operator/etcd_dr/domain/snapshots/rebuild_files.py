@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from etcd_dr.domain.nodes.etcd_service import UNIT, UNIT_FILE, EtcdService
+from etcd_dr.domain.nodes.etcd_service import UNIT, UNIT_FILE, SystemdEtcd
 from etcd_dr.domain.nodes.kubelet_settings import KUBELET_FILES
 from etcd_dr.domain.snapshots.companions import CompanionFile, parse_name
 from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
@@ -75,7 +75,7 @@ class RebuildFiles:
     """The CA keys that need not exist on a node, because the cluster uses an external CA."""
     optional: Mapping[str, CompanionFile] = field(default_factory=dict)
     """The settings of the kubelet and of etcd's service. They are adapted instead of being copied."""
-    etcd_service: EtcdService | None = None
+    etcd_service: SystemdEtcd | None = None
     """The external etcd member on the API server's machine, if it can be set up on a blank machine."""
     etcd_obstacle: str = ""
     """The reason why there is no `etcd_service`."""
@@ -126,7 +126,7 @@ def find_needed_paths(files: Mapping[str, bytes]) -> NeededPaths:
     if _has_external_etcd(pods, files):  # The user supplies the files for etcd, so they are ordinary references.
         identity = tuple(name for name in IDENTITY_FILES if not name.startswith("etcd/"))
         issued = _ISSUED_FILES
-        optional += EtcdService.parse(files).needed_paths
+        optional += SystemdEtcd.parse(files).needed_paths
     identity_paths = tuple(f"{directory}/{name}" for name in identity)
     generated = frozenset({*(f"{directory}/{name}" for name in issued), *_KUBECONFIGS, *KUBEADM_MANIFESTS})
 
@@ -183,7 +183,7 @@ def _has_external_etcd(pods: Mapping[str, StaticPod], files: Mapping[str, bytes]
     return bool(servers) and (not is_local or UNIT_FILE in files) and ETCD_MANIFEST not in pods
 
 
-def _find_etcd_obstacle(service: EtcdService, files: Mapping[str, bytes]) -> str:
+def _find_etcd_obstacle(service: SystemdEtcd, files: Mapping[str, bytes]) -> str:
     api_server = parse_static_pod(files.get(API_SERVER_MANIFEST, b""))
     if ETCD_MANIFEST in files:
         return "etcd runs as a static pod that the cluster's kubeadm settings do not describe"
@@ -253,7 +253,7 @@ def _merge(nodes: Sequence[Mapping[str, CompanionFile]]) -> dict[str, CompanionF
 def _select(files: Mapping[str, CompanionFile]) -> RebuildFiles:
     bodies = {path: file.body for path, file in files.items()}
     needed = find_needed_paths(bodies)
-    service = EtcdService.parse(bodies)
+    service = SystemdEtcd.parse(bodies)
     etcd_obstacle = _find_etcd_obstacle(service, bodies)
     referenced = {
         path: file for path, file in sorted(files.items()) if needed.is_referenced(path) and not _is_manifest(path)

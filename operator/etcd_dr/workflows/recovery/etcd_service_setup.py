@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from etcd_dr.domain.cluster import Member, format_etcd_id
-from etcd_dr.domain.nodes.etcd_service import UNIT, EtcdService, KeyPairPaths
+from etcd_dr.domain.nodes.etcd_service import UNIT, KeyPairPaths, SystemdEtcd
 from etcd_dr.domain.nodes.kubeadm import peer_url
 from etcd_dr.domain.recovery import steps
 from etcd_dr.errors import RecoveryError
@@ -24,7 +24,7 @@ _CATCH_UP_SECONDS = 600.0
 
 
 def member_files(
-    node: str, service: EtcdService, files: Files, execution: RecoveryExecution, *, members: Sequence[Member] = ()
+    node: str, service: SystemdEtcd, files: Files, execution: RecoveryExecution, *, members: Sequence[Member] = ()
 ) -> dict[str, MachineFile]:
     """Return the environment file and the certificates of the member on `node`, which joins `members`."""
     machine = planned_setup(execution).machine(node)

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.nodes.etcd_service import EtcdService
+from etcd_dr.domain.nodes.etcd_service import SystemdEtcd
 from etcd_dr.domain.nodes.kubeadm import (
     PATCHES_DIRECTORY,
     KubeadmSettings,
@@ -80,7 +80,7 @@ class _Blueprint:
     step: CheckMachines
     settings: KubeadmSettings
     kubelet: KubeletSettings
-    etcd_service: EtcdService | None
+    etcd_service: SystemdEtcd | None
     endpoint: str
     old_address: str
     port: int

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, as_companions, kubeadm_node
-from etcd_dr.domain.nodes.etcd_service import UNIT_FILE, EtcdService
+from etcd_dr.domain.nodes.etcd_service import UNIT_FILE, SystemdEtcd
 from etcd_dr.domain.nodes.kubeadm import KubeadmSettings
 from etcd_dr.domain.snapshots.rebuild_check import check_settings
 from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
@@ -71,7 +71,7 @@ def test_names_what_prevents_a_rebuild(changes: dict[str, bytes], reason: str) -
 def test_a_new_member_has_nothing_of_the_old_machine() -> None:
     members = {"etcd2": ["https://10.0.0.2:2380"], "new": ["https://10.0.0.7:2380"]}
 
-    new = EtcdService.parse(node_files()).for_machine(member="new", host_name="n", address="10.0.0.7", members=members)
+    new = SystemdEtcd.parse(node_files()).for_machine(member="new", host_name="n", address="10.0.0.7", members=members)
 
     assert [word for word in ("10.0.0.1", "cp1", "etcd1", "FORCE") if word in new.environment_text] == []
     assert new.environment["ETCD_LISTEN_CLIENT_URLS"] == "https://10.0.0.7:2379,https://127.0.0.1:2379"

@@ -196,9 +196,9 @@ _LAST_ERROR_WINDOW = timedelta(minutes=10)
         "The output of `systemctl show kubelet`, and the kubelet's journal if the kubelet is down.",
     )
 )
-def kubelet_down(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+def kubelet_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     unit = node.kubelet
-    if unit is None or (unit.exists and unit.active in _ACTIVE_STATES):
+    if unit is None or observation.platform == "pods" or (unit.exists and unit.active in _ACTIVE_STATES):
         return
     problem = (
         f"the kubelet is not running (state: {unit.active or 'unknown'})"
@@ -229,11 +229,12 @@ def kubelet_down(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
         "The result of `crictl ps` with a timeout, and the systemd units of common container runtimes.",
     )
 )
-def runtime_down(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+def runtime_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     units = [unit for unit in node.runtime_units if unit.exists]
     inactive_units = [unit for unit in units if unit.active not in _ACTIVE_STATES]
     failure = node.containers.failure
-    if failure is None and (not inactive_units or len(inactive_units) < len(units)):
+    is_up = failure is None and (not inactive_units or len(inactive_units) < len(units))
+    if is_up or observation.platform == "pods":
         return
     name = next((unit.name for unit in (*inactive_units, *units)), "containerd.service")
     reason = failure.message if failure is not None else f"{name} is in the {inactive_units[0].active} state"
