@@ -74,9 +74,7 @@ class _HarnessSession(RecoverySession):
         ports = self.recovery.recovery_ports(state=self.volume_name)
         return replace(ports, tools=replace(ports.tools, context=self.context))
 
-    def _assess_cluster(
-        self, statements: Mapping[str, UserDeclaration], trusting: object = None, moves: object = None
-    ) -> AssessmentResult:
+    def _assess_cluster(self, statements: Mapping[str, UserDeclaration], **_: object) -> AssessmentResult:
         now = self.context.clock.now()
         self.on_assessment()
         inputs = AssessmentInput("prod", "pods", now, Observation(now, ()), (), ProbeResult(self.recovery.catalog))

@@ -16,7 +16,7 @@ from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import GONE_NODES, EnvironmentDifference, manual_comparison_hints
-from etcd_dr.domain.recovery.assessment import Assessment, CurrentClusterState, QuorumStatus
+from etcd_dr.domain.recovery.assessment import Assessment, CurrentClusterState, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import (
     DECRYPTABLE_SNAPSHOT,
     DEFAULT_OPTIONS,
@@ -35,6 +35,7 @@ from etcd_dr.domain.recovery.new_machines import lost_members
 from etcd_dr.domain.recovery.node_fixes import with_node_fixes
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import DeleteNodes, ManualStep, ReplaceFiles, TalosCompareConfigs
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.file_coverage import missing_identity_files
 from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.manifest import recipients_of
@@ -281,10 +282,8 @@ class RecoverySession:
         exactly one snapshot.
         """
         scan_problem = self._read_new_backups()
-        result = assess_cluster(
-            self.dependencies.for_assessment(self),
-            self.cluster,
-            statements=choice.statements,
+        result = self._assess_cluster(
+            choice.statements,
             apply_trust=lambda catalog: trust_snapshots(catalog, choice.options.trust_unsigned),
             absent=self.absent,
         )
@@ -619,10 +618,8 @@ class RecoverySession:
 
     def current_facts(self, plan: Plan) -> PlanFacts:
         """Probe every member and node again, with the full timeouts. Raises PlanStale if an absent machine responds."""
-        result = assess_cluster(
-            self.dependencies.for_assessment(self),
-            self.cluster,
-            statements=plan.statements,
+        result = self._assess_cluster(
+            plan.statements,
             apply_trust=lambda catalog: catalog.with_trusted(plan.trusted_unsigned),
             moves=plan.moves,
         )
@@ -653,3 +650,16 @@ class RecoverySession:
 
     def journal(self) -> JournalStore:
         return self.dependencies.journal(self)
+
+    def _assess_cluster(
+        self,
+        statements: Mapping[str, UserDeclaration],
+        *,
+        apply_trust: Callable[[Catalog], Catalog],
+        moves: Mapping[str, str] | None = None,
+        absent: AbsentMachines | None = None,
+    ) -> AssessmentResult:
+        ports = self.dependencies.for_assessment(self)
+        return assess_cluster(
+            ports, self.cluster, statements=statements, apply_trust=apply_trust, moves=moves, absent=absent
+        )
