@@ -5,7 +5,7 @@ An API server cannot call a webhook behind a Service in two situations:
 - No control-plane node has survived. The first machine has no pod network until the network's DaemonSet has a pod on it.
 - All pods of the webhook ran on lost machines.
 
-If such a webhook fails closed and matches a write that would end the situation, the cluster never recovers by itself.
+If such a webhook fails closed and matches a write that would end the situation, the cluster cannot recover.
 The matching rules are those of k8s.io/apiserver, pkg/admission/plugin/webhook/predicates.
 """
 
