@@ -6,11 +6,15 @@ All tests of a file run on one worker, so that they can share a cluster. Files t
   because their idle control planes alone use most of its CPU time.
 - The `pods` group runs etcd in StatefulSets on a single node. It mostly waits, so it runs next to the `nodes` group.
 - The `api-server` group shares one API server, which uses about 11 CPU seconds to start.
+
+A cluster uses CPU time for as long as it runs, so a test on nodes costs more if other tests slow it down. The `nodes`
+group therefore has a higher priority, and its largest cluster runs next to tests that start no servers.
 """
 
 from __future__ import annotations
 
 import fcntl
+import os
 import re
 import zlib
 from collections import defaultdict
@@ -31,6 +35,8 @@ _GROUP_PATTERNS = {
     "api-server": r"kube_(apiserver|cluster|namespace|programs)|real\.(chart_namespace|helm_cluster|shop|lost_objects)",
 }
 _MODEL_GROUPS = 16
+_DIRECTORIES_WITHOUT_SERVERS = ("model", "scenarios")
+_NODES_NICENESS = -5
 
 
 @cache
@@ -68,6 +74,20 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, o
         return (yield)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Prioritize the commands that a test on nodes runs, such as kubectl. cgroups.py prioritizes the machines."""
+    if _group_of(item.path) != "nodes":
+        return (yield)
+    niceness = os.getpriority(os.PRIO_PROCESS, 0)
+    with suppress(PermissionError):
+        os.nice(_NODES_NICENESS)
+    try:
+        return (yield)
+    finally:
+        os.setpriority(os.PRIO_PROCESS, 0, niceness)
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
     """Stop the shared API servers after their group. Idle, they would use 5% of a CPU for the rest of the run."""
@@ -76,7 +96,7 @@ def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> 
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Start the groups and the slowest files first, so that the workers finish at about the same time."""
     longest_timeout: dict[Path, float] = defaultdict(float)
     for item in items:
@@ -84,9 +104,19 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if marker is not None and marker.args:
             longest_timeout[item.path] = max(longest_timeout[item.path], float(marker.args[0]))
 
-    def priority(file: Path) -> tuple[bool, float, bool, Path]:
-        return _group_of(file) is None, -longest_timeout[file], file.parent.name != "real", file
+    files = {item.path for item in items}
+    has_nodes = any(_group_of(file) == "nodes" for file in files)
+    without_servers = {config.rootpath / "tests" / name for name in _DIRECTORIES_WITHOUT_SERVERS}
 
-    files = sorted({item.path for item in items}, key=priority)
-    positions = {file: position for position, file in enumerate(files)}
+    def stage(file: Path) -> int:
+        if _group_of(file) == "nodes":
+            return 0
+        if has_nodes and not without_servers.isdisjoint(file.parents):
+            return 1
+        return 2 if _group_of(file) else 3
+
+    def priority(file: Path) -> tuple[int, float, bool, Path]:
+        return stage(file), -longest_timeout[file], file.parent.name != "real", file
+
+    positions = {file: position for position, file in enumerate(sorted(files, key=priority))}
     items.sort(key=lambda item: positions[item.path])
