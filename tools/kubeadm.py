@@ -52,9 +52,14 @@ class KubeadmAssets:
 
 def find(environ: Mapping[str, str]) -> KubeadmAssets | None:
     cache = _cache(environ)
-    programs = cache.installed_from(f"kubernetes-{_minor(environ)}")
+    programs = cache.installed_from(f"kubernetes-{selected_minor(environ)}")
     node = cache.installed_from(_disk_name(programs)) if programs else None
     return KubeadmAssets(programs, node) if programs and node else None
+
+
+def selected_minor(environ: Mapping[str, str]) -> str:
+    """Return the Kubernetes version of the nodes, such as `1.34`."""
+    return environ.get("ETCD_DR_TEST_KUBERNETES") or kubernetes_programs.MINOR
 
 
 def are_nodes_required(environ: Mapping[str, str]) -> bool:
@@ -102,12 +107,12 @@ def build(environ: Mapping[str, str]) -> KubeadmAssets:
     """Build any missing test node assets under the cache lock. Cached assets are assumed to be complete."""
     cache = _cache(environ)
     with cache.lock():
-        programs = cache.installed_from(f"kubernetes-{_minor(environ)}")
+        programs = cache.installed_from(f"kubernetes-{selected_minor(environ)}")
         if programs is None:
             if not is_go_installed():
                 raise ToolError("Go is not installed")
             log("installing the Kubernetes binaries (the result is cached for all clones)")
-            programs = kubernetes_programs.build(cache, _minor(environ))
+            programs = kubernetes_programs.build(cache, selected_minor(environ))
         node = cache.installed_from(_disk_name(programs))
         if node is None:
             log("building the node disk (1 to 4 minutes)")
@@ -126,13 +131,9 @@ def _file_system_type(path: str) -> str:
     return run("stat", "--file-system", "--format=%T", path).strip()
 
 
-def _minor(environ: Mapping[str, str]) -> str:
-    return environ.get("ETCD_DR_TEST_KUBERNETES") or kubernetes_programs.MINOR
-
-
 def _cache(environ: Mapping[str, str]) -> InstallDirectory:
     # Each version has its own directory and lock, so that a long build does not block the default version.
-    minor = _minor(environ)
+    minor = selected_minor(environ)
     name = "kubeadm" if minor == kubernetes_programs.MINOR else f"kubeadm-{minor}"
     return InstallDirectory(shared_cache(environ) / name)
 

@@ -18,9 +18,9 @@ import pytest
 from etcd_dr.errors import ToolMissing
 from real.peers.kube_apiserver import KubeApiserver, find_kube_apiserver, release_of
 from real.peers.kube_controllers import KubeControllers
-from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
+from real.peers.local_cluster import EtcdBinaries, find_etcd_binaries, preferred_etcd_binaries
 from skips import skip_for_missing_program
-from tools import envtest
+from tools import envtest, kubeadm
 
 _NOT_INSTALLED = "Kubernetes is not installed. Run `make envtest`, or set KUBEBUILDER_ASSETS"
 _NO_NEW_RELEASE = "requires a Kubernetes release after 1.20. Run `make envtest`"
@@ -35,7 +35,12 @@ def kube_apiserver_program() -> Path:
 
 @pytest.fixture(scope="session")
 def kube_etcd() -> EtcdBinaries:
-    """The etcd version for API servers. It is always the default version, even in version matrix tests."""
+    """The etcd version for API servers. It does not change in version matrix tests.
+
+    Recent kubeadm versions start etcd with flags that the default version rejects, so they get the newest version.
+    """
+    if int(kubeadm.selected_minor(os.environ).partition(".")[2]) >= 35:
+        return find_etcd_binaries(os.environ)[-1]
     try:
         return preferred_etcd_binaries(os.environ)
     except ToolMissing as error:
