@@ -97,7 +97,10 @@ def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Start the groups and the slowest files first, so that the workers finish at about the same time."""
+    """Order the files: the `nodes` group, the tests that run next to it, the other groups, and the remaining files.
+
+    Within each stage, the slowest files start first, so that the workers finish at about the same time.
+    """
     longest_timeout: dict[Path, float] = defaultdict(float)
     for item in items:
         marker = item.get_closest_marker("timeout")

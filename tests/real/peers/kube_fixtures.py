@@ -37,7 +37,7 @@ def kube_apiserver_program() -> Path:
 def kube_etcd() -> EtcdBinaries:
     """The etcd version for API servers. It does not change in version matrix tests.
 
-    Recent kubeadm versions start etcd with flags that the default version rejects, so they get the newest version.
+    Kubernetes 1.35 and later use the newest etcd, because etcd 3.5 rejects the flags from kubeadm 1.37.
     """
     if int(kubeadm.selected_minor(os.environ).partition(".")[2]) >= 35:
         return find_etcd_binaries(os.environ)[-1]
