@@ -49,6 +49,12 @@ class KubeadmAssets:
     def version(self) -> str:
         return f"v{self.programs.name.removeprefix('kubernetes-')}"
 
+    @property
+    def previous(self) -> KubeadmAssets | None:
+        """The previous minor version of Kubernetes, if the nodes have its programs and images."""
+        programs = next((self.node / "usr/lib").glob("kubernetes-*"), None)
+        return KubeadmAssets(programs, self.node) if programs else None
+
 
 def find(environ: Mapping[str, str]) -> KubeadmAssets | None:
     cache = _cache(environ)
@@ -120,7 +126,8 @@ def build(environ: Mapping[str, str]) -> KubeadmAssets:
             with cache.staging_directory() as scratch:
                 directory = scratch / _disk_name(programs)
                 directory.mkdir()
-                for name, part in node_disk.build(scratch, programs=programs).items():
+                previous = kubernetes_programs.fetch_previous(scratch, selected_minor(environ))
+                for name, part in node_disk.build(scratch, programs=programs, previous=previous).items():
                     part.rename(directory / name)
                 node = cache.put_directory(_disk_name(programs), directory)
             log(f"node disk: {node} ({time.monotonic() - started_at:.0f} s)")

@@ -18,6 +18,7 @@ from .install_directory import InstallDirectory
 from .process import ToolError, log, run
 
 MINOR = "1.34"
+PREVIOUS_MINOR = "1.33"
 CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 NODE_PROGRAMS = ("kubelet", "kubeadm", "kubectl", "kube-proxy", "crictl")
 
@@ -67,6 +68,13 @@ def build(cache: InstallDirectory, minor: str) -> Path:
 def fetch_kubernetes(scratch: Path, programs: Sequence[str], *, minor: str = MINOR) -> Path:
     """Return a new directory in `scratch` with these programs, from conda-forge or else built with Go."""
     return _install_kubernetes(scratch, programs, minor) or _build_kubernetes(scratch, programs, minor)
+
+
+def fetch_previous(scratch: Path, minor: str) -> Path | None:
+    """Return the release from which the tests upgrade to `minor`, or None if it would have to be built."""
+    if minor != MINOR or not conda_forge.is_micromamba_installed():
+        return None
+    return fetch_kubernetes(scratch, _KUBERNETES, minor=PREVIOUS_MINOR)
 
 
 def _install_kubernetes(scratch: Path, programs: Sequence[str], minor: str) -> Path | None:

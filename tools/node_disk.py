@@ -23,7 +23,7 @@ PAUSE_IMAGE = f"{REGISTRY}/pause:3.10.1"
 ADDONS_IMAGE = f"{REGISTRY}/addons:built"
 HAPROXY_IMAGE = f"{REGISTRY}/haproxy:built"
 COREDNS_TAG = "built"
-REVISION = 3  # Increase this number when the disk changes, so that cached disks are rebuilt.
+REVISION = 4  # Increase this number when the disk changes, so that cached disks are rebuilt.
 
 # The official image sets cap_net_bind_service=+ep (build/server-image/kube-apiserver/Dockerfile in Kubernetes).
 _FILE_CAPABILITIES = {"kube-apiserver": 1 << 10}
@@ -100,7 +100,7 @@ WantedBy=multi-user.target
 # several names, and loads its extensions at run time.
 _COLLECT_SCRIPT = """\
 set -eu
-export PATH=/usr/sbin:/usr/bin:/tmp
+export PATH=/tmp:/usr/sbin:/usr/bin
 mkdir -p /image/usr/local/bin
 cd /image/usr/local/bin
 for program; do cp "$(command -v "$program")" .; done
@@ -138,11 +138,13 @@ wait
 """
 
 
-def build(scratch: Path, *, programs: Path) -> dict[str, Path]:
+def build(scratch: Path, *, programs: Path, previous: Path | None) -> dict[str, Path]:
     """Build the disk and return its three directories by name. The build takes one to four minutes.
 
     All nodes share `usr` read-only. `containerd` becomes /var/lib/containerd, and can be hard-linked because its large
     files never change. `disk` contains everything else and must be copied for each node.
+
+    `previous` has the programs of an older Kubernetes. The disk gets its images, and its programs in /usr/lib.
     """
     if os.geteuid() != 0:
         raise ToolError("building the node disk requires root")
@@ -162,7 +164,9 @@ def build(scratch: Path, *, programs: Path) -> dict[str, Path]:
     (disk / "usr/libexec/kubernetes/kubelet-plugins/volume/exec").mkdir(parents=True)
     (disk / "usr/lib/modules").mkdir(exist_ok=True)
     run("chroot", disk, "useradd", "--create-home", "--shell", "/bin/bash", "admin")
-    _import_images(scratch, disk, programs)
+    if previous is not None:
+        shutil.copytree(previous, disk / "usr/lib" / previous.name, ignore=shutil.ignore_patterns("kube-*"))
+    _import_images(scratch, disk, programs, previous)
     parts = {"usr": disk / "usr", "containerd": disk / "var/lib/containerd"}
     for name, part in parts.items():
         part.rename(scratch / name)
@@ -192,24 +196,12 @@ def _unpack_debian(scratch: Path, disk: Path) -> None:
         leftover.unlink()
 
 
-def _import_images(scratch: Path, disk: Path, programs: Path) -> None:
+def _import_images(scratch: Path, disk: Path, programs: Path, previous: Path | None) -> None:
     images = scratch / "images"
     images.mkdir()
-    version = f"v{programs.name.removeprefix('kubernetes-')}"
-    image_names = {name: f"{name}:{version}" for name in CONTROL_PLANE} | {"coredns": f"coredns:{COREDNS_TAG}"}
-    for program, name in image_names.items():
-        pack_programs(
-            images / f"{program}.tar",
-            name=f"{REGISTRY}/{name}",
-            programs=[programs / program],
-            capabilities=_FILE_CAPABILITIES.get(program, 0),
-        )
-    # Each kubeadm release requires its own tag of the pause image.
-    flags = (f"--kubernetes-version={version}", f"--image-repository={REGISTRY}")
-    required_images = run(programs / "kubeadm", "config", "images", "list", *flags).split()
-    for index, name in enumerate({PAUSE_IMAGE, *(name for name in required_images if "/pause:" in name)}):
-        pack_programs(images / f"pause-{index}.tar", name=name, programs=[programs / "pause"])
-    _pack_from_disk(disk, images, f"{REGISTRY}/kube-proxy:{version}", ["kube-proxy", "xtables-nft-multi", "conntrack"])
+    for release in filter(None, (programs, previous)):
+        _pack_release(disk, images, release, pause=programs / "pause")
+    pack_programs(images / "coredns.tar", name=f"{REGISTRY}/coredns:{COREDNS_TAG}", programs=[programs / "coredns"])
     _pack_from_disk(disk, images, HAPROXY_IMAGE, ["haproxy"])
     build_static(scratch, str(Path(__file__).with_name("node_addons.go")), to=disk / "tmp/addons")
     _pack_from_disk(disk, images, ADDONS_IMAGE, ["addons", "ip"])
@@ -218,10 +210,30 @@ def _import_images(scratch: Path, disk: Path, programs: Path) -> None:
     run(*unshare, "sh", "-c", _IMPORT_SCRIPT, "sh", disk, images)
 
 
+def _pack_release(disk: Path, images: Path, programs: Path, *, pause: Path) -> None:
+    version = f"v{programs.name.removeprefix('kubernetes-')}"
+    for program in CONTROL_PLANE:
+        name = f"{REGISTRY}/{program}:{version}"
+        capabilities = _FILE_CAPABILITIES.get(program, 0)
+        pack_programs(_archive_path(images, name), name=name, programs=[programs / program], capabilities=capabilities)
+    # Each kubeadm release requires its own tag of the pause image.
+    flags = (f"--kubernetes-version={version}", f"--image-repository={REGISTRY}")
+    required_images = run(programs / "kubeadm", "config", "images", "list", *flags).split()
+    for name in {PAUSE_IMAGE, *(name for name in required_images if "/pause:" in name)}:
+        pack_programs(_archive_path(images, name), name=name, programs=[pause])
+    shutil.copy(programs / "kube-proxy", disk / "tmp")
+    _pack_from_disk(disk, images, f"{REGISTRY}/kube-proxy:{version}", ["kube-proxy", "xtables-nft-multi", "conntrack"])
+    (disk / "tmp/kube-proxy").unlink()
+
+
+def _archive_path(images: Path, name: str) -> Path:
+    return images / f"{name.rpartition('/')[2]}.tar"
+
+
 def _pack_from_disk(disk: Path, images: Path, name: str, programs: Sequence[str]) -> None:
     """Build an image from programs on the disk. The first program is the entrypoint."""
     run("chroot", disk, "sh", "-c", _COLLECT_SCRIPT, "sh", *programs)
     files = {f"/{directory.name}": directory for directory in (disk / "image").iterdir()}
     config = {"Env": [PATH_VARIABLE], "Entrypoint": [programs[0]]}
-    pack(images / f"{programs[0]}.tar", name=name, layers=[files], config=config)
+    pack(_archive_path(images, name), name=name, layers=[files], config=config)
     shutil.rmtree(disk / "image")

@@ -43,9 +43,7 @@ _KUBE_PROXY_CONFIG = {
 _SOCKET = "unix:///run/containerd/containerd.sock"
 _TIMEOUTS = {"controlPlaneComponentHealthCheck": "12m", "kubernetesAPICall": "5m", "discovery": "10m"}
 # These checks inspect the host computer instead of the test machine.
-_IGNORED_PREFLIGHT_ERRORS = (
-    "SystemVerification,Swap,NumCPU,Mem,FileContent--proc-sys-net-bridge-bridge-nf-call-iptables"
-)
+IGNORED_PREFLIGHT_ERRORS = "SystemVerification,Swap,NumCPU,Mem,FileContent--proc-sys-net-bridge-bridge-nf-call-iptables"
 CONTROL_PLANE_TOLERATIONS = [
     {"key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule"}
 ]
@@ -289,7 +287,7 @@ class KubeadmCluster:
         self, machine: Machine, verb: str, *documents: dict[str, Any], options: list[str] | None = None
     ) -> None:
         machine.write("/etc/kubeadm.yaml", kubeadm_config(*documents, minor=self.minor))
-        ignored = f"--ignore-preflight-errors={_IGNORED_PREFLIGHT_ERRORS}"
+        ignored = f"--ignore-preflight-errors={IGNORED_PREFLIGHT_ERRORS}"
         machine.run("kubeadm", verb, "--config=/etc/kubeadm.yaml", ignored, *(options or []), seconds=900)
         if not self.uses_network_addons:
             machine.run("systemctl", "start", "kube-proxy")
