@@ -33,7 +33,7 @@ from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.method_selection import choose_method, inspect_cluster
 from etcd_dr.workflows.recovery.plan_checks import make_plan
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
-from etcd_dr.workflows.recovery.session import RecoveryOverview
+from etcd_dr.workflows.recovery.session import PlanDraft, RecoveryOverview
 
 Reassess = Callable[[RecoveryChoice], PlanningResult]
 """Assesses the cluster with the member states that the user has declared."""
@@ -76,9 +76,12 @@ class PlannerSession:
         self._result = result.with_options(choice.options)
         return RecoveryOverview(self._result.observed, self._result.candidates)
 
-    def plan(self, _overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None = None) -> Plan:
+    def draft_plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None) -> PlanDraft:
         result = self._result.with_options(options)
-        return result.plan if chosen is None else result.plan_for(chosen)
+        return PlanDraft(result.plan if chosen is None else result.plan_for(chosen), overview.result, None)
+
+    def complete_plan(self, draft: PlanDraft, _options: PlanOptions) -> Plan:
+        return draft.plan
 
 
 class AgreeingUser(io.StringIO):
@@ -134,7 +137,7 @@ def run_dialog(session: Any, request: RestoreRequest, prompter: Prompter, *, ver
     dialog = TerminalDialog(session, request, prompter, verbose=verbose, is_quiet=True)
     selection = choose_method(session, inspect_cluster(session, request, dialog), request, dialog)
     assert selection is not None
-    plan = make_plan(selection, CheckResults(raises=True), dialog)
+    plan = make_plan(selection, request, CheckResults(raises=True), dialog)
     assert plan is not None
     dialog.show_plan(plan)
     if not request.yes:

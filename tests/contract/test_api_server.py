@@ -188,6 +188,10 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     admin.close()
 
 
+def test_reports_its_version(cluster: Cluster) -> None:
+    assert cluster.server.version(deadline=TIMEOUT_SECONDS).startswith("v1.")
+
+
 def test_pod_trial_reports_the_component_that_must_act_next(cluster: Cluster) -> None:
     name = f"trial-{uuid.uuid4().hex[:12]}"
     assert cluster.server.failing_ready_checks(deadline=TIMEOUT_SECONDS) == ()

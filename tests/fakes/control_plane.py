@@ -31,6 +31,7 @@ from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.observation import ClockReading
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
+from etcd_dr.domain.nodes.installation import Installation, UpgradeBackup
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport
 from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.stored_membership import StoredMembers
@@ -503,6 +504,8 @@ class FakeKubeletNode(FakeFencingNode):
         self.api: ApiAccess | None = ApiAccess(f"https://{name}.example:6443", b"kubeconfig of an administrator")
         self.is_kubelet_running = True
         self.moved_duplicates: set[str] = set()
+        self.upgrade_backups: list[UpgradeBackup] = []
+        self.kubelet_version = ""
 
     def make_blank(self) -> None:
         super().make_blank()
@@ -513,6 +516,10 @@ class FakeKubeletNode(FakeFencingNode):
 
     def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
         return self._call("writer_log", deadline, lambda: self.writer_logs.get(name, ()))
+
+    def read_installation(self, *, deadline: float) -> Installation:
+        installation = Installation(dict(self.files), tuple(self.upgrade_backups), self.kubelet_version)
+        return self._call("read_installation", deadline, lambda: installation)
 
     def restart_kubelet(self, *, deadline: float) -> bool:
         def restart() -> bool:

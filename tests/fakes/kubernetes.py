@@ -128,6 +128,10 @@ class FakeApiServer:
         self._url = access.url
         self._host = access.host
 
+    def version(self, *, deadline: float) -> str:
+        self._require_ready("version")
+        return "v1.34.3"
+
     def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]:
         return self._record_call("failing_ready_checks") or ()
 

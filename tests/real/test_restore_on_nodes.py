@@ -1,6 +1,6 @@
 """The README and the tutorials on real machines: install, lose etcd's data, and restore with one command.
 
-CI runs the README's steps and the tutorials. The other cases are marked `matrix`.
+CI runs the README's steps and the systemd tutorial. The other cases are marked `matrix`.
 """
 
 from __future__ import annotations
@@ -136,6 +136,7 @@ def test_recovery_resumes_after_the_kubelet_has_rejected_the_test_pod(make_site:
     assert "a test pod ran on" in resumed.output
 
 
+@pytest.mark.matrix
 def test_kubeadm_tutorial(make_site: Callable[..., KubeadmSite], stock_program: Callable[[str], Path]) -> None:
     site = make_site(KubeadmSite, 3)
     site.cluster.kubectl("create", "configmap", "kept", "--from-literal=word=before")

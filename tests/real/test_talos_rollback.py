@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from builders.upgrade import cluster_objects
 from real.peers.talos.kubernetes_data import write_kubernetes_data
 from real.peers.talos.talosctl_program import run_talosctl
 from real.talos_harness import SAVED_VALUE
@@ -27,6 +28,21 @@ def test_rolls_back_a_running_cluster_and_keeps_a_snapshot_of_the_discarded_data
     _, safety, _ = site("snapshot", "list", "-o", "json").document["snapshots"]
     assert site("snapshot", "download", safety["id"], "--to", tmp_path / "safety.db").status == 0
     assert b"a mistake" in (tmp_path / "safety.db").read_bytes()
+
+
+def test_refuses_data_from_a_much_older_kubernetes_and_gives_the_talos_procedure(talos_simulator, tmp_path):
+    site = Site(talos_simulator(nodes=1), tmp_path)
+    write_kubernetes_data(site.simulator)
+    key = b"/registry/pods/kube-system/kube-apiserver-cp1"
+    site.simulator.put(key, cluster_objects({"cp1": "1.28.2"})[key])
+    site.back_up()
+
+    error = site.restore("latest", "--allow-data-loss", "--talosconfig", site.simulator.talosconfig()).error
+
+    assert "from Kubernetes 1.28.2" in error["message"]
+    assert "edit machineconfig" in error["next_step"]
+    assert "1.28.2" in site("snapshot", "list").out
+    assert "1.28.2" in site("snapshot", "show").out
 
 
 def test_restores_over_an_empty_cluster_that_automation_has_bootstrapped(talos_simulator, tmp_path):

@@ -34,7 +34,7 @@ from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.plan import AssessmentResult, PlanAuthor, plan_recovery, propose_recovery, read_log
-from etcd_dr.workflows.recovery.session import RecoveryOverview
+from etcd_dr.workflows.recovery.session import PlanDraft, RecoveryOverview
 from fakes.change_log import with_log_comparison
 from fakes.changes import RecordedLog
 from fakes.codec import FakeEncoder
@@ -375,8 +375,11 @@ def test_wizard_prompts_for_a_valid_time_and_confirms_the_rollback(recovery: Rec
             assessed_options.append(choice.options)
             return RecoveryOverview(*propose(recovery, choice.options))
 
-        def plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None) -> Plan:
-            return make_plan(recovery, options)
+        def draft_plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None) -> PlanDraft:
+            return PlanDraft(make_plan(recovery, options), overview.result, None)
+
+        def complete_plan(self, draft: PlanDraft, options: PlanOptions) -> Plan:
+            return draft.plan
 
     with pytest.raises(Cancelled):
         run_dialog(StubSession(), RestoreRequest(choice=NO_CHOICE, offers_all_methods=True), prompter)

@@ -57,6 +57,7 @@ class SnapshotDocument(JsonDocument):
     is_pinned: bool
     is_encrypted: bool
     etcd_version: str | None
+    kubernetes_versions: tuple[str, ...]
     member: str | None
     signature: SignatureDocument
     locations: tuple[SnapshotLocationDocument, ...] = only_with_copies()
@@ -82,6 +83,7 @@ class SnapshotDocument(JsonDocument):
             is_pinned=snapshot.is_pinned,
             is_encrypted=snapshot.summary.is_encrypted,
             etcd_version=snapshot.summary.etcd_version,
+            kubernetes_versions=snapshot.summary.kubernetes_versions,
             member=snapshot.summary.member_name,
             signature=SignatureDocument.of(snapshot.signature),
             locations=tuple(map(SnapshotLocationDocument.of, snapshot.locations)),

@@ -34,6 +34,7 @@ from typing import Protocol, runtime_checkable
 
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.ports.kubernetes import ApiAccess
@@ -42,6 +43,8 @@ from etcd_dr.ports.object_store import Download
 Write = Callable[[bytes], object]
 KUBELET_STOPPED = "kubelet-stopped"
 """The `context["reason"]` of the NodeFault for a pod whose manifest is in place, but whose kubelet is stopped."""
+POD_NOT_STARTED = "pod-not-started"
+"""The reason for a pod whose manifest is in place, but whose process has not appeared."""
 
 
 class MemberFiles(Protocol):
@@ -225,12 +228,18 @@ class CheckableNode(Protocol):
         """Return the report of `DiagnosableNode.examine`, without the parts that require reading etcd's database."""
 
     def find_unmet_needs(
-        self, *, programs: Collection[str], directories: Collection[str], controls_etcd: bool, deadline: float
+        self,
+        *,
+        programs: Collection[str],
+        directories: Collection[str],
+        controls_etcd: bool,
+        images: Collection[str] = (),
+        deadline: float,
     ) -> UnmetNeeds:
         """Check that the programs can run, and that the directories can be written or created.
 
         If `controls_etcd` is set, the directories and images for stopping and starting etcd and its clients are checked
-        too. Missing images are pulled. Nothing else is changed.
+        too. Any `images` take the place of the current ones. Missing images are pulled. Nothing else is changed.
         """
 
 
@@ -261,6 +270,9 @@ class KubeletNode(FencingNode, Protocol):
 
     def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
         """Return the tail of a component's log. `name` must be a name returned by `fence_writers`."""
+
+    def read_installation(self, *, deadline: float) -> Installation:
+        """Return the files that a Kubernetes upgrade changes, kubeadm's backups of them, and the kubelet's version."""
 
     def restart_kubelet(self, *, deadline: float) -> bool:
         """Restart the kubelet so that it reloads its state.

@@ -117,6 +117,9 @@ class ApiServer(Protocol):
     @property
     def objects(self) -> ClusterObjects: ...
 
+    def version(self, *, deadline: float) -> str:
+        """Return the server's version, such as `v1.34.3`."""
+
     def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]: ...
 
     def leader_lease(self, component: str, *, deadline: float) -> LeaderLease | None:

@@ -86,6 +86,7 @@ def find_differences(
     control_plane: ControlPlane | None = None,
     restores: bool = True,
     restore_files: Mapping[str, tuple[str, ...]] | None = None,
+    planned_files: Mapping[str, Mapping[str, bytes]] | None = None,
 ) -> tuple[EnvironmentDifference, ...]:
     """Compare the environment recorded in a snapshot with the current nodes and etcd credentials.
 
@@ -114,6 +115,7 @@ def find_differences(
             read_snapshots=lambda: read_catalog(archive, with_hidden=False).snapshots,
             restores_database=restores,
             replaced_files=restore_files or {},
+            planned_files=planned_files or {},
             list_keys=list_keys,
             login=login.in_use if login is not None else None,
         )

@@ -149,6 +149,7 @@ class ConfiguredSessionDependencies:
         control_plane: ControlPlane | None,
         restores: bool,
         restore_files: Mapping[str, tuple[str, ...]],
+        planned_files: Mapping[str, Mapping[str, bytes]],
     ) -> tuple[EnvironmentDifference, ...]:
         # On Talos, the session compares the configurations itself, because only the plan knows those of new machines.
         return find_differences(
@@ -158,4 +159,5 @@ class ConfiguredSessionDependencies:
             control_plane=control_plane,
             restores=restores,
             restore_files=restore_files,
+            planned_files=planned_files,
         )

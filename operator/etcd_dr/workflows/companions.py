@@ -219,7 +219,7 @@ def find_missing_companions(
     largest = max((entry.size_bytes for entry in facts.files), default=0)
     missing_by_node = {}
     for node in plane.nodes:
-        has_file = partial(_exists, node, limit_bytes=largest + (1 << 20), deadline=deadline)
+        has_file = partial(file_exists, node, limit_bytes=largest + (1 << 20), deadline=deadline)
         try:
             missing_paths = missing_companions(facts, node=node.name, has_file=has_file)
         except NodeError:
@@ -234,7 +234,7 @@ def _is_service_override(path: str) -> bool:
     return path in KUBELET_FILES or _is_below(path, f"{UNIT_FILE}.d")
 
 
-def _exists(node: Node, path: str, *, limit_bytes: int, deadline: float) -> bool:
+def file_exists(node: Node, path: str, *, limit_bytes: int, deadline: float) -> bool:
     try:
         return node.read_file(path, limit_bytes=limit_bytes, deadline=deadline) is not None
     except NodeFault:
@@ -314,7 +314,7 @@ def _raise_if_only_identity_is_stored(node: Node, files: Sequence[CompanionFile]
     """Raise UsageError if replacing a kubeadm node's CA would leave it with certificates that the CA did not issue."""
     certificate = f"{select_rebuild_files(files).certificates_directory}/apiserver.crt"
     is_stored = find_companion(files, node=node.name, path=certificate) is not None
-    if not is_stored and _exists(node, certificate, limit_bytes=1 << 20, deadline=deadline):
+    if not is_stored and file_exists(node, certificate, limit_bytes=1 << 20, deadline=deadline):
         raise UsageError(
             f"cannot restore the CA on {node.name}, because the snapshot has none of the node's certificates from that CA",
             subject=f"--restore-file {ALL}",

@@ -45,7 +45,7 @@ class UpgradeSite(ProductionSite):
 
     def prepare_machine(self, machine: Machine) -> None:
         super().prepare_machine(machine)
-        self.downgrade_packages(machine)
+        self._install_old_packages(machine)
         self.cluster.import_image(machine.name, self._etcd_archive)
         tag = ("ctr", "-n", "k8s.io", "images", "tag", "--force")
         machine.run(*tag, f"{REGISTRY}/etcd:{self.etcd.version}", self._images[self.old]["etcd"])
@@ -64,10 +64,13 @@ class UpgradeSite(ProductionSite):
             user.machine.install_program(program)
         return user
 
-    def downgrade_packages(self, machine: Machine) -> None:
+    def _install_old_packages(self, machine: Machine) -> None:
         for name in _PACKAGES:  # /usr is read-only.
             machine.run("mount", "--bind", f"/usr/lib/{self.old.programs.name}/{name}", f"/usr/bin/{name}")
-        machine.run("systemctl", "restart", "kubelet")
+
+    def downgrade_packages(self, machine: Machine) -> None:
+        self._install_old_packages(machine)
+        self._restart_kubelet(machine, self.old)
 
     def upgrade(self, *names: str, kubelets: bool = True) -> None:
         """Upgrade these nodes as the Kubernetes documentation describes. This discards each node's own edit."""
@@ -80,9 +83,20 @@ class UpgradeSite(ProductionSite):
             machine.run("kubeadm", "upgrade", *command, *options, seconds=1200)
             if kubelets:
                 machine.attempt("umount", "--lazy", "/usr/bin/kubelet")
-                machine.run("systemctl", "restart", "kubelet")
-                version = f"--for=jsonpath={{.status.nodeInfo.kubeletVersion}}={self.new.version}"
-                self.kubectl("wait", f"node/{name}", version, "--timeout=100s")
+                self._restart_kubelet(machine, self.new)
+
+    def _restart_kubelet(self, machine: Machine, release: KubeadmAssets) -> None:
+        """Recreate the static pods now. Another kubelet version would otherwise do so in the middle of a test."""
+        remove_pods = "crictl pods -q --label tier=control-plane | xargs -r crictl --timeout 2m rmp -f"
+        machine.run("sh", "-ec", f"systemctl stop kubelet; {remove_pods}; systemctl start kubelet")
+        if machine in self.machines:
+            self.cluster.wait_for_api(machine.name)
+
+        def is_reported() -> bool:
+            node = self.get_json("node", machine.name)
+            return bool(node) and node["status"]["nodeInfo"]["kubeletVersion"] == release.version
+
+        wait_for(f"the kubelet {release.version} on {machine.name}", is_reported, seconds=300, every=2)
 
     def manifests(self) -> dict[str, dict]:
         return {

@@ -36,6 +36,9 @@ class KubeApiServer:
         self._trials = PodTrials(api, host=host)
         self.objects = KubeClusterObjects(api)
 
+    def version(self, *, deadline: float) -> str:
+        return str(self._api.get("/version", seconds=deadline).get("gitVersion", ""))
+
     def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]:
         is_ready, output = self._api.check_health("/readyz", seconds=deadline)
         failed = tuple(line[3:].partition(" ")[0] for line in output.splitlines() if line.startswith("[-]"))

@@ -17,6 +17,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
@@ -27,7 +28,15 @@ from etcd_dr.adapters.platforms.manifest import (
     describe_pod,
 )
 from etcd_dr.adapters.platforms.shell import LOG_LINES, NodeSession
+from etcd_dr.domain.kubernetes_version import parse_version
 from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.nodes.installation import (
+    KUBELET_CONFIG_FILE,
+    KUBELET_FLAGS_FILE,
+    Installation,
+    UpgradeBackup,
+    recovery_directory,
+)
 from etcd_dr.domain.nodes.report import ContainerStatus, NodeReport
 from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import Failure, NodeFault, NodeUnreachable
@@ -57,7 +66,7 @@ class Kubelet:
 
     @property
     def recovery_dir(self) -> str:
-        return f"{self.parent_dir}/etcd-dr-{self.session.recovery_id}"
+        return recovery_directory(self.manifests_dir, self.session.recovery_id)
 
     def with_manifests(
         self, report: NodeReport, sections: ScriptSections
@@ -91,6 +100,18 @@ class Kubelet:
             if pod in missing:
                 paths.setdefault(missing[pod], path)
         return paths
+
+    def read_installation(self) -> Installation:
+        sections = NodeProbe(self.session, is_for_doctor=False).query(
+            static_pod_scripts.INSTALLATION, self.manifests_dir, KUBELET_CONFIG_FILE, KUBELET_FLAGS_FILE
+        )
+        backups = []
+        for name, text in sections.with_prefix("backup:"):
+            seconds, _, path = name.partition(" ")
+            if seconds.isdigit():
+                backups.append(UpgradeBackup(path, datetime.fromtimestamp(int(seconds), UTC), text.encode()))
+        files = {path: text.encode() for path, text in sections.with_prefix("file:")}
+        return Installation(files, backups, parse_version((sections.text("kubelet") or "").removeprefix("Kubernetes")))
 
     def move_duplicates(self, files: Sequence[str], *, is_undo: bool = False) -> None:
         # The suffix distinguishes these files from the manifests of the pods that the recovery has stopped.

@@ -34,6 +34,7 @@ from etcd_dr.adapters.platforms.node import FencingService, FencingShellNode
 from etcd_dr.adapters.platforms.shell import NodeSession
 from etcd_dr.config.connections import StaticPodSection
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
+from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.nodes.kubeadm_certificates import CERTIFICATES_DIRECTORY, KUBECONFIGS
 from etcd_dr.domain.nodes.report import NodeReport, PodManifest
 from etcd_dr.domain.text import join_host_port
@@ -202,6 +203,9 @@ class KubernetesNode(FencingShellNode[KubernetesService], ShellKubeadmNode[Kuber
 
     def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
         return self._open_service(deadline).pods.writer_log(name)
+
+    def read_installation(self, *, deadline: float) -> Installation:
+        return self._open_service(deadline).kubelet.read_installation()
 
     def restart_kubelet(self, *, deadline: float) -> bool:
         return self._open_service(deadline).kubelet.restart()

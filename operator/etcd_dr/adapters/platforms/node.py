@@ -292,13 +292,19 @@ class FencingShellNode(ShellNode[_FencingServiceT], FencingNode, CheckableNode):
         return replace(service.inspect(probe), failure=probe.failure, failed_section=probe.failed_section)
 
     def find_unmet_needs(
-        self, *, programs: Collection[str], directories: Collection[str], controls_etcd: bool, deadline: float
+        self,
+        *,
+        programs: Collection[str],
+        directories: Collection[str],
+        controls_etcd: bool,
+        images: Collection[str] = (),
+        deadline: float,
     ) -> UnmetNeeds:
         service = self._open_service(deadline)
         needs = [*(f"program={name}" for name in programs), *(f"directory={path}" for path in directories)]
         if controls_etcd:
             needs += [f"directory={path}" for path in service.control_directories()]
-            needs += [f"image={name}" for name in service.images()]
+            needs += [f"image={name}" for name in images or service.images()]
         sections = NodeProbe(service.session, is_for_doctor=False).query(_UNMET_NEEDS, *needs)
         return UnmetNeeds(
             programs=sections.all("program"),

@@ -39,6 +39,7 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.errors import NodeFault
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
+from etcd_dr.ports.control_plane import POD_NOT_STARTED
 
 _KUBELET_STOP_SECONDS = 2
 
@@ -197,7 +198,10 @@ class StaticPodService(KubernetesService):
                     ShellCommand("journalctl -u kubelet -n 50"),
                     ShellCommand("crictl ps -a --name etcd"),
                 ),
-                context=self.session.log_tail_context(static_pod_scripts.LOG, manifest.container),
+                context={
+                    "reason": POD_NOT_STARTED,
+                    **self.session.log_tail_context(static_pod_scripts.LOG, manifest.container),
+                },
             )
 
     def restore_launch(self) -> None:

@@ -65,7 +65,12 @@ allow_cluster_mismatch_option = click.option(
 allow_version_mismatch_option = click.option(
     "--allow-version-mismatch",
     is_flag=True,
-    help="Allow a snapshot from another minor version of etcd.",
+    help="Allow a snapshot from a minor version of etcd or Kubernetes whose data the nodes do not support.",
+)
+match_snapshot_version_option = click.option(
+    "--match-snapshot-version",
+    is_flag=True,
+    help="Also return etcd and the Kubernetes control plane to the snapshot's version, to undo a kubeadm upgrade.",
 )
 allow_data_loss_option = click.option(
     "--allow-data-loss",
@@ -150,6 +155,7 @@ plan_options = collect_options(
     relax_webhooks_option,
     allow_cluster_mismatch_option,
     allow_version_mismatch_option,
+    match_snapshot_version_option,
     allow_data_loss_option,
     no_bump_option,
     restore_files_option,
@@ -172,6 +178,7 @@ class RestoreOptions:
     control_plane_endpoint: str | None
     allow_cluster_mismatch: bool
     allow_version_mismatch: bool
+    match_snapshot_version: bool
     no_bump: bool
     relax_webhooks: bool
     restore_files: tuple[str, ...]
@@ -201,6 +208,7 @@ class RestoreOptions:
                 "--control-plane-endpoint": self.control_plane_endpoint,
                 "--allow-cluster-mismatch": self.allow_cluster_mismatch,
                 "--allow-version-mismatch": self.allow_version_mismatch,
+                "--match-snapshot-version": self.match_snapshot_version,
                 "--no-bump": self.no_bump,
                 "--relax-webhooks": self.relax_webhooks,
                 "--restore-file": self.restore_files,

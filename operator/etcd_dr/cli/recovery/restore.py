@@ -25,6 +25,7 @@ from etcd_dr.cli.recovery.parameters import (
     ignore_check_option,
     intact_option,
     lost_option,
+    match_snapshot_version_option,
     new_node_option,
     no_bump_option,
     no_store_writes_option,
@@ -77,6 +78,7 @@ from etcd_dr.workflows.recovery.session import RecoverySession
 @relax_webhooks_option
 @allow_cluster_mismatch_option
 @allow_version_mismatch_option
+@match_snapshot_version_option
 @no_bump_option
 @restore_files_option
 @trust_unsigned_option
@@ -98,6 +100,8 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
 
     To replace lost machines, specify blank machines with --new-node. Unless you also select a restore point, the
     command then uses the recovery method that loses the least data.
+
+    To undo a kubeadm upgrade, specify the last snapshot before it, --allow-data-loss and --match-snapshot-version.
 
     On Talos, a restore copies the etcd data from the nodes to this machine, and then wipes the nodes. The wipe cannot
     be undone.

@@ -33,6 +33,7 @@ from etcd_dr.domain.recovery.journal import RecoveryState, StepFacts
 from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
+from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
 from etcd_dr.domain.text import (
     format_count,
     format_duration,
@@ -86,6 +87,8 @@ def _outcome_headline(outcome: RecoveryOutcome) -> tuple[str, str]:
         return f"etcd of {plan.cluster} is recovered and verified, but the state of Kubernetes is unknown", "doubtful"
     if report.kubernetes.get("pod_refused"):
         return f"{plan.cluster} is recovered, but whether it can run new pods was not tested", "doubtful"
+    if any(difference.code == VERSION_DIFFERS and difference.hinders for difference in plan.surroundings):
+        return f"{plan.cluster} is recovered, but its data and its control plane have different versions", "doubtful"
     return f"{plan.cluster} is recovered and verified", "good"
 
 
@@ -96,6 +99,8 @@ def _state_rows(outcome: RecoveryOutcome) -> Iterator[tuple[str, Cell]]:
         yield "etcd", _describe_etcd(report.verification)
     if report.kubernetes or outcome.plan.platform != "pods":  # A StatefulSet's etcd does not belong to Kubernetes.
         yield from (("Kubernetes", hint_cell(text)) for text in _describe_kubernetes_check(report.kubernetes))
+    if version := report.kubernetes.get("version"):
+        yield "version", str(version)
     yield "backups", _describe_backups(report)
 
 

@@ -41,6 +41,8 @@ from etcd_dr.domain.recovery.machine_findings import MACHINE_WARNINGS
 from etcd_dr.domain.recovery.node_checks import IGNORABLE_CHECKS
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep
+from etcd_dr.domain.recovery.version_advice import MATCH_VERSION_FLAG, describe_difference
+from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.domain.text import escape_unprintable, format_timestamp
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
@@ -184,6 +186,16 @@ class TerminalDialog:
             "Enter a time (such as 10:42) or a revision, or press Enter for the newest snapshot",
             _parse_time_or_revision,
         )
+
+    def ask_to_match_version(self, comparison: VersionComparison) -> bool:
+        [version] = comparison.restored.kubernetes_versions
+        self._draw(
+            "",
+            as_sentence(describe_difference(comparison)),
+            f"With {MATCH_VERSION_FLAG}, the recovery also returns the control plane to Kubernetes {version}.",
+            comparison.skew_problem or "Otherwise, it restores only the data, and you must repeat the upgrade.",
+        )
+        return self._prompter.choose(f"Continue with {MATCH_VERSION_FLAG}?", ("yes", "no")) == "yes"
 
     def confirm_flags(self, candidate: Candidate) -> None:
         reasons = [reason for reason in candidate.because if reason not in self._shown]

@@ -185,6 +185,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
 
 
 def _snapshot_table(snapshots: Sequence[Snapshot], catalog: Catalog, *, with_signers: bool, now: datetime) -> Table:
+    with_versions = any(snapshot.summary.kubernetes_versions for snapshot in snapshots)
     rows = (
         (
             snapshot.summary.id,
@@ -192,6 +193,7 @@ def _snapshot_table(snapshots: Sequence[Snapshot], catalog: Catalog, *, with_sig
             str(snapshot.summary.revision),
             format_size(snapshot.summary.database_bytes),
             verification_cell(snapshot),
+            *([", ".join(snapshot.summary.kubernetes_versions) or "unknown"] if with_versions else []),
             *([signer_cell(snapshot)] if with_signers else []),
             *([_stores_cell(snapshot)] if catalog.stores else []),
             _notes_cell(snapshot, catalog),
@@ -204,6 +206,7 @@ def _snapshot_table(snapshots: Sequence[Snapshot], catalog: Catalog, *, with_sig
         "REVISION",
         "DATABASE",
         "VERIFIED",
+        *(["KUBERNETES"] if with_versions else []),
         *(["SIGNED BY"] if with_signers else []),
         *(["STORES"] if catalog.stores else []),
         "",

@@ -187,6 +187,11 @@ def _snapshot_rows(snapshot: Snapshot, now: datetime) -> Iterator[tuple[str, Cel
         version = f", etcd {source.etcd_version}" if source.etcd_version else ""
         member = source.member_name or source.member_id or "unknown"
         yield "from", f"member {member} at {source.endpoint or 'unknown'}{version}"
+    if versions := snapshot.summary.kubernetes_versions:
+        yield "Kubernetes", ", ".join(versions)
+    elif (expects := snapshot.expects) is not None and expects.is_kubernetes:
+        is_inspected = expects.kubernetes_versions is not None
+        yield "Kubernetes", "unknown version" if is_inspected else "version not recorded (`snapshot verify` records it)"
     yield "verified", verification_cell(snapshot)
     if snapshot.signature.status is not SignatureStatus.NOT_CHECKED:
         yield "signature", _signature_cell(snapshot)

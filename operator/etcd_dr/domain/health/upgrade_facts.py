@@ -82,6 +82,7 @@ class RollbackSnapshot:
     members: frozenset[str]
     programs: Mapping[str, str] = field(default_factory=dict)
     is_encrypted: bool = False
+    kubernetes_versions: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, snapshot: Snapshot) -> RollbackSnapshot | None:
@@ -103,6 +104,7 @@ class RollbackSnapshot:
                 if name.startswith(PROGRAM_LABEL_PREFIX)
             },
             is_encrypted=snapshot.is_encrypted,
+            kubernetes_versions=snapshot.summary.kubernetes_versions,
         )
 
 

@@ -67,6 +67,8 @@ class Expectations(StoredRecord):
     """The ID of the snapshot whose control-plane files `rebuild` refers to, if it is another snapshot."""
     control_plane: ControlPlaneFacts | None = Field(default=None, exclude_if=lambda value: value is None)
     """None unless kubeadm or Talos manages the cluster."""
+    kubernetes_versions: tuple[str, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The versions of the API servers, such as `1.34.3`, oldest first. Empty if Kubernetes data does not show them."""
 
     @property
     def is_kubernetes(self) -> bool | None:

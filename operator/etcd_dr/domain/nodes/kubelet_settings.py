@@ -12,11 +12,12 @@ from typing import Any, Self
 
 import yaml
 
+from etcd_dr.domain.nodes.installation import KUBELET_FLAGS_FILE
 from etcd_dr.domain.nodes.kubeadm import NodeRegistration, mentions_host
 from etcd_dr.domain.yaml_loader import load_yaml
 
 _FLAG_FILES = (
-    "/var/lib/kubelet/kubeadm-flags.env",
+    KUBELET_FLAGS_FILE,
     "/etc/default/kubelet",
     "/etc/sysconfig/kubelet",
     "/etc/kubernetes/kubelet.env",  # Kubespray
@@ -54,10 +55,11 @@ class KubeletSettings:
         """Read `KUBELET_FILES`. `defaults` are the flags that the cluster's data implies, for a backup without them."""
         flags = {} if _FLAG_FILES[0] in files else dict(defaults)
         for path in _FLAG_FILES:
-            text = re.sub(r"(?m)^\s*#.*", "", files.get(path, b"").decode(errors="replace"))
-            flags |= {match[1]: "true" if match[2] is None else match[2] for match in _FLAG.finditer(text)}
-        config = _parse_yaml(files.get(_KUBESPRAY_CONFIG, b"")) if flags.get("config") == _KUBESPRAY_CONFIG else {}
-        socket = (_parse_yaml(files.get(_INSTANCE_CONFIG, b"")) | config).get("containerRuntimeEndpoint")
+            flags |= parse_kubelet_flags(files.get(path, b""))
+        config = (
+            parse_config_file(files.get(_KUBESPRAY_CONFIG, b"")) if flags.get("config") == _KUBESPRAY_CONFIG else {}
+        )
+        socket = (parse_config_file(files.get(_INSTANCE_CONFIG, b"")) | config).get("containerRuntimeEndpoint")
         return cls(
             cri_socket=str(flags.get("container-runtime-endpoint") or socket or ""),
             flags={name: value for name, value in flags.items() if value and name not in _MACHINE_FLAGS},
@@ -88,14 +90,19 @@ class KubeletSettings:
         return NodeRegistration(name=name, cri_socket=socket, kubelet_flags=flags), dropped
 
     def _sockets(self, crictl_config: bytes) -> tuple[str, str]:
-        return self.cri_socket, str(_parse_yaml(crictl_config).get("runtime-endpoint") or "")
+        return self.cri_socket, str(parse_config_file(crictl_config).get("runtime-endpoint") or "")
+
+
+def parse_kubelet_flags(environment_file: bytes) -> dict[str, str]:
+    text = re.sub(r"(?m)^\s*#.*", "", environment_file.decode(errors="replace"))
+    return {match[1]: "true" if match[2] is None else match[2] for match in _FLAG.finditer(text)}
 
 
 def _socket_path(socket: str) -> str:
     return socket.removeprefix("unix://")
 
 
-def _parse_yaml(body: bytes) -> dict[str, Any]:
+def parse_config_file(body: bytes) -> dict[str, Any]:
     try:
         document = load_yaml(body)
     except yaml.YAMLError:

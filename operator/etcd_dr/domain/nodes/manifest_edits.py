@@ -16,6 +16,7 @@ from typing import Any
 
 import yaml
 
+from etcd_dr.domain.kubernetes_version import image_version
 from etcd_dr.domain.nodes.kubeadm import API_PORT, MACHINE_FLAGS, mentions_address, replace_address
 from etcd_dr.domain.nodes.removed_settings import REMOVED_SETTINGS
 from etcd_dr.domain.yaml_loader import load_yaml
@@ -46,11 +47,13 @@ class ManifestEdits:
 
 
 @dataclass(frozen=True, slots=True)
-class _Pod:
+class PodSpec:
+    """The spec of a static pod. The properties describe its first container."""
+
     spec: Mapping[str, Any]
 
     @classmethod
-    def parse(cls, body: bytes) -> _Pod | None:
+    def parse(cls, body: bytes) -> PodSpec | None:
         try:
             spec = load_yaml(body)["spec"]
             is_valid = all(isinstance(container, dict) for container in spec["containers"]) and spec["containers"]
@@ -66,6 +69,14 @@ class _Pod:
     @property
     def command(self) -> list[str]:
         return [str(word) for word in (*(self.container.get("command") or ()), *(self.container.get("args") or ()))]
+
+    @property
+    def program(self) -> str:
+        return posixpath.basename(next(iter(self.command), ""))
+
+    @property
+    def version(self) -> str:
+        return image_version(str(self.container.get("image", "")))
 
     @property
     def flags(self) -> dict[str, list[str]]:
@@ -84,7 +95,7 @@ class _Pod:
 
 def api_server_address(manifest: bytes) -> tuple[str, int]:
     """Return the address and the port that a kube-apiserver manifest advertises. The address is empty if unknown."""
-    pod = _Pod.parse(manifest)
+    pod = PodSpec.parse(manifest)
     port = pod.flag_value("secure-port") if pod else ""
     return pod.flag_value("advertise-address") if pod else "", int(port) if port.isdigit() else API_PORT
 
@@ -92,8 +103,8 @@ def api_server_address(manifest: bytes) -> tuple[str, int]:
 def find_edits(old_manifest: bytes, generated_manifest: bytes, *, old_address: str, new_address: str) -> ManifestEdits:
     """Compare the manifest of the machine at `old_address` with the one that kubeadm generated for a new machine."""
     edits = ManifestEdits()
-    old = _Pod.parse(old_manifest)
-    generated = _Pod.parse(generated_manifest)
+    old = PodSpec.parse(old_manifest)
+    generated = PodSpec.parse(generated_manifest)
     if old is None or generated is None:
         edits.dropped.append("the entire manifest, which cannot be parsed")
         return edits
@@ -123,7 +134,9 @@ def find_edits(old_manifest: bytes, generated_manifest: bytes, *, old_address: s
     return edits
 
 
-def _compare_flags(old: _Pod, generated: _Pod, edits: ManifestEdits, *, old_address: str, new_address: str) -> None:
+def _compare_flags(
+    old: PodSpec, generated: PodSpec, edits: ManifestEdits, *, old_address: str, new_address: str
+) -> None:
     # `kubeadm join` changes etcd's command line, so it cannot be replaced as a whole. etcd uses a flag's last value.
     can_only_append = generated.command[:1] == ["etcd"]
     flags = generated.flags
@@ -191,7 +204,7 @@ def _last_value(words: Sequence[str]) -> str:
     return (word.partition("=")[2] or "true") if word.startswith("-") else word
 
 
-def _compare_volumes(old: _Pod, generated: _Pod, edits: ManifestEdits) -> None:
+def _compare_volumes(old: PodSpec, generated: PodSpec, edits: ManifestEdits) -> None:
     generated_volumes = _by_name(generated.spec.get("volumes"))
     generated_mounts = {mount.get("mountPath") for mount in generated.container.get("volumeMounts") or ()}
     for name, volume in _by_name(old.spec.get("volumes")).items():

@@ -73,6 +73,7 @@ class MachineConfig:
     has_disk_expression: bool = False
     install_image: str = ""
     etcd_image: str = ""
+    api_server_image: str = ""
     required_release: tuple[int, int] | None = None
     firewall: IngressFirewall = field(default_factory=IngressFirewall)
     forces_new_cluster: bool = False
@@ -154,6 +155,9 @@ def parse_machine_config(body: bytes) -> MachineConfig:
         has_disk_expression=bool(disk_expression),
         install_image=str(image or ""),
         etcd_image=str(get(main, "cluster.etcd.image") or ""),
+        api_server_image=str(
+            get(main, "cluster.apiServer.image") or get_from_kind(others, "KubeAPIServerConfig", "image") or ""
+        ),
         required_release=_required_release(main, kinds),
         firewall=parse_firewall(main, others),
         forces_new_cluster=forces_new_cluster(get(main, "cluster.etcd")),

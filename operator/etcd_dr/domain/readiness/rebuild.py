@@ -45,8 +45,9 @@ _NEXT_STEPS: dict[str, str] = {
         _NEW_SNAPSHOT,
     ),
     RebuildCode.VERSION_CONFLICT: hint(
-        "Set kubernetesVersion and etcd.local.imageTag in the ConfigMap kube-system/kubeadm-config to the versions "
-        "that the cluster runs.",
+        "Finish the upgrade with `kubeadm upgrade apply` on one control-plane node and `kubeadm upgrade node` on the "
+        "others, or undo it (see `etcd-dr docs roll-back-an-etcd-upgrade`).",
+        "If you changed only etcd's image, set etcd.local.imageTag in the ConfigMap kube-system/kubeadm-config.",
         _NEW_SNAPSHOT,
     ),
     RebuildCode.EXTERNAL_ETCD: hint(

@@ -23,6 +23,7 @@ class Needs:
         findings: The codes of `doctor` findings that would make a step fail.
         controls_etcd: Whether etcd or its clients are stopped or started.
         writes_data: Whether the data directory is replaced or moved.
+        images: The images that are needed instead of those in the current manifests.
     """
 
     programs: frozenset[str] = frozenset()
@@ -30,6 +31,7 @@ class Needs:
     findings: frozenset[str] = frozenset()
     controls_etcd: bool = False
     writes_data: bool = False
+    images: frozenset[str] = frozenset()
 
     def __or__(self, other: Needs) -> Needs:
         return Needs(
@@ -38,6 +40,7 @@ class Needs:
             self.findings | other.findings,
             self.controls_etcd or other.controls_etcd,
             self.writes_data or other.writes_data,
+            self.images | other.images,
         )
 
 
@@ -97,6 +100,9 @@ STEP_NEEDS: Mapping[type[steps.PlanStep], Needs] = {
     steps.PlaceData: _CHANGE_DATA | _ARCHIVE | _programs("sha256sum"),
     steps.RestoreCompanions: _SHELL,
     steps.ReplaceFiles: _SHELL | _programs("sha256sum"),
+    steps.StageManifests: _SHELL | _programs("crictl"),  # Without crictl, the images cannot be checked.
+    steps.SwitchManifests: _CONTROL | _programs("sha256sum"),
+    steps.VerifyVersions: _KUBELET,
     steps.AwaitJoined: _SHELL,
     steps.RestartKubelet: _KUBELET | _valid("kubelet.conf"),
     steps.StartFirstApiServer: _CONTROL | _KUBERNETES,
@@ -131,6 +137,8 @@ def step_needs(step: steps.Step, platform: str) -> Needs:
         return replace(
             needs, findings=needs.findings - _POD_FINDINGS, certificates=needs.certificates - {"kubelet.conf"}
         )
+    if isinstance(step, steps.StageManifests):
+        return needs | Needs(images=frozenset(step.images))
     if isinstance(step, steps.StartStoppedKubelet) and step.was_etcd_running:
         return needs | _programs("crictl")  # Without a kubelet, nothing else stops the containers.
     return needs

@@ -78,7 +78,12 @@ from etcd_dr.domain.recovery.source_choice import (
     unreadable_member_notes,
 )
 from etcd_dr.domain.recovery.start_and_repair import start_candidate
-from etcd_dr.domain.recovery.versions import VersionCompatibility, check_restore_tools, check_version_compatibility
+from etcd_dr.domain.recovery.versions import (
+    VersionCompatibility,
+    check_restore_tools,
+    check_version_compatibility,
+    server_version,
+)
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.mass_deletion import has_only_plain_keys
@@ -415,9 +420,9 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
     assessment = situation.assessment
     options = situation.options
     snapshot = choice.snapshot
-    is_point_in_time = isinstance(options.selector, AtTime | AtRevision)
+    is_rollback = isinstance(options.selector, AtTime | AtRevision) or options.match_snapshot_version
     old_cluster_preconditions = _check_old_cluster(
-        assessment, allow_data_loss=options.allow_data_loss, is_point_in_time=is_point_in_time
+        assessment, allow_data_loss=options.allow_data_loss, is_rollback=is_rollback
     )
     if situation.has_start_failed and old_cluster_preconditions.obstacle:
         confirmation = Preconditions.require_flags("--allow-data-loss", _DISCARDS_AFTER_FAILED_START)
@@ -435,6 +440,8 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
     compatibility = check_version_compatibility(
         assessment, situation.new_membership, snapshot, allow_other_minor=options.allow_version_mismatch
     )
+    if options.match_snapshot_version and get_platform(assessment.platform).has_kubelet:
+        compatibility = VersionCompatibility(server_version(snapshot.manifest) or compatibility.server)
     fetch_seconds = situation.rates.fetch_seconds(
         stored_bytes=snapshot.summary.stored_size_bytes, plain_bytes=size_bytes
     )
@@ -487,7 +494,8 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
             _compare_with_store(assessment, survivors.survivor, choice),
             unreadable_member_notes(survivors),
             _wrong_store_warnings(assessment),
-            (compatibility.note, describe_histories(assessment), _partial_restore_hint(assessment, choice, snapshot)),
+            (compatibility.note, describe_histories(assessment)),
+            () if options.match_snapshot_version else (_partial_restore_hint(assessment, choice, snapshot),),
             situation.new_membership.exclusion_notes,
         ),
         loss=with_diverged_data(_restore_loss(situation, choice, snapshot, later), assessment),
@@ -551,25 +559,23 @@ def _unmounted_disk_warnings(assessment: Assessment) -> Iterator[str]:
         )
 
 
-def _discard_warning(assessment: Assessment, *, is_point_in_time: bool = False) -> str:
+def _discard_warning(assessment: Assessment, *, is_rollback: bool = False) -> str:
     if assessment.has_quorum:
         return _DISCARDS_RUNNING_CLUSTER
     if assessment.regression:
         return _DISCARDS_INCOMPLETE_DATA
-    return _DISCARDS_STOPPED_CLUSTER if is_point_in_time and assessment.quorum is QuorumStatus.MAY_RETURN else ""
+    return _DISCARDS_STOPPED_CLUSTER if is_rollback and assessment.quorum is QuorumStatus.MAY_RETURN else ""
 
 
-def _check_old_cluster(
-    assessment: Assessment, *, allow_data_loss: bool, is_point_in_time: bool = False
-) -> Preconditions:
+def _check_old_cluster(assessment: Assessment, *, allow_data_loss: bool, is_rollback: bool = False) -> Preconditions:
     """Return the preconditions for replacing a cluster that has quorum or might regain it.
 
-    `is_point_in_time` is true when restoring to a specific time or revision. This deliberately discards later writes,
-    so `--allow-data-loss` is accepted even if the members could simply be restarted.
+    `is_rollback` is true when restoring to a specific time, revision or version. This deliberately discards later
+    writes, so `--allow-data-loss` is accepted even if the members could simply be restarted.
     """
     if assessment.access_problem:
         return Preconditions(assessment.access_problem)
-    if discard_warning := _discard_warning(assessment, is_point_in_time=is_point_in_time):
+    if discard_warning := _discard_warning(assessment, is_rollback=is_rollback):
         return (
             NO_PRECONDITIONS if allow_data_loss else Preconditions.require_flags("--allow-data-loss", discard_warning)
         )

@@ -35,6 +35,8 @@ _CODES_BY_REPAIR: Mapping[str, tuple[str, ...]] = {
     Cause.DISK_FULL.value: ("disk.full", "disk.inodes"),
 }
 """The findings that the manual step of a repair must remove."""
+_COMPONENTS_BY_FINDING = {"log.flag_unknown": "etcd", "log.address": "etcd", "apiserver.flags": "kube-apiserver"}
+"""The findings about a component's flags, which no longer apply if its manifest is replaced."""
 IGNORABLE_CHECKS = CHECKED_FINDINGS.union(
     (_PROGRAMS, _READ_ONLY, _IMAGES, COPIED_FILES, WEBHOOK_DEADLOCK),
     _UNREADABLE_DATA,
@@ -199,6 +201,8 @@ def _fixes(step: steps.Step, finding: Finding) -> bool:
             return finding.code == "pod.twice" and finding.about in step.pods
         case steps.RenewCertificates():
             return finding.code == "cert.expired" and finding.about in step.names
+        case steps.SwitchManifests():
+            return _COMPONENTS_BY_FINDING.get(finding.code) in step.files
         case steps.RestoreCompanions():
             return finding.code.startswith("cert.") and finding.about in step.paths
         case steps.ReplaceFiles():  # A replaced CA changes the result for the certificates that it has issued.

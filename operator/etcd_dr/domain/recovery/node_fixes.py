@@ -10,10 +10,9 @@ A fix is added only if it cannot cost data. `node_checks.py` blocks the plan for
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.duplicate_manifests import find_duplicates
@@ -23,7 +22,7 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.needs import nodes_of
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.step_list import step_id
+from etcd_dr.domain.recovery.step_list import insert_steps
 
 _MOVES_MANIFESTS = (steps.FenceWriters, steps.StopEtcd, steps.StartEtcd)
 _NEEDS_KUBELET = (
@@ -34,11 +33,11 @@ _NEEDS_KUBELET = (
     steps.VerifyKubernetes,
     steps.AwaitNodes,
 )
+_ORDER = (steps.RenewCertificates, steps.MoveDuplicateManifests, steps.StartStoppedKubelet)
 _CHANGES_NOTHING = (steps.Preflight, steps.FetchSnapshot, steps.CheckMachines)
 
 
-@dataclass(frozen=True, slots=True)
-class _Fix:
+class _Fix(NamedTuple):
     """A new step, and the number of the phase before which it runs."""
 
     before_phase: int
@@ -55,7 +54,8 @@ def with_node_fixes(plan: Plan, nodes: Iterable[NodeReport], *, now: datetime) -
     kept = [step for step in plan.steps if not (isinstance(step, steps.ManualStep) and step.node in renewed)]
     manual_steps = tuple(text for text in plan.chosen.manual_steps if text.partition(": ")[0] not in renewed)
     chosen = plan.chosen.model_copy(update={"manual_steps": manual_steps})
-    return plan.model_copy(update={"steps": _merge(kept, fixes), "chosen": chosen})
+    fixes.sort(key=lambda fix: _ORDER.index(type(fix.step)))
+    return plan.model_copy(update={"steps": insert_steps(kept, fixes), "chosen": chosen})
 
 
 def _find_fixes(plan: Plan, node: NodeReport, now: datetime) -> Iterator[_Fix]:
@@ -66,7 +66,7 @@ def _find_fixes(plan: Plan, node: NodeReport, now: datetime) -> Iterator[_Fix]:
             return
 
     def fix(before: steps.Step, step_type: type[steps.Step], **fields: Any) -> _Fix:
-        return _Fix(before.phase, step_type(id="", phase=0, node=node.name, **fields).with_formatted_texts())
+        return _Fix(before.phase, step_type(id="", phase=0, node=node.name, **fields))
 
     first_change = next((step for step in plan.steps if not isinstance(step, _CHANGES_NOTHING)), None)
     names = {c.path: renewal_name(c.path) for c in node.certificates if can_renew(node, c, now=now)}
@@ -89,16 +89,3 @@ def _find_fixes(plan: Plan, node: NodeReport, now: datetime) -> Iterator[_Fix]:
     if node.kubelet is not None and node.kubelet.is_stopped and first_start is not None:
         was_running = node.is_running if node.expects_etcd_pod else node.is_apiserver_running
         yield fix(first_start, steps.StartStoppedKubelet, was_etcd_running=bool(was_running))
-
-
-def _merge(planned: Sequence[steps.Step], fixes: Sequence[_Fix]) -> tuple[steps.Step, ...]:
-    """Return all steps in order, with new IDs and phases. Fixes of one kind before the same phase share a phase."""
-    kinds = (steps.RenewCertificates, steps.MoveDuplicateManifests, steps.StartStoppedKubelet)
-    positions = [((fix.before_phase, kinds.index(type(fix.step))), fix.step) for fix in fixes]
-    positions += [((step.phase, len(kinds)), step) for step in planned]
-    positions.sort(key=lambda pair: pair[0])
-    phases = {position: number for number, position in enumerate(sorted({position for position, _ in positions}))}
-    return tuple(
-        step.model_copy(update={"id": step_id(number, type(step), dict(step)), "phase": phases[position]})
-        for number, (position, step) in enumerate(positions, start=1)
-    )

@@ -22,9 +22,11 @@ from etcd_dr.domain.nodes.environment import reset_passwords_hint
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.kubeadm_report import new_machine_tasks
+from etcd_dr.domain.recovery.kubelet_advice import KUBELET_CONFIGURATION, KUBELET_VERSION
 from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord, describe_loss
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, TalosVerifyCluster
+from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS, group_by_value
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.stale_state import delete_nodes_hint
 from etcd_dr.domain.text import format_count, format_timestamp
@@ -48,6 +50,11 @@ _FACT_LABELS = {
     "silent_nodes": "nodes that have not reported their status",
     "operator": "etcd-dr operator",
     "closed_webhooks": "blocking webhooks",
+}
+_DIFFERENCE_TASKS = {
+    VERSION_DIFFERS: "Make the versions of the control plane and the restored data consistent.",
+    KUBELET_VERSION: "Downgrade the kubelets that are newer than the API server.",
+    KUBELET_CONFIGURATION: "Check the kubelet settings that have changed since the restore point.",
 }
 _EVENT_LABELS = {"begun": "started", "intent": "step started", "undo-intent": "undo started"}
 
@@ -128,6 +135,8 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     kubernetes = facts_by_kind["await-nodes"] | facts_by_kind["verify-kubernetes"]
     if plan.kubernetes_gap and verified_at is not None:
         kubernetes["not_asked"] = "; ".join(map(str, filter(None, (plan.kubernetes_gap, kubernetes.get("not_asked")))))
+    if versions := by_node("version", "verify-versions"):
+        kubernetes["version"] = group_by_value(versions)
     snapshot = facts_by_kind["take-snapshot"]
     pod_ran_at = datetime.fromisoformat(str(kubernetes["pod_ran_at"])) if kubernetes.get("pod_ran_at") else None
     verification = facts_by_kind["verify-cluster"] or facts_by_kind["talos-verify"]
@@ -144,7 +153,9 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     ]
     follow_up += [
         hint(
-            f"Resolve the environment difference {difference.code}.", f"Cause: {difference.summary}.", difference.after
+            _DIFFERENCE_TASKS.get(difference.code, f"Resolve the environment difference {difference.code}."),
+            f"Cause: {difference.summary}.",
+            difference.after,
         )
         for difference in plan.surroundings
         if difference.hinders and difference.after

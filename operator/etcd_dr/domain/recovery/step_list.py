@@ -25,6 +25,22 @@ def step_id(number: int, step: type[steps.Step], fields: Mapping[str, Any]) -> s
     return "-".join(filter(None, parts))
 
 
+def insert_steps(planned: Sequence[steps.Step], added: Sequence[tuple[int, steps.Step]]) -> tuple[steps.Step, ...]:
+    """Return all steps in order, with new IDs and phases.
+
+    Each added step comes with the phase before which it runs. Those of one kind before the same phase share a phase.
+    """
+    kinds = list(dict.fromkeys(step.kind for _, step in added))
+    positions = [((phase, kinds.index(step.kind)), step.with_formatted_texts()) for phase, step in added]
+    positions += [((step.phase, len(kinds)), step) for step in planned]
+    positions.sort(key=lambda pair: pair[0])
+    phases = {position: number for number, position in enumerate(sorted({position for position, _ in positions}))}
+    return tuple(
+        step.model_copy(update={"id": step_id(number, type(step), dict(step)), "phase": phases[position]})
+        for number, (position, step) in enumerate(positions, start=1)
+    )
+
+
 class StepList(list[steps.Step]):
     """Builds the list of steps for a recovery plan.
 

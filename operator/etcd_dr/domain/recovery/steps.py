@@ -271,6 +271,41 @@ class ReplaceFiles(NodeStep):
         return super().placeholder_values() | {"names": ", ".join(names) if len(names) < 4 else f"{len(names)} files"}
 
 
+class StageManifests(NodeStep):
+    """Save the static pod manifests of the restore point in `directory`, the recovery's directory on the node."""
+
+    kind: Literal["stage-manifests"] = "stage-manifests"
+    title: str = "prepare the manifests for Kubernetes {version} on {node}"
+    why: str = "the manifests must be available before the control plane is stopped"
+    check: str = "the manifests match the plan. The preflight step has checked these images: {images}"
+    version: str
+    directory: str
+    digests: dict[str, str] = Field(description="the SHA-256 of each manifest, by its path")
+    images: tuple[str, ...]
+
+
+class SwitchManifests(NodeStep):
+    """Replace the manifests of the stopped pods with the staged ones. `files` has the file name of each component."""
+
+    kind: Literal["switch-manifests"] = "switch-manifests"
+    title: str = "switch {node} to the manifests for Kubernetes {version}"
+    why: str = "the restored data belongs to this version"
+    check: str = "the pods are stopped, and the replaced manifests are kept in {directory}"
+    undo: str = "move the replaced manifests back"
+    version: str
+    directory: str
+    files: dict[str, str]
+
+
+class VerifyVersions(NodeStep):
+    kind: Literal["verify-versions"] = "verify-versions"
+    title: str = "verify the version of the control plane on {node}"
+    why: str = "the test pod needs the components of only one node"
+    check: str = "each component has the planned image and is running, and kube-apiserver reports the planned version"
+    versions: dict[str, str]
+    deadline_seconds: float
+
+
 class ReserveVolume(PlanStep):
     """Reserve a Released volume for a deleted PVC that the StatefulSet will recreate."""
 
@@ -1077,11 +1112,13 @@ _KubernetesStep = (
 _KubeadmStep = CheckMachines | PrepareMachine | StartKubelet | InitControlPlane | JoinControlPlane
 _NodeObjectStep = UpdateEndpoint | RecordNodes | MarkNode | DeleteNodes | RelaxWebhooks | RestoreWebhooks
 _NodeFixStep = RenewCertificates | MoveDuplicateManifests | StartStoppedKubelet
+_VersionStep = StageManifests | SwitchManifests | VerifyVersions
 _VolumeStep = ReserveVolume | BindVolume | CheckVolumes | AbandonVolumes
 Step = Annotated[
     _SourceStep
     | _HostStep
     | _NodeFixStep
+    | _VersionStep
     | _VolumeStep
     | _ClusterStep
     | _MemberChangeStep

@@ -7,6 +7,7 @@ These snapshots are kept regardless of the policy:
 - The snapshots used by the last successful drill, the last complete drill, the last decryption and the last dry run.
   Their records are the only evidence that a recovery works.
 - The snapshots with the newest control-plane files that a rebuild needs (`domain/snapshots/file_sources.py`).
+- The last verified snapshot before each change of the Kubernetes version, for `UPGRADE_PROTECTION`.
 - Pinned snapshots, and snapshots whose manifest belongs to a different cluster.
 - The snapshot with the history of a mass deletion, while the pin of that deletion exists.
 - Future-dated snapshots, and imported snapshots with an incorrect date. They do not count toward any limit.
@@ -52,6 +53,7 @@ from etcd_dr.domain.snapshots.file_sources import snapshots_with_needed_files
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.timeline import BreakCause, Timeline
 from etcd_dr.domain.snapshots.verification import VerificationLevel
+from etcd_dr.domain.snapshots.version_changes import last_before_version_changes
 from etcd_dr.domain.text import format_duration
 
 MAX_UNSIGNED_PROTECTION = timedelta(days=400)
@@ -59,6 +61,7 @@ MAX_UNSIGNED_PROTECTION = timedelta(days=400)
 
 The snapshot's age is measured relative to the newest verified snapshot.
 """
+UPGRADE_PROTECTION = timedelta(days=30)
 _DAY = timedelta(days=1)
 _HORIZON_DAYS = 3700
 
@@ -73,6 +76,7 @@ class RetentionReasonCode(StrEnum):
     NEWER_THAN_VERIFIED = "safety.newer_than_proven"
     EVIDENCE = "safety.evidence"
     REBUILD_FILES = "safety.rebuild_files"
+    BEFORE_UPGRADE = "safety.before_upgrade"
     PINNED = "safety.pinned"
     OTHER_CLUSTER = "safety.other_cluster"
     FUTURE = "safety.future"
@@ -399,7 +403,20 @@ def _safety_rules(eligible: Sequence[Snapshot], policy: RetentionPolicy) -> Iter
             f"possible clock error: has a higher revision ({summary.revision}) than the newest verified snapshot",
         )
 
-    yield from (restore_point, newer_than_verified, slow_clock, _evidence_rule(eligible))
+    yield from (restore_point, newer_than_verified, slow_clock, _evidence_rule(eligible), _upgrade_rule(verified))
+
+
+def _upgrade_rule(verified: Sequence[Snapshot]) -> _Rule:
+    reasons = {
+        snapshot.summary.id: RetentionReason(
+            RetentionReasonCode.BEFORE_UPGRADE,
+            f"last snapshot before a version change (Kubernetes {', '.join(snapshot.summary.kubernetes_versions)}), "
+            f"kept until {snapshot.taken_at + UPGRADE_PROTECTION:%Y-%m-%d}",
+        )
+        for snapshot in last_before_version_changes(reversed(verified))
+        if verified[0].taken_at - snapshot.taken_at <= UPGRADE_PROTECTION
+    }
+    return lambda snapshot: reasons.get(snapshot.summary.id)
 
 
 def _evidence_rule(eligible: Sequence[Snapshot]) -> _Rule:

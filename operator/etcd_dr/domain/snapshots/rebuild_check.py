@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
 
 import yaml
 
 from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.kubernetes_version import minor_release, sorted_versions
 from etcd_dr.domain.nodes.bundled_etcd import KUBEADM_RELEASES
 from etcd_dr.domain.nodes.expectations import RebuildProblem
 from etcd_dr.domain.nodes.keys import fingerprint_pem
@@ -74,7 +75,12 @@ class RebuildCode(StrEnum):
 
 
 def check_stored_settings(
-    config_maps: Mapping[bytes, bytes], files: RebuildFiles, *, etcd_version: str, uses_kms: bool
+    config_maps: Mapping[bytes, bytes],
+    files: RebuildFiles,
+    *,
+    etcd_version: str,
+    uses_kms: bool,
+    kubernetes_versions: Sequence[str] = (),
 ) -> Iterator[RebuildProblem]:
     """Check kubeadm's settings in a snapshot. `config_maps` holds the decrypted values of `SETTINGS_KEYS`."""
     try:
@@ -88,7 +94,20 @@ def check_stored_settings(
             is_unknown=uses_kms,  # The KMS may encrypt ConfigMaps too.
         )
     else:
-        yield from check_settings(settings, files, etcd_version=etcd_version)
+        problems = list(check_settings(settings, files, etcd_version=etcd_version))
+        yield from problems
+        if all(problem.code != RebuildCode.VERSION_CONFLICT for problem in problems):
+            yield from _check_kubernetes_versions(settings, kubernetes_versions)
+
+
+def _check_kubernetes_versions(settings: KubeadmSettings, running: Sequence[str]) -> Iterator[RebuildProblem]:
+    """Report mixed versions. In a disaster, a restore still tries such a snapshot if the version skew allows it."""
+    if len(set(map(minor_release, sorted_versions((settings.kubernetes_version, *running))))) > 1:
+        yield RebuildProblem(
+            code=RebuildCode.VERSION_CONFLICT,
+            summary=f"the API servers run Kubernetes {' and '.join(running)}, but kubeadm would install "
+            f"{settings.kubernetes_version} on all new machines",
+        )
 
 
 def check_settings(settings: KubeadmSettings, files: RebuildFiles, *, etcd_version: str) -> Iterator[RebuildProblem]:

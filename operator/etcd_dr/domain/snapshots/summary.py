@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from pydantic import AwareDatetime
 
+from etcd_dr.domain.kubernetes_version import sorted_versions
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.snapshots.file_coverage import machine_config_hosts, rate_files
 from etcd_dr.domain.snapshots.manifest import (
@@ -62,6 +63,8 @@ class SnapshotSummary(NamedTuple):
     cluster_id: str | None
     member_name: str | None
     etcd_version: str | None
+    kubernetes_versions: tuple[str, ...]
+    """The versions of the API servers, oldest first. Earlier releases recorded at most a minor version."""
     platform: str
     revision: int
     compact_revision: int
@@ -108,6 +111,7 @@ class SnapshotSummary(NamedTuple):
             cluster_id=manifest.source.cluster_id,
             member_name=manifest.source.member_name,
             etcd_version=manifest.source.etcd_version,
+            kubernetes_versions=_kubernetes_versions(manifest, verifications),
             platform=manifest.source.platform,
             revision=database.revision,
             compact_revision=database.compact_revision,
@@ -152,6 +156,14 @@ def newest_expectations(manifest: Manifest, verifications: Sequence[Verification
     with_expectations = (verification for verification in verifications if verification.expects)
     newest = max(with_expectations, key=lambda verification: verification.at, default=None)
     return newest.expects if newest is not None else manifest.expects
+
+
+def _kubernetes_versions(manifest: Manifest, verifications: Sequence[Verification]) -> tuple[str, ...]:
+    records = [record for record in (manifest.expects, newest_expectations(manifest, verifications)) if record]
+    exact = sorted_versions(version for record in records for version in record.kubernetes_versions or ())
+    return exact or sorted_versions(
+        record.control_plane.kubernetes_version for record in records if record.control_plane
+    )
 
 
 def _has_file_problem(manifest: Manifest, verifications: Sequence[Verification]) -> bool:

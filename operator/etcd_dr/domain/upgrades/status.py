@@ -542,6 +542,22 @@ def _snapshot_path(facts: RollbackFacts) -> RollbackPath:
         )
     revisions = (facts.revision or 0) - rollback_snapshot.revision
     revision_note = f" ({format_count(revisions, 'revision')})" if revisions > 0 else ""
+    data_loss = f"all writes made in the last {format_duration(facts.now - rollback_snapshot.taken_at)}{revision_note}"
+    return RollbackPath(
+        RollbackPathName.SNAPSHOT,
+        is_available=True,
+        data_loss=data_loss,
+        reason=f"Snapshot {rollback_snapshot.id} was taken from etcd {rollback_snapshot.version}.",
+        steps=_restore_steps(facts, rollback_snapshot),
+    )
+
+
+def _restore_steps(facts: RollbackFacts, rollback_snapshot: RollbackSnapshot) -> tuple[str, ...]:
+    if facts.platform.has_kubelet and len(rollback_snapshot.kubernetes_versions) == 1:
+        identity = " --identity FILE" if rollback_snapshot.is_encrypted else ""
+        command = f"etcd-dr restore {rollback_snapshot.id} --allow-data-loss --match-snapshot-version{identity}"
+        versions = f"etcd {rollback_snapshot.version} and Kubernetes {rollback_snapshot.kubernetes_versions[0]}"
+        return (hint(f"Restore the data, and return every node to {versions}:", ShellCommand(command)),)
     # Recovery discards the data of members that fail to start only if `--at` is specified. A snapshot ID is not
     # sufficient.
     restore_flags = (
@@ -553,7 +569,7 @@ def _snapshot_path(facts: RollbackFacts) -> RollbackPath:
             "Run the recovery with the age identity (private key) that decrypts the snapshot:",
             ShellCommand(f"etcd-dr recover run {restore_flags} --identity FILE"),
         )
-    steps = (
+    return (
         hint(
             "Use this method only as a last resort to recover the cluster.",
             f"On every node, roll back to etcd {rollback_snapshot.version}.",
@@ -563,14 +579,6 @@ def _snapshot_path(facts: RollbackFacts) -> RollbackPath:
             "Review the recovery plan (this makes no changes):", ShellCommand(f"etcd-dr recover plan {restore_flags}")
         ),
         run_step,
-    )
-    data_loss = f"all writes made in the last {format_duration(facts.now - rollback_snapshot.taken_at)}{revision_note}"
-    return RollbackPath(
-        RollbackPathName.SNAPSHOT,
-        is_available=True,
-        data_loss=data_loss,
-        reason=f"Snapshot {rollback_snapshot.id} was taken from etcd {rollback_snapshot.version}.",
-        steps=steps,
     )
 
 

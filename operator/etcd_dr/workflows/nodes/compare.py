@@ -181,7 +181,7 @@ def _read_node(
 
     EncryptionConfiguration paths come from the API server's flags, or from `key_files` if the flags are unknown.
     """
-    bodies: dict[str, bytes] = {}
+    bodies = {path: body for path, body in environment.planned_files.get(node.name, {}).items() if path in manifests}
     absent = set(environment.replaced_files.get(node.name, ()))
     unreadable: set[str] = set()
 
@@ -280,6 +280,8 @@ class RestoreEnvironment:
     read_snapshots: Callable[[], Sequence[Snapshot]] = tuple
     restores_database: bool = True
     replaced_files: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    planned_files: Mapping[str, Mapping[str, bytes]] = field(default_factory=dict)
+    """The static pod manifests that the recovery installs, by node and path."""
     list_keys: ListKeys | None = None
     login: LoginIdentity | None = None
     """The etcd credentials in use. If None, they are derived from `target`."""

@@ -16,6 +16,7 @@ from etcd_dr.domain.recovery.journal import JournalEntry
 from etcd_dr.domain.recovery.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep
+from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.workflows.recovery.session import RecoveryOverview
@@ -84,6 +85,9 @@ class RecoveryDialog(Protocol):
 
     def ask_for_restore_point(self, *, until: datetime) -> Selector | None:
         """Return a point in the change log, or None for the newest snapshot."""
+
+    def ask_to_match_version(self, comparison: VersionComparison) -> bool:
+        """Return whether the control plane should return to the version of the restore point."""
 
     def confirm_flags(self, candidate: Candidate) -> None: ...
 

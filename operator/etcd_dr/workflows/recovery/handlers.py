@@ -32,6 +32,7 @@ from etcd_dr.workflows.recovery import (
     talos_config_check,
     talos_machines,
     talos_steps,
+    version_steps,
     volume_steps,
     webhook_steps,
 )
@@ -96,6 +97,12 @@ _HANDLERS = (
     _handler(steps.PlaceData, node_steps.install_data, undo=node_steps.revert_data),
     _handler(steps.RestoreCompanions, node_steps.restore_companions),
     _handler(steps.ReplaceFiles, node_steps.replace_files, undo=node_steps.revert_files),
+    # Returning the control plane to the version of the restore point
+    _handler(steps.StageManifests, version_steps.stage_manifests, requires=KubeletNode),
+    _handler(
+        steps.SwitchManifests, version_steps.switch_manifests, undo=version_steps.revert_manifests, requires=FencingNode
+    ),
+    _handler(steps.VerifyVersions, version_steps.verify_versions, requires=KubeletNode),
     # The members of a running cluster
     _handler(steps.AwaitJoined, cluster_steps.await_joined),
     _handler(steps.AwaitCluster, cluster_steps.await_members),

@@ -153,6 +153,8 @@ def _check_tools(selection: Selection, checks: CheckResults) -> None:
     server = EtcdVersion.parse(overview.assessment.etcd_version or "")
     if server is None and overview.restored_snapshot is None:
         return
+    if selection.choice.options.match_snapshot_version:
+        return  # The plan determines the version, and its preflight step checks the tools.
     with checks.attempt("etcd tools"):
         restorer = selection.session.toolset().restorer
         version = restorer.version_for(server, must_bump=not selection.choice.options.no_bump)

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.errors import NodeFault
-from etcd_dr.ports.control_plane import KUBELET_STOPPED, KubeletNode
+from etcd_dr.ports.control_plane import KUBELET_STOPPED, POD_NOT_STARTED, KubeletNode
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 
 
@@ -49,12 +50,14 @@ def stop_kubelet(step: steps.StartStoppedKubelet, execution: RecoveryExecution) 
 
 
 def start_etcd_as_before(name: str, execution: RecoveryExecution) -> bool:
-    """Start etcd during an abort. Return False if its manifest is back, but the kubelet was and stays stopped."""
-    was_kubelet_stopped = _start_kubelet_for_undo(name, execution)
+    """Start etcd during an abort. Return False if its manifest is back, but it stays down as it was before."""
+    expected_reasons = [KUBELET_STOPPED] if _start_kubelet_for_undo(name, execution) else []
+    if not any(m.node == name and m.verdict == MemberVerdict.ANSWERS for m in execution.plan.facts.members):
+        expected_reasons.append(POD_NOT_STARTED)  # For example, the manifest of a failed upgrade is back.
     try:
         execution.node(name).start_etcd(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
     except NodeFault as error:
-        if not was_kubelet_stopped or error.context.get("reason") != KUBELET_STOPPED:
+        if error.context.get("reason") not in expected_reasons:
             raise
         return False
     return True

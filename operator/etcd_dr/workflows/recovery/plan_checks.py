@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from etcd_dr.concurrency import run_all
@@ -27,7 +27,7 @@ from etcd_dr.ports.context import Clock
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery import machine_check, preflight, source_data, talos_config_check
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.dialog import RecoveryDialog
+from etcd_dr.workflows.recovery.dialog import RecoveryDialog, RestoreRequest
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.handlers import check_platform_supports
 from etcd_dr.workflows.recovery.method_selection import Selection
@@ -36,6 +36,7 @@ from etcd_dr.workflows.recovery.session import RecoverySession
 
 _FRESH_SECONDS = 60.0
 """How long the result of checking a node can be used. The user may leave the confirmation prompt open for hours."""
+_PLANNING = "compare the nodes with the plan"
 _SECRETS_CHECK = "secrets"
 _CHECKS: Mapping[type[steps.PlanStep], tuple[str, str]] = {
     steps.TalosPreflight: ("nodes", "every node is a control-plane node and accepts the os:admin role"),
@@ -67,15 +68,28 @@ class CheckedSteps:
         return {step: entry for step, entry in self.entries.items() if is_fresh or step == self.download_id}
 
 
-def make_plan(selection: Selection, checks: CheckResults, dialog: RecoveryDialog) -> Plan | None:
+def make_plan(
+    selection: Selection, request: RestoreRequest, checks: CheckResults, dialog: RecoveryDialog
+) -> Plan | None:
     """Return the plan, or None if an earlier check has failed or no plan can be made."""
     if checks.failures:
         return None
-    with checks.attempt("plan"), dialog.waiting_for("compare the nodes with the plan"):
+    with checks.attempt("plan"):
         if selection.refusal is not None:
             raise selection.refusal
         chosen = selection.method if selection.is_confirmed else None
-        plan = selection.session.plan(selection.overview, selection.choice.options, chosen)
+        options = selection.choice.options
+        with dialog.waiting_for(_PLANNING):
+            draft = selection.session.draft_plan(selection.overview, options, chosen)
+        if (
+            request.is_interactive
+            and not options.match_snapshot_version
+            and draft.versions
+            and draft.versions.manifests
+        ):
+            options = replace(options, match_snapshot_version=dialog.ask_to_match_version(draft.versions))
+        with dialog.waiting_for(_PLANNING):
+            plan = selection.session.complete_plan(draft, options)
         checks.add(_describe_plan(plan, selection))
         return plan
     return None

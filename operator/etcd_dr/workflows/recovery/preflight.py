@@ -171,7 +171,8 @@ def _check_node(
                 programs=sorted(needs.programs),
                 directories=_data_directories(report) if needs.writes_data else (),
                 controls_etcd=needs.controls_etcd and not is_deferred,
-                deadline=execution.limits.node_deadline,
+                images=sorted(needs.images),
+                deadline=execution.limits.copy_deadline(0) if needs.images else execution.limits.node_deadline,
             )
             yield from node_checks.describe_unmet_needs(report, unmet)
         except NodeError as error:

@@ -49,7 +49,7 @@ def restore_cluster(
         if selection is None:
             return None
         check_inputs(selection, request, checks)
-        plan = make_plan(selection, checks, dialog)
+        plan = make_plan(selection, request, checks, dialog)
         checked = CheckedSteps()
         if plan is not None:
             dialog.show_plan(plan)

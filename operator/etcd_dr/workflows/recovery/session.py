@@ -35,6 +35,8 @@ from etcd_dr.domain.recovery.new_machines import lost_members
 from etcd_dr.domain.recovery.node_fixes import with_node_fixes
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import DeleteNodes, ManualStep, ReplaceFiles, TalosCompareConfigs
+from etcd_dr.domain.recovery.version_comparison import VersionComparison
+from etcd_dr.domain.recovery.version_plan import with_version_choice
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.file_coverage import missing_identity_files
 from etcd_dr.domain.snapshots.keys import AvailableKeys
@@ -89,6 +91,7 @@ from etcd_dr.workflows.recovery.plan import (
 )
 from etcd_dr.workflows.recovery.separate_nodes import find_obstacles
 from etcd_dr.workflows.recovery.talos_config_check import find_config_differences
+from etcd_dr.workflows.recovery.version_survey import compare_versions
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.encryption import derive_encryption
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
@@ -154,6 +157,7 @@ class SessionDependencies(Protocol):
         control_plane: ControlPlane | None,
         restores: bool,
         restore_files: Mapping[str, tuple[str, ...]],
+        planned_files: Mapping[str, Mapping[str, bytes]],
     ) -> tuple[EnvironmentDifference, ...]:
         """Compare the environment recorded in a snapshot with the current nodes and etcd credentials."""
 
@@ -209,6 +213,15 @@ class RecoveryOverview:
         if self.restore.moment is not None:
             revision = self.restore.moment.revision
         return less_destructive_methods(self.assessment, self.candidates, restore_revision=revision)
+
+
+@dataclass(frozen=True, slots=True)
+class PlanDraft:
+    """A plan for which the user can still choose the version of the control plane."""
+
+    plan: Plan
+    result: AssessmentResult
+    versions: VersionComparison | None
 
 
 def _restored_snapshot(candidates: Sequence[Candidate], result: AssessmentResult) -> Snapshot | None:
@@ -407,11 +420,24 @@ class RecoverySession:
     def plan(
         self, overview: RecoveryOverview, options: PlanOptions = DEFAULT_OPTIONS, chosen: Candidate | None = None
     ) -> Plan:
+        return self.complete_plan(self.draft_plan(overview, options, chosen), options)
+
+    def draft_plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None) -> PlanDraft:
+        result = overview.result
         plan = self._build_plan(overview, options, chosen)
         if obstacles := find_obstacles(plan, self.control_plane, now=self.context.clock.now()):
             layout = replace(overview.assessment.kubernetes, obstacles=obstacles)
             result = replace(overview.result, assessment=replace(overview.assessment, kubernetes=layout))
             plan = self._build_plan(replace(overview, result=result), options, chosen)
+        return PlanDraft(plan, result, compare_versions(plan, result, self.ports))
+
+    def complete_plan(self, draft: PlanDraft, options: PlanOptions) -> Plan:
+        plan = with_version_choice(draft.plan, draft.versions, options, draft.result.gathered.snapshots)
+        planned_files: dict[str, dict[str, bytes]] = {}
+        if draft.versions is not None and options.match_snapshot_version:
+            for node, manifests in draft.versions.manifests.items():
+                planned_files[node] = {path: manifest.body for path, manifest in manifests.items()}
+        plan = self._with_config_differences(self._with_environment_differences(plan, draft.result, planned_files))
         self.check_encryption(plan)
         return plan
 
@@ -439,8 +465,7 @@ class RecoverySession:
             plan = plan.model_copy(
                 update={"addresses": self._node_addresses(plan, overview.assessment), "lost_nodes": lost}
             )
-        plan = self._with_environment_differences(plan, overview.result, old_nodes)
-        return self._with_node_fixes(self._with_config_differences(plan))
+        return self._with_node_fixes(plan)
 
     def _with_config_differences(self, plan: Plan) -> Plan:
         """Add what the comparison of the Talos machine configurations finds before the data is downloaded."""
@@ -476,7 +501,9 @@ class RecoverySession:
         nodes = section.nodes if section is not None else self.target.new_nodes
         return {node.name: node.address or node.name for node in nodes}
 
-    def _with_environment_differences(self, plan: Plan, result: AssessmentResult, nodes: ControlPlane | None) -> Plan:
+    def _with_environment_differences(
+        self, plan: Plan, result: AssessmentResult, planned_files: Mapping[str, Mapping[str, bytes]]
+    ) -> Plan:
         snapshots = result.catalog.value.snapshots if result.catalog.value else ()
         snapshot = next((stored for stored in snapshots if str(stored.id) == plan.facts.snapshot_id), None)
         restores = snapshot is not None
@@ -488,7 +515,8 @@ class RecoverySession:
             snapshot,
             self.target,
             self.archive,
-            control_plane=nodes,
+            control_plane=self._old_nodes(result.assessment),
+            planned_files=planned_files,
             restores=restores,
             restore_files={step.node: tuple(step.files) for step in plan.steps if isinstance(step, ReplaceFiles)},
         )
@@ -505,7 +533,12 @@ class RecoverySession:
         manual_checks = manual_comparison_hints(
             snapshot.manifest.expects, uninspected_nodes, snapshot_id=str(snapshot.id)
         )
-        return plan.model_copy(update={"surroundings": differences, "afterwards": (*manual_checks, *plan.afterwards)})
+        return plan.model_copy(
+            update={
+                "surroundings": (*plan.surroundings, *differences),
+                "afterwards": (*manual_checks, *plan.afterwards),
+            }
+        )
 
     def check_encryption(self, plan: Plan) -> None:
         """Check in advance that the snapshots taken during the recovery can be encrypted."""

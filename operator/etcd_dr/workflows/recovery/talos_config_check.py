@@ -43,7 +43,7 @@ def find_config_differences(
     step: TalosCompareConfigs, plan: Plan, ports: RecoveryPorts, data: ControlPlaneData | None = None
 ) -> list[EnvironmentDifference]:
     """Compare the configurations, and test them on `data` if it is available. Raises an error if one is unreadable."""
-    configs = _read_configs(step, plan, ports)
+    configs = read_configs(step, plan, ports)
     expected = _expected_secrets(plan, ports, configs)
     trials = []
     if data is not None:
@@ -54,7 +54,7 @@ def find_config_differences(
     return [*compare_secrets(configs, expected, trials=trials), *check_firewalls(configs, step.peer_addresses)]
 
 
-def _read_configs(step: TalosCompareConfigs, plan: Plan, ports: RecoveryPorts) -> dict[str, bytes]:
+def read_configs(step: TalosCompareConfigs, plan: Plan, ports: RecoveryPorts) -> dict[str, bytes]:
     """Return the configurations of the existing nodes, followed by those for new machines.
 
     If there are no new machines, the user's files are included, so that a dry run tests them before a disaster.

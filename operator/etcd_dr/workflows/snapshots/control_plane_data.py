@@ -10,6 +10,7 @@ from pathlib import Path
 from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
+from etcd_dr.domain.objects.components import API_SERVER_KEYS, CONTROL_PLANE_ROLE, NODE_KEYS
 from etcd_dr.domain.snapshots.rebuild_check import (
     CLUSTER_INFO,
     EXTENSION_AUTHENTICATION,
@@ -21,15 +22,12 @@ from etcd_dr.ports.context import Context
 from etcd_dr.workflows.snapshots.key_files import EncryptedSample, sample_encrypted_values
 
 _SECRETS = b"/secrets/"
-_NODES = b"/minions/"
 _KUBEADM_CONFIG = b"/configmaps/kube-system/kubeadm-config"
-_API_SERVER_POD = b"/pods/kube-system/kube-apiserver-"
 _CONFIG_MAPS = (CLUSTER_INFO, EXTENSION_AUTHENTICATION, ROOT_CA, *SETTINGS_KEYS.values())
 _KMS_PREFIX = b"k8s:enc:kms:"
 _HEAD_BYTES = 64  # enough for the fields of a record that precede its value
 _API_SERVER_IMAGE = re.compile(rb"kube-apiserver[\w-]*:v1\.(\d{1,3})\.")
 _TALOS_OS_IMAGE = re.compile(rb"Talos \(v1\.(\d{1,3})\.")
-_CONTROL_PLANE_LABEL = b"node-role.kubernetes.io/control-plane"
 
 
 @dataclass(slots=True)
@@ -59,7 +57,7 @@ class ControlPlaneData:
 def read_control_plane_data(database: Path, context: Context) -> ControlPlaneData:
     data = ControlPlaneData()
     # Only the start of each key is searched, which is too short for the full names of the ConfigMaps.
-    words = [b"/configmaps/kube-", _API_SERVER_POD, _SECRETS, _NODES]
+    words = [b"/configmaps/kube-", API_SERVER_KEYS, _SECRETS, NODE_KEYS]
 
     def secrets() -> Iterator[tuple[bytes, memoryview]]:
         for key, record in boltdb.records_with(
@@ -71,10 +69,10 @@ def read_control_plane_data(database: Path, context: Context) -> ControlPlaneDat
             elif key.endswith(_CONFIG_MAPS):
                 data.has_kubeadm_config |= key.endswith(_KUBEADM_CONFIG)
                 data.config_maps[key] = KeyVersion.parse(record).value or b""
-            elif _API_SERVER_POD in key:
+            elif API_SERVER_KEYS in key:
                 data.has_api_server_pod = True
                 data.kubernetes_minors.update(map(int, _API_SERVER_IMAGE.findall(bytes(record))))
-            elif _NODES in key and _CONTROL_PLANE_LABEL in bytes(record):
+            elif NODE_KEYS in key and CONTROL_PLANE_ROLE in bytes(record):
                 data.talos_minors.update(map(int, _TALOS_OS_IMAGE.findall(bytes(record))))
 
     data.samples = sample_encrypted_values(secrets(), context)

@@ -21,6 +21,7 @@ from etcd_dr.domain.cluster_fingerprint import MAX_SAMPLE_RECORDS, ClusterFinger
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.object_keys import KUBE_SYSTEM_SUFFIX, is_event
+from etcd_dr.domain.objects.components import CONTROL_PLANE_ROLE, NODE_KEYS, VERSION_KEY_PARTS, ClusterComponents
 from etcd_dr.domain.objects.stale import STALE_OBJECT_KEY_PARTS, find_stale_objects
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.stale_state import StaleKubernetesState
@@ -41,13 +42,19 @@ def find_expectations(
     Cancelled are logged instead of raised.
     """
     uids: set[str] = set()
-    inventory, events = _try_or_log(lambda: _scan_objects(plain, uids, context), context) or (None, None)
+    components = ClusterComponents()
+    inventory, events = _try_or_log(lambda: _scan_objects(plain, uids, components, context), context) or (None, None)
     expectations = Expectations(
         users=_try_or_log(lambda: _try_login(plain, login), context),
         left=inventory,
         events=events,
         content=_try_or_log(lambda: _content(plain, uids, cluster), context),
+        kubernetes_versions=components.kubernetes_versions
+        if events is not None and (uids or components.prefixes)
+        else None,
     )
+    if known is not None and known.kubernetes_versions:  # They may include the versions in the nodes' manifests.
+        expectations = expectations.replace(kubernetes_versions=known.kubernetes_versions)
     return expectations if known is None else known.merged_with(expectations)
 
 
@@ -62,20 +69,26 @@ def _try_or_log(inspect: Callable[[], T], context: Context) -> T | None:
         return None
 
 
-def _scan_objects(plain: Path, uids: set[str], context: Context) -> tuple[StaleKubernetesState | None, int]:
+def _scan_objects(
+    plain: Path, uids: set[str], components: ClusterComponents, context: Context
+) -> tuple[StaleKubernetesState | None, int]:
     """Return an inventory of objects that may be stale after a restore, and the number of Kubernetes Events.
 
-    The UID of each `kube-system` namespace is added to `uids`, which avoids a second pass over the database.
+    The UID of each `kube-system` namespace is added to `uids`, and the versions are added to `components`. This avoids
+    more passes over the database.
     """
     events = 0
 
     def inventory_records() -> Iterator[tuple[bytes, memoryview]]:
         nonlocal events
-        words = (*STALE_OBJECT_KEY_PARTS, _EVENTS, KUBE_SYSTEM_SUFFIX)
+        words = sorted({*STALE_OBJECT_KEY_PARTS, *VERSION_KEY_PARTS, _EVENTS, KUBE_SYSTEM_SUFFIX})
         for key, record in boltdb.records_with(plain, words, scratch=plain.parent, stop=context.raise_if_cancelled):
             if is_event(key):
                 events += 1
-            elif any(word in key for word in STALE_OBJECT_KEY_PARTS):
+                continue
+            if NODE_KEYS not in key or CONTROL_PLANE_ROLE in bytes(record):  # Decoding every worker would be slow.
+                components.add(key, record)
+            if any(word in key for word in STALE_OBJECT_KEY_PARTS):
                 yield key, record
             elif key.endswith(KUBE_SYSTEM_SUFFIX):
                 system = read_object(key, KeyVersion.parse(record).value or b"")

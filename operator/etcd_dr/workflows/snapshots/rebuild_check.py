@@ -75,7 +75,14 @@ def with_rebuild_check(
             return expects.replace(rebuild=tuple(problems), control_plane=data.facts)
         # A hosted control plane can have kubeadm's ConfigMap, but its API server is not a pod of the same cluster.
         if data.has_kubeadm_config and (data.has_api_server_pod or select_rebuild_files(files).kubeadm_manifests):
-            problems = _check(data, files, dependencies.key_files.read, trials=trials, etcd_version=etcd_version)
+            problems = _check(
+                data,
+                files,
+                dependencies.key_files.read,
+                trials=trials,
+                etcd_version=etcd_version,
+                kubernetes_versions=expects.kubernetes_versions or (),
+            )
             return expects.replace(rebuild=tuple(problems), control_plane=data.facts)
     except Cancelled:
         raise
@@ -157,6 +164,7 @@ def _check(
     *,
     trials: Sequence[KeyFileTrial],
     etcd_version: str,
+    kubernetes_versions: Sequence[str] = (),
 ) -> Iterator[RebuildProblem]:
     selection = select_rebuild_files(files)
     key_file = selection.referenced.get(selection.encryption_config or "")
@@ -171,7 +179,13 @@ def _check(
             keys = read_keys(key_file.body, key_file.name)
             config_maps = {key: keys.decrypt(key, value) for key, value in config_maps.items()}
     yield from check_completeness(selection)
-    yield from check_stored_settings(config_maps, selection, etcd_version=etcd_version, uses_kms=data.uses_kms)
+    yield from check_stored_settings(
+        config_maps,
+        selection,
+        etcd_version=etcd_version,
+        kubernetes_versions=kubernetes_versions,
+        uses_kms=data.uses_kms,
+    )
     yield from check_key_pairs(selection)
     yield from check_authorities(selection, config_maps)
     yield from check_encryption(selection, trial, has_encrypted_values=bool(data.samples), uses_kms=data.uses_kms)

@@ -39,6 +39,7 @@ from etcd_dr.domain.snapshots.manifest import CompanionsFacts, KeyFileTrial, Man
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate_error
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationResult
+from etcd_dr.domain.snapshots.version_changes import with_manifest_versions
 from etcd_dr.domain.stored_membership import MisrecordedMember, correct_members
 from etcd_dr.domain.usage import UsageTable
 from etcd_dr.errors import (
@@ -341,6 +342,7 @@ class _SnapshotRun:
             self.hooks.inspect(plain)
         if self.dependencies.key_files is not None:
             files = self.companion_files.files if self.companion_files is not None else ()
+            self.expects = with_manifest_versions(self.expects, files)
             self.key_files = try_key_files(
                 plain, files, key_files=self.dependencies.key_files, context=self.dependencies.context, is_quick=True
             )

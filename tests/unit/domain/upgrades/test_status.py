@@ -433,3 +433,13 @@ def test_snapshot_path_reports_the_data_loss_and_rounds_the_restore_time_up() ->
     assert "the last 5 h " in path.data_loss
     assert "100 revisions" in path.data_loss
     assert sum(step.endswith(f" --at {next_second} --allow-data-loss") for step in path.steps) == 2
+
+
+def test_snapshot_of_a_kubeadm_cluster_is_restored_with_one_command() -> None:
+    progress = UpgradeProgress(three_members(V36), UpgradeStage.SETTLED, V35, V36, V36)
+    snapshot = replace(ROLLBACK_SNAPSHOT, kubernetes_versions=("1.33.4",))
+
+    *_, path = evaluate_rollback_paths(RollbackFacts(progress, V35, get_platform("static-pod"), START_TIME, snapshot))
+
+    [step] = path.steps
+    assert step.endswith("etcd-dr restore s --allow-data-loss --match-snapshot-version")

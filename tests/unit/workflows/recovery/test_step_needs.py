@@ -178,7 +178,7 @@ def programs_of(step_type: type[steps.PlanStep], platform: str) -> set[str]:
 @pytest.mark.parametrize("platform", _PLATFORM_MODULES)
 @pytest.mark.parametrize("step_type", _MACHINE_STEPS, ids=lambda step_type: step_type.__name__)
 def test_step_declares_every_program_that_it_runs(step_type: type[steps.PlanStep], platform: str) -> None:
-    declared = step_needs(step_type.model_construct(was_etcd_running=False), platform).programs
+    declared = step_needs(step_type.model_construct(was_etcd_running=False, images=()), platform).programs
 
     assert programs_of(step_type, platform) - _OPTIONAL - declared == set()
 

@@ -1,0 +1,96 @@
+"""Describes a difference in Kubernetes versions, and each platform's procedure to resolve it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from etcd_dr.domain.kubernetes_version import minor_release, sorted_versions
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
+from etcd_dr.domain.recovery.former_manifests import ETCD
+from etcd_dr.domain.recovery.version_comparison import VersionComparison
+from etcd_dr.domain.text import escape_unprintable
+from etcd_dr.hints import ShellCommand, hint
+
+MATCH_VERSION_FLAG = "--match-snapshot-version"
+VERSION_DIFFERS = "kubernetes.version"
+_ROLLBACK_GUIDES = {"k3s": "https://docs.k3s.io/upgrades/roll-back", "rke2": "https://docs.rke2.io/upgrades/roll-back"}
+
+
+def describe_difference(comparison: VersionComparison) -> str:
+    restored = comparison.restored
+    with_etcd = comparison.has_other_etcd
+    running = {}
+    for node, versions in comparison.running.items():
+        kubernetes = sorted_versions(version for name, version in versions.items() if name != ETCD)
+        etcd = (minor_release(versions[ETCD]),) if with_etcd and ETCD in versions else ()
+        running[node] = _format_versions(kubernetes, etcd)
+    data = _format_versions(restored.kubernetes_versions, restored.etcd_minors if with_etcd else ())
+    return f"the restore point is from {data}, but the control plane has {group_by_value(running)}"
+
+
+def _format_versions(kubernetes: tuple[str, ...], etcd: tuple[str, ...]) -> str:
+    parts = [f"{name} {' and '.join(known)}" for name, known in (("Kubernetes", kubernetes), (ETCD, etcd)) if known]
+    return " with ".join(parts) or "an unknown version"
+
+
+def group_by_value(values: Mapping[str, str]) -> str:
+    """Format the value of each node, as in `1.33.4 (cp2, cp3) and 1.34.3 (cp1)`."""
+    groups: dict[str, list[str]] = {}
+    for node, value in sorted(values.items()):
+        groups.setdefault(value, []).append(node)
+    return escape_unprintable(" and ".join(f"{value} ({', '.join(nodes)})" for value, nodes in groups.items()))
+
+
+def data_only_difference(comparison: VersionComparison) -> EnvironmentDifference:
+    return EnvironmentDifference(
+        code=VERSION_DIFFERS,
+        summary=f"{describe_difference(comparison)}. The recovery restores only the data",
+        before=hint(comparison.skew_problem, match_version_hint(comparison)),
+        after=_consistency_hint(comparison),
+    )
+
+
+def match_version_hint(comparison: VersionComparison) -> str:
+    """Explain how the control plane can get the version of the restore point."""
+    version = comparison.restored.kubernetes_versions[0]
+    if comparison.manifests:
+        return f"To return the control plane to Kubernetes {version} too, add {MATCH_VERSION_FLAG}."
+    if comparison.obstacle:
+        return f"etcd-dr cannot change the version of the control plane, because {comparison.obstacle}."
+    if comparison.installer == "talos":
+        return hint(
+            f"To return to Kubernetes {version}, first set that version in the images of the kubelet, the API server, "
+            "the controller manager, the scheduler and kube-proxy in each node's machine configuration:",
+            ShellCommand("talosctl --nodes NODE edit machineconfig"),
+            "For a new machine, make these changes in the configuration file that it receives.",
+        )
+    guide = _ROLLBACK_GUIDES.get(comparison.installer)
+    return hint(
+        f"To return to Kubernetes {version}, stop the control plane, and install that version with "
+        f"{comparison.installer or 'your installer'} before you restore the data.",
+        f"The procedure is at {guide}." if guide else "",
+    )
+
+
+def _consistency_hint(comparison: VersionComparison) -> str:
+    newest = sorted_versions((*comparison.api_server_versions, *comparison.restored.kubernetes_versions))[-1]
+    if comparison.skew_problem:
+        return hint(
+            "Kubernetes does not support this combination. To make the versions consistent, restore the same data "
+            "again on its own version, and then upgrade one minor version at a time.",
+            match_version_hint(comparison),
+        )
+    if not comparison.has_other_kubernetes:
+        return "To make the versions consistent, repeat the upgrade that installed this etcd. Then take a snapshot."
+    reason = "The restored settings and add-ons have the version of the restore point. To make the versions consistent,"
+    if comparison.installer == "talos":
+        return hint(f"{reason} run:", ShellCommand(f"talosctl --nodes NODE upgrade-k8s --to {newest}"))
+    if comparison.installer != "kubeadm":
+        return f"{reason} repeat the upgrade to Kubernetes {newest} with {comparison.installer or 'your installer'}."
+    return hint(
+        f"{reason} repeat the upgrade with its original options. Run on one control-plane node:",
+        ShellCommand(f"kubeadm upgrade apply v{newest}"),
+        "Then run on each of the other control-plane nodes:",
+        ShellCommand("kubeadm upgrade node"),
+        "Take a snapshot afterward. Until then, new snapshots may not rebuild the cluster on blank machines.",
+    )
