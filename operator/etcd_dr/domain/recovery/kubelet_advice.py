@@ -54,6 +54,7 @@ def _compare_versions(comparison: VersionComparison) -> Iterator[EnvironmentDiff
             "Then restart the kubelet, and uncordon the node:",
             ShellCommand("systemctl daemon-reload && timeout 60 systemctl restart kubelet"),
             ShellCommand("kubectl uncordon NODE"),
+            "If an installer such as Kubespray manages the kubelet, install the old version with that tool instead.",
         ),
     )
 

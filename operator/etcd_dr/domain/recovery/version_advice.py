@@ -88,7 +88,8 @@ def _consistency_hint(comparison: VersionComparison) -> str:
     if comparison.installer != "kubeadm":
         return f"{reason} repeat the upgrade to Kubernetes {newest} with {comparison.installer or 'your installer'}."
     return hint(
-        f"{reason} repeat the upgrade with its original options. Run on one control-plane node:",
+        f"{reason} repeat the upgrade with its original tool and options.",
+        "With kubeadm, run on one control-plane node:",
         ShellCommand(f"kubeadm upgrade apply v{newest}"),
         "Then run on each of the other control-plane nodes:",
         ShellCommand("kubeadm upgrade node"),
