@@ -17,19 +17,21 @@ from builders.upgrade import ETCD, NEW, OLD, cluster_objects, manifests, node_ob
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.adapters.platforms.manifest import describe_pod
 from etcd_dr.domain.members.observation import Observation, ProbeResult
-from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations
+from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, RebuildProblem
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, UpgradeBackup
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment
+from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.recovery.needs import needs_by_node
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.version_plan import with_version_choice
 from etcd_dr.domain.retention.policy import RetentionPolicy, decide_retention
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
 from etcd_dr.domain.snapshots.version_changes import with_manifest_versions
-from etcd_dr.errors import NothingPossible
+from etcd_dr.errors import NodeFault, NothingPossible, StepFailed
 from etcd_dr.hints import hint_commands
+from etcd_dr.ports.control_plane import POD_NOT_STARTED
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.plan import AssessmentResult, PlanAuthor, plan_recovery, propose_recovery, read_log
@@ -268,3 +270,34 @@ class TestMatchingTheVersion:
 
         assert error.context["step"].endswith("stage-manifests-cp2")
         assert upgraded.node_calls.isdisjoint({"fence_writers", "stop_etcd"})
+
+
+@pytest.mark.parametrize("verdict", [MemberVerdict.DOWN, MemberVerdict.ANSWERS])
+def test_abort_requires_etcd_to_start_only_if_it_worked_before(recovery: RecoveryHarness, verdict) -> None:
+    node = recovery.control_plane.node("cp1")
+    node.is_running = True
+    recovery.verdicts_by_node["cp1"] = verdict
+    recovery.run_until_node_fails("place_data")
+    node.fail("start_etcd", NodeFault("timed out", context={"reason": POD_NOT_STARTED}))
+
+    if verdict is MemberVerdict.ANSWERS:
+        with pytest.raises(StepFailed):
+            recovery.abort()
+    assert recovery.abort().state is RecoveryState.ABORTED
+
+
+def test_refuses_a_rebuild_that_would_install_an_older_version_than_the_data(recovery: RecoveryHarness) -> None:
+    save(recovery, cluster_objects(all_at(OLD), configured="1.32.0"))
+    conflict = RebuildProblem(code="rebuild.version_conflict", summary="")
+    catalog = catalog_of(
+        with_manifest(recovery.snapshot, expects=recovery.snapshot.expects.replace(rebuild=(conflict,)))
+    )
+    now = recovery.clock.now()
+    inputs = AssessmentInput("prod", "static-pod", now, Observation(now, ()), catalog=ProbeResult(catalog))
+    init = steps.InitControlPlane(id="init", phase=99, node="cp1")
+    plan = recovery.plan.model_copy(update={"steps": (*recovery.plan.steps, init), "new_machines": {"cp1": "m1"}})
+
+    comparison = compare_versions(plan, AssessmentResult(recovery.assessment(), inputs), recovery.recovery_ports)
+
+    with pytest.raises(NothingPossible, match=r"Kubernetes 1\.32\.0 \(cp1\)"):
+        with_version_choice(plan, comparison, PlanOptions(), ())
