@@ -112,7 +112,8 @@ def test_rollback_that_is_killed_at_each_new_step_aborts_or_resumes(make_site: C
     for step in NEW_STEPS:
         killed = run_until_killed(user, rollback, at=step)
         assert killed.status == KILLED, killed.output
-        succeed(user, "recover abort --yes")
+        if "Restart the kubelet" in " ".join(succeed(user, "recover abort --yes").split()):
+            site.cluster.machines[WORKER].run("systemctl", "restart", "kubelet")
         assert site.manifests() == upgraded
         site.assert_runs(site.new)
         assert site.get_json("configmap", "after-the-upgrade")

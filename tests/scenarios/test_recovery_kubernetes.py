@@ -333,3 +333,14 @@ def test_wait_and_failure_name_what_is_missing(recovery: RecoveryHarness) -> Non
 
     assert any("(waiting for kube-controller-manager to create" in text for text in descriptions)
     assert "etcd has been verified and is serving requests, but Kubernetes has not been verified" in error.next_step
+
+
+@pytest.mark.parametrize(("failing_call", "was_served"), [("place_data", False), ("lift_fence", True)])
+def test_abort_restarts_kubelets_that_read_the_recovered_data(recovery: RecoveryHarness, failing_call, was_served):
+    recovery.run_until_node_fails(failing_call)
+    expected = [node.kubelet_restarts + was_served for node in recovery.control_plane.nodes]
+
+    warnings = recovery.abort().warnings
+
+    assert [node.kubelet_restarts for node in recovery.control_plane.nodes] == expected
+    assert any("Restart the kubelet on each worker" in warning for warning in warnings) is was_served

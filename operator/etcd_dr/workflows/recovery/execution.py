@@ -14,6 +14,7 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from types import UnionType
 from typing import Protocol, TypeVar
 
 from etcd_dr.domain.cluster import parse_etcd_id
@@ -277,6 +278,11 @@ class RecoveryExecution:
     @property
     def limits(self) -> RecoveryLimits:
         return self.ports.limits
+
+    def has_started(self, step_type: type[PlanStep] | UnionType) -> bool:
+        """Return whether a step of this type was ever started, even if it has been undone since."""
+        started_ids = {entry.step for entry in self.recorder.entries}
+        return any(isinstance(step, step_type) and step.id in started_ids for step in self.plan.steps)
 
     def facts_of(self, *step_types: type[PlanStep], node: str = "", member: str = "") -> StepFacts | None:
         """Return the results of the last completed step that has one of the given types, or None.

@@ -64,10 +64,25 @@ def start_etcd_as_before(name: str, execution: RecoveryExecution) -> bool:
 
 
 def start_writers_as_before(step: steps.FenceWriters, execution: RecoveryExecution) -> StepFacts:
-    _start_kubelet_for_undo(step.node, execution)
+    was_kubelet_stopped = _start_kubelet_for_undo(step.node, execution)
+    if not was_kubelet_stopped:
+        _clear_kubelet_cache(step.node, execution)
     node = execution.fencing_node(step.node)
     writers = node.lift_fence(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
     return {"writers": ", ".join(writers)}
+
+
+def _clear_kubelet_cache(name: str, execution: RecoveryExecution) -> None:
+    """Restart the kubelet if it may have read the recovered data.
+
+    The previous data has a lower revision, so a watch that continues from the recovered revision receives no events.
+    """
+    node = execution.node(name)
+    if isinstance(node, KubeletNode) and execution.has_started(steps.LiftFence | steps.StartFirstApiServer):
+        try:
+            node.restart_kubelet(deadline=execution.limits.node_deadline)
+        except NodeFault as error:
+            execution.warn("recovery.kubelet_not_restarted", node=name, error=error)
 
 
 def _start_kubelet_for_undo(name: str, execution: RecoveryExecution) -> bool:

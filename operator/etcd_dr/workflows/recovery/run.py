@@ -83,6 +83,10 @@ _IRREVERSIBLE_STEP_WARNINGS: Mapping[type[steps.PlanStep] | UnionType, str] = {
     steps.TalosBootstrap | steps.TalosAwaitMembers: (
         "If a new cluster was bootstrapped, it remains in place. Aborting does not undo changes on Talos nodes."
     ),
+    steps.LiftFence | steps.StartFirstApiServer: (
+        "Clients that read the recovered data can miss changes until they restart. Restart the kubelet on "
+        "each worker node, then kube-proxy, CoreDNS, the network plugin, and your controllers and operators."
+    ),
     steps.RemoveMemberStep: "Removed members do not rejoin the cluster automatically.",
 }
 
@@ -542,10 +546,8 @@ class _RecoveryRun:
                     "state of the cluster:",
                     ShellCommand("etcd-dr doctor"),
                 )
-        started_ids = {entry.step for entry in self.execution.recorder.entries}
-        started_steps = [step for step in self.execution.plan.steps if step.id in started_ids]
         if self._must_keep_source():
             yield f"The copy of the surviving member's database is kept at {source_data.source_file(self.execution)}"
         for step_type, warning in _IRREVERSIBLE_STEP_WARNINGS.items():
-            if any(isinstance(step, step_type) for step in started_steps):
+            if self.execution.has_started(step_type):
                 yield warning
