@@ -267,12 +267,16 @@ class ShellNode(Generic[ServiceT]):
     def put_file(self, path: str, body: bytes, *, mode: int, deadline: float) -> bool:
         if not path.startswith("/"):
             raise UsageError("the path must be absolute", subject=path)
-        result = self._shell.run(scripts.PUT_FILE, path, f"{mode:o}", deadline=deadline, feed=lambda write: write(body))
+        result = self._shell.run(
+            scripts.PUT_FILE, path, f"{mode:o}", str(len(body)), deadline=deadline, feed=lambda write: write(body)
+        )
         return result.status != scripts.EXIT_ALREADY_EXISTS
 
     def replace_file(self, path: str, body: bytes, *, mode: int, recovery_id: str, deadline: float) -> bool:
         session = NodeSession.start(self._shell, deadline=deadline, recovery_id=recovery_id)
-        result = session.run(scripts.REPLACE_FILE, path, f"{mode:o}", recovery_id, feed=lambda write: write(body))
+        result = session.run(
+            scripts.REPLACE_FILE, path, f"{mode:o}", recovery_id, str(len(body)), feed=lambda write: write(body)
+        )
         return result.status != scripts.EXIT_ALREADY_EXISTS
 
     def revert_file(self, path: str, *, recovery_id: str, deadline: float) -> bool:

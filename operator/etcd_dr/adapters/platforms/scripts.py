@@ -362,14 +362,23 @@ if [ ! -e "$1" ]; then exit {EXIT_NOT_FOUND}; fi
 head -c "$2" -- "$1"
 """
 
+# `receive FILE SIZE` saves standard input. A killed client or a lost connection looks like the normal end of the input,
+# so only the size shows whether the file is complete.
+_RECEIVE_FUNCTION = """\
+receive() {
+  cat > "$1"
+  if [ "$(stat -c %s -- "$1")" != "$2" ]; then rm -f -- "$1"; echo "the transfer of $1 was interrupted" >&2; exit 1; fi
+}"""
+
 # Creates a file atomically. Unlike a rename, a hard link never overwrites an existing file.
 PUT_FILE = f"""\
+{_RECEIVE_FUNCTION}
 if [ -e "$1" ] || [ -L "$1" ]; then cat > /dev/null; exit {EXIT_ALREADY_EXISTS}; fi
 mkdir -p -- "$(dirname -- "$1")"
 part=$1.etcd-dr-part.$$
 trap 'rm -f -- "$part"' EXIT
 trap 'exit 1' HUP INT TERM
-cat > "$part"
+receive "$part" "$3"
 chmod -- "$2" "$part"
 settle "$part"
 ln -- "$part" "$1" 2>/dev/null || exit {EXIT_ALREADY_EXISTS}
@@ -378,12 +387,13 @@ ln -- "$part" "$1" 2>/dev/null || exit {EXIT_ALREADY_EXISTS}
 # Replaces a file atomically after linking the original to a backup name. Fails if the current file matches neither the
 # backup nor the new contents, because someone else has then modified it.
 REPLACE_FILE = f"""\
+{_RECEIVE_FUNCTION}
 same() {{ [ "$(sha256sum < "$1")" = "$(sha256sum < "$2")" ]; }}
 aside=$1.etcd-dr-$3 part=$1.etcd-dr-part.$$
 trap 'rm -f -- "$part"' EXIT
 trap 'exit 1' HUP INT TERM
 mkdir -p -- "$(dirname -- "$1")"
-cat > "$part"
+receive "$part" "$4"
 mode=$2
 if [ -e "$1" ]; then
   if same "$part" "$1"; then exit {EXIT_ALREADY_EXISTS}; fi
@@ -416,9 +426,10 @@ settle "$(dirname -- "$1")"
 """
 
 # Overwrites a file atomically without a backup. Use this only for files that etcd-dr owns.
-WRITE_FILE = """\
+WRITE_FILE = f"""\
+{_RECEIVE_FUNCTION}
 mkdir -p -- "$(dirname -- "$1")"
-cat > "$1.etcd-dr-part"
+receive "$1.etcd-dr-part" "$3"
 chmod -- "$2" "$1.etcd-dr-part"
 settle "$1.etcd-dr-part"
 mv -f -- "$1.etcd-dr-part" "$1"

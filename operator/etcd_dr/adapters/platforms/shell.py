@@ -142,7 +142,7 @@ class NodeSession:
         return self.shell.run(full_script, *arguments, deadline=self.seconds_left + _GRACE_SECONDS)
 
     def write_file(self, path: str, body: bytes, *, mode: str) -> None:
-        self.run(WRITE_FILE, path, mode, feed=lambda write: write(body))
+        self.run(WRITE_FILE, path, mode, str(len(body)), feed=lambda write: write(body))
 
     def log(self, script: str, name: str) -> tuple[str, ...]:
         return tuple(self.output(script, name, str(LOG_LINES)).decode(errors="replace").splitlines()[-LOG_LINES:])
