@@ -224,6 +224,7 @@ class TestMatchingTheVersion:
         order = ["stage-manifests", "fence-writers", "stop-etcd", "switch-manifests", "start-etcd", "verify-versions"]
         phases = {step.phase: step.kind for step in plan.steps if step.node == "cp1" and step.kind in order}
         assert list(phases.values()) == order
+        assert [step.kind for step in plan.steps if step.phase > max(phases)] == ["take-snapshot"]
         assert [step.node for step in plan.steps if isinstance(step, steps.SwitchManifests)] == ["cp1"]
         tags = {image.rpartition(":")[2] for image in needs_by_node(plan.steps, plan.platform)["cp1"].images}
         assert tags == {f"v{OLD}", "3.5.21-0"}

@@ -259,7 +259,10 @@ def _regression_from_store(
         )
     elif assessment.is_talos:
         advice = "If a node still has the data, use --method rebuild to rebuild the cluster from that node."
-    cause = "The cluster was bootstrapped again with empty data, or restored outside etcd-dr."
+    cause = (
+        "The cluster was bootstrapped again with empty data, or restored outside etcd-dr. Alternatively, the stored "
+        "data is from a recovery that you aborted. In that case, do not restore it."
+    )
     if assessment.is_store_unrelated:
         cause = (
             "Either the store belongs to another cluster, or this cluster was created again on new machines. Check "

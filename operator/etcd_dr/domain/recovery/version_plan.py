@@ -98,6 +98,10 @@ def _with_version_steps(plan: Plan, comparison: VersionComparison) -> Plan:
         minor = {"etcdutl_minor": comparison.restored.etcd_minors[0]}
         planned = tuple(s.model_copy(update=minor) if isinstance(s, steps.Preflight) else s for s in planned)
     added = [entry for node in comparison.manifests for entry in _node_steps(plan, node, comparison)]
+    # The first snapshot comes last, so that a rollback that fails and is aborted does not become the newest backup.
+    snapshots = [step for step in planned if isinstance(step, steps.TakeSnapshot) and not step.cluster_id]
+    planned = tuple(step for step in planned if step not in snapshots)
+    added += [(plan.steps[-1].phase + 1, step) for step in snapshots]
 
     effects = [
         NodeEffect(node=node, effect=effect)

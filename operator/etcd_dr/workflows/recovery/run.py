@@ -72,7 +72,10 @@ _UNBLOCK_TIMEOUT_SECONDS = 60.0
 _NEW_PLAN_HINT = hint("Nothing was changed. To create a new plan, run:", ShellCommand("etcd-dr restore"))
 _IRREVERSIBLE_STEP_WARNINGS: Mapping[type[steps.PlanStep] | UnionType, str] = {
     steps.AcceptClusterId: "The old and new cluster IDs both remain registered in the store. No action is needed.",
-    steps.TakeSnapshot: "If a snapshot of the new cluster was saved, it remains in the store.",
+    steps.TakeSnapshot: (
+        "If a snapshot of the new cluster was saved, it remains in the store, and etcd-dr may report its data as "
+        "missing. Restoring that snapshot would repeat the aborted recovery."
+    ),
     steps.RestoreCompanions: "Control-plane files that the recovery restored remain on the nodes.",
     steps.RenewCertificates: "The renewed certificates remain in place.",
     steps.DeleteNodes: "The Nodes of the lost machines may remain deleted. The journal lists their labels and taints.",
