@@ -46,6 +46,7 @@ def test_offers_to_undo_the_upgrade_of_a_single_node(make_site: Callable[..., Up
     snapshot = newest_snapshot(user)
     manifests = site.manifests()
     site.upgrade("cp1", WORKER)
+    site.assert_runs(site.new)
 
     result = run(user, f"restore {snapshot['id']} --allow-data-loss")
 

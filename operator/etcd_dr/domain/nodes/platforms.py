@@ -259,6 +259,8 @@ class StaticPodPlatform(Platform):
     Its etcdctl commands run in the etcd container and use kubeadm's certificates.
     """
 
+    # A node is slow while its control plane restarts. SSH detects a node that is down without this timeout.
+    inspection_timeout_seconds = 90.0
     has_kubelet = True
     accepts_new_nodes = True
     distribution = "Kubernetes"
