@@ -317,7 +317,7 @@ def test_diagnoses_a_damaged_database_or_wal(start_cluster: StartCluster) -> Non
     # Damage both meta pages, and then only their checksums.
     overwrite(db, b"\xff" * 4 * PAGE_BYTES, 0)
     assert diagnose_and_reset() == database_damaged
-    overwrite(db, b"\xff", 72, PAGE_BYTES + 72)
+    overwrite(db, b"\xff" * 8, 72, PAGE_BYTES + 72)
     assert diagnose_and_reset() == database_damaged
 
     # Damaged data pages can cause a memory fault. Its goroutine dump is longer than the log tail that a recovery
