@@ -40,6 +40,17 @@ def commands_of(manifests: dict[str, dict]) -> dict[str, list[str] | None]:
     return {name: pod["spec"]["containers"][0].get("command") for name, pod in manifests.items()}
 
 
+def versions_kept_for_a_rollback(site: UpgradeSite) -> list[list[str]]:
+    """Save a snapshot in the operator's pod, and return the versions of the snapshots that the upgrade rule keeps."""
+    snapshot = ("-n", "kube-system", "exec", "deployment/etcd-dr", "--", "etcd-dr", "snapshot")
+    site.kubectl(*snapshot, "save")
+    return [
+        decision["snapshot"]["kubernetes_versions"]
+        for decision in json.loads(site.kubectl(*snapshot, "prune", "--dry-run", "-o", "json"))["decisions"]
+        if any(reason["code"] == "safety.before_upgrade" for reason in decision["reasons"])
+    ]
+
+
 def test_offers_to_undo_the_upgrade_of_a_single_node(make_site: Callable[..., UpgradeSite]) -> None:
     site = make_site(UpgradeSite, 1)
     user = site.save_snapshot()
@@ -73,8 +84,11 @@ def test_undoes_a_complete_and_a_partial_upgrade_of_three_nodes(
     rollback = rollback_to_newest_snapshot(user)
     manifests = site.manifests()
 
-    # The operator has stored the manifests of one node. Without kubeadm's backups, two nodes need their mirror pods.
     site.upgrade(*ALL_NODES)
+    site.assert_runs(site.new)
+    assert [site.old.version[1:]] in versions_kept_for_a_rollback(site)
+
+    # The operator has stored the manifests of one node. Without kubeadm's backups, two nodes need their mirror pods.
     for machine in site.machines:
         machine.run("rm", "-r", "/etc/kubernetes/tmp")
     assert "mirror pods" in succeed(user, rollback)
