@@ -641,7 +641,7 @@ def etcd(
         yield statefulset
 
 
-@pytest.mark.slow
+@pytest.mark.matrix
 @pytest.mark.timeout(1800)
 class TestPods(ProcessContract, DataContract):
     """Overrides the tests that do not apply to pods with the equivalent behavior or an expected failure."""

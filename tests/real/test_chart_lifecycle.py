@@ -111,6 +111,7 @@ def test_upgrade_reuses_the_values_of_an_older_chart(cluster: HelmCluster, relea
     assert "page is the former name of statusPage" in conflict.stderr
 
 
+@pytest.mark.matrix
 def test_documented_commands_delete_everything_that_uninstall_leaves(
     cluster: HelmCluster, release: tuple[str | Path, ...]
 ) -> None:

@@ -132,6 +132,7 @@ def add_node(cluster: HelmCluster, name: str, *labels: str) -> None:
     cluster.kubectl("create", "-f", "-", stdin=json.dumps(node))
 
 
+@pytest.mark.matrix
 def test_upgrade_keeps_the_config_map_of_old_pods_and_selects_the_master_label_only_if_needed(
     cluster: HelmCluster,
 ) -> None:

@@ -137,6 +137,7 @@ def wait_until_recorded(operator: OperatorUnderTest, cluster: LocalCluster) -> i
     return revision
 
 
+@pytest.mark.matrix
 def test_one_tenant_is_rolled_back_while_the_other_keeps_writing(
     shared_cluster: LocalCluster,
     tenant: TenantApiserver,

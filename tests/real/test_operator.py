@@ -97,6 +97,7 @@ shift; exec "$@"
 """
 
 
+@pytest.mark.matrix
 def test_retention_frees_space_in_a_full_store(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
     """Otherwise, a full store would stop all backups. The newest verified snapshot is kept until it has a successor."""
     unshare = ("unshare", "--map-root-user", "--mount")

@@ -9,6 +9,8 @@ import sys
 from pathlib import Path
 from urllib.error import HTTPError
 
+import pytest
+
 from builders.command_line import CommandLine
 from real import killed_copier
 from real.operator_process import DEADLINE_SECONDS, OperatorUnderTest, operator_settings
@@ -29,6 +31,7 @@ def is_ready(operator: OperatorUnderTest) -> bool:
     return True
 
 
+@pytest.mark.matrix
 def test_copy_is_completed_after_sigkill_at_any_point(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     config = operator_settings(shared_cluster, tmp_path)
     config["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS

@@ -124,6 +124,7 @@ def is_in_survival_mode(replica: OperatorUnderTest) -> bool:
     return False
 
 
+@pytest.mark.matrix
 def test_replicas_share_clusters_and_take_over_from_a_killed_replica(
     replicas: Replicas, s3_server: WeedS3, s3_bucket: str
 ) -> None:
@@ -143,6 +144,7 @@ def test_replicas_share_clusters_and_take_over_from_a_killed_replica(
     assert [len(replicas.stored("decision.json", name)) for name in both] == [1, 1]
 
 
+@pytest.mark.matrix
 def test_standby_reports_the_leaders_snapshot_before_its_next_catalog_refresh(replicas: Replicas) -> None:
     replicas.operator = {"listen": "127.0.0.1:0", "catalog_interval": "24h"}
     leader = replicas.start("a")

@@ -695,6 +695,7 @@ def test_restores_from_the_url_of_a_copy_without_a_configuration(
         scenario.assert_recovered()
 
 
+@pytest.mark.matrix
 def test_deleted_prefix_is_restored_and_the_printed_command_reverts_it(
     pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:

@@ -12,6 +12,8 @@ import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from builders.command_line import CommandLine
 from etcd_dr.errors import ConfigError, UsageError
 from etcd_dr.hints import hint_commands
@@ -47,6 +49,7 @@ def read_commands(operator: OperatorUnderTest) -> set[str]:
     return {command for command in commands if command.startswith("etcd-dr ")}
 
 
+@pytest.mark.matrix
 def test_printed_commands_find_the_store_the_cluster_and_the_key(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:

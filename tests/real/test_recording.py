@@ -57,6 +57,7 @@ def test_recording_resumes_after_the_operator_and_a_member_are_killed(
     stop_and_assert_no_gap(harness, second)
 
 
+@pytest.mark.matrix
 def test_recording_continues_in_a_copied_bucket(
     fresh_cluster: FreshCluster, s3_server: WeedS3, s3_bucket: str, tmp_path: Path
 ) -> None:
@@ -145,6 +146,7 @@ def test_records_a_large_deletion_and_recovers_from_a_clock_jump(fresh_cluster: 
     assert corrected_at - timedelta(seconds=1) <= harness.log.newest.received_by(last) <= stored_at
 
 
+@pytest.mark.matrix
 def test_compaction_and_restore_each_start_a_new_recording(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     """A restore keeps the IDs and reuses revisions, so the two histories must not be mixed."""
     cluster = fresh_cluster(size=1)

@@ -62,7 +62,7 @@ def record_write(nodes: LocalNodes, operator: OperatorUnderTest, store: dict[str
     )
 
 
-@pytest.mark.parametrize("outage", ["stopped", "hanging"])
+@pytest.mark.parametrize("outage", ["stopped", pytest.param("hanging", marks=pytest.mark.matrix)])
 def test_copy_alone_restores_a_point_in_time_during_the_outage(
     fresh_cluster: Callable[..., LocalCluster], minio_server: MinioS3, tmp_path: Path, outage: str
 ) -> None:

@@ -14,6 +14,7 @@ from fakes.statefulset import StatefulSetDocuments
 from real.peers.kube_apiserver import KubeApiserver
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_blocked", [True, False])
 def test_prompt_appears_only_if_scheduling_is_not_already_blocked(
     fresh_kube_cluster: Callable[..., KubeApiserver],

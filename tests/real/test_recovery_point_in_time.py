@@ -147,6 +147,7 @@ def assert_commands_warn(driver: RecoveryDriver, flags: list[str], warning: str,
         assert warning in str(result.document["selection_warnings"]), command
 
 
+@pytest.mark.matrix
 def test_quiet_commands_warn_about_an_abandoned_history(
     driver: RecoveryDriver, recorder: OperatorUnderTest, tmp_path: Path
 ) -> None:
@@ -167,6 +168,7 @@ def test_quiet_commands_warn_about_an_abandoned_history(
     assert_commands_warn(driver, by_revision + by_time, "abandoned history", directory=tmp_path)
 
 
+@pytest.mark.matrix
 def test_quiet_commands_warn_about_a_revision_in_a_gap(
     driver: RecoveryDriver, recorder: OperatorUnderTest, tmp_path: Path
 ) -> None:

@@ -83,6 +83,7 @@ def node(fresh_kube_apiserver: Callable[..., KubeApiserver], tmp_path: Path) -> 
     node.close()
 
 
+@pytest.mark.matrix
 def test_old_token_is_accepted_only_if_the_signing_key_is_restored(node: NodeWithTokens) -> None:
     """The second recovery specifies the snapshot, because the first recovery saves a snapshot with the new key."""
     assert node.token_status() == 403

@@ -1,6 +1,6 @@
 """The README and the tutorials on real machines: install, lose etcd's data, and restore with one command.
 
-CI runs the README's steps and the systemd tutorial. The other cases are marked `matrix`.
+CI runs only the systemd tutorial, because test_kubespray.py also installs by the README and restores in place.
 """
 
 from __future__ import annotations
@@ -55,15 +55,9 @@ def run_restricted_test_pod(site: KubeadmSite) -> str:
     return phases().pop()
 
 
-@pytest.mark.parametrize(
-    ("size", "on_node"),
-    [
-        pytest.param(1, True, id="1-node"),
-        pytest.param(3, True, id="3-node", marks=pytest.mark.matrix),
-        pytest.param(1, False, id="1-workstation", marks=pytest.mark.matrix),
-        pytest.param(3, False, id="3-workstation", marks=pytest.mark.matrix),
-    ],
-)
+@pytest.mark.matrix
+@pytest.mark.parametrize("on_node", [True, False], ids=["node", "workstation"])
+@pytest.mark.parametrize("size", [1, 3])
 def test_kubeadm_cluster_is_restored_with_one_command(
     make_site: Callable[..., KubeadmSite], stock_program: Callable[[str], Path], size: int, on_node: bool
 ) -> None:

@@ -163,6 +163,7 @@ def test_stopped_unit_with_another_name_is_preferred_to_an_unused_etcd_service(m
     assert "detected etcd as systemd unit etcd@main.service" in result.err
 
 
+@pytest.mark.matrix
 def test_unit_with_another_name_can_be_configured_for_one_node(machine: Machine) -> None:
     machine.lose_data()
     (machine.units / "etcd.service").rename(machine.units / "etcd3.service")
@@ -180,6 +181,7 @@ def test_unit_with_another_name_can_be_configured_for_one_node(machine: Machine)
     assert machine.has_snapshot_data()
 
 
+@pytest.mark.matrix
 def test_member_behind_a_shell_is_replaced(
     systemd_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 from pathlib import Path
 
+import pytest
+
 from etcd_dr.adapters.talos.proto import machine_pb2
 from fakes.polling import poll_until
 from real.peers.talos import TalosSimulator
@@ -142,6 +144,7 @@ def test_reports_machine_types_and_closed_ports(talos_simulator: StartSimulator,
     assert worker.address in findings["node.worker_silent"]["member"]
 
 
+@pytest.mark.matrix
 def test_reports_kubernetes_problems_while_the_services_are_healthy(
     talos_simulator: StartSimulator, tmp_path: Path
 ) -> None:

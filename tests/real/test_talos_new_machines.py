@@ -151,6 +151,7 @@ def test_configuration_is_sent_to_another_certificate_only_after_confirmation(st
     assert confirmed.status == 0, confirmed.err
 
 
+@pytest.mark.matrix
 def test_rejected_configuration_stops_the_recovery_before_any_change(start_site: StartSite) -> None:
     """Talos quotes the part that it does not know, which is a secret here."""
     site = start_site()
@@ -209,6 +210,7 @@ def start_with_static_addresses(start_site: StartSite, *, nodes: int) -> Site:
     return site
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("nodes", "lost", "method"), [(2, 2, "restore"), (3, 1, "replace")])
 def test_machines_boot_with_dhcp_and_take_their_static_addresses(start_site: StartSite, nodes, lost, method) -> None:
     site = start_with_static_addresses(start_site, nodes=nodes)
@@ -245,6 +247,7 @@ def etcd_firewall(*addresses: str) -> dict[str, Any]:
     return document("NetworkRuleConfig", name="etcd-ingress", portSelector=ports, ingress=sources)
 
 
+@pytest.mark.matrix
 def test_survivor_is_wiped_only_after_the_installer_and_the_firewall_are_corrected(start_site: StartSite) -> None:
     """The user follows the advice of each error."""
     site = start_site(nodes=2, patches=[{"machine": {"install": {"image": installer_image("1.12.6")}}}])
@@ -391,6 +394,7 @@ def test_resumes_after_being_killed_in_every_step(start_site: StartSite, monkeyp
     site.assert_serves(b"/kept", members=1)
 
 
+@pytest.mark.matrix
 def test_failed_installation_leaves_the_survivor_intact_and_can_be_resumed(start_site: StartSite) -> None:
     site = start_site(nodes=2)
     site.back_up()

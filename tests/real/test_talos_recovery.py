@@ -89,6 +89,7 @@ def test_restores_three_nodes_from_a_snapshot(
     assert verification(result)["is_as_predicted"] is True
 
 
+@pytest.mark.matrix
 def test_restores_to_a_point_in_time_with_direct_etcd_access(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """Direct access enables the change log, revision prediction, and a test write and read after the restore.
 
@@ -179,6 +180,7 @@ def test_restore_rejects_a_healthy_cluster_and_can_continue_after_failures(
     assert harness.is_recovered()
 
 
+@pytest.mark.matrix
 def test_rebuilds_from_a_copy_of_the_surviving_member(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """Writes after the last snapshot are kept. Since Talos 1.14, etcd can have its own partition, which is also wiped.
 
@@ -249,6 +251,7 @@ def _wait_for_step(harness: TalosHarness, kind: str) -> None:
     harness.simulator.wait_until(lambda: harness.has_started_step(kind), deadline_seconds=180)
 
 
+@pytest.mark.matrix
 def test_replaces_a_lost_member_while_the_cluster_has_quorum(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """The old member ID is removed through another node. The wiped node then joins automatically."""
     simulator = talos_simulator()
@@ -347,6 +350,7 @@ def test_force_new_cluster_and_a_worker_node_block_a_recovery(talos_simulator: S
     assert f"{simulator.addresses[1]} is a worker" in candidates(harness)["restore"]["obstacle"]
 
 
+@pytest.mark.matrix
 def test_nospace_repair_requires_the_operator_role_and_etcd_access(
     talos_simulator: StartSimulator, tmp_path: Path
 ) -> None:

@@ -99,6 +99,7 @@ def find_needed(nodes: LocalNodes, cloud: SimulatedAzure, fault: Fault, keys: li
     return find_needed(nodes, cloud, fault, keys[::2]) + find_needed(nodes, cloud, fault, keys[1::2])
 
 
+@pytest.mark.matrix
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("fault", [archive, corrupt])
 def test_restore_succeeds_unless_a_problem_was_reported(nodes: LocalNodes, cloud: SimulatedAzure, fault: Fault) -> None:

@@ -205,6 +205,7 @@ def test_stale_members_count_as_voters_on_3_7(start_with_stale_member: StartClus
     assert len(upgrade.member_ids()) == 1
 
 
+@pytest.mark.matrix
 def test_promoted_members_revert_to_learners_on_3_6(start_cluster: StartCluster) -> None:
     """A member's record in the databases is only fixed when that member starts, so one rolling restart is not
     enough.
@@ -511,6 +512,7 @@ def test_checks_static_pods_for_a_kubernetes_release(
     )
 
 
+@pytest.mark.matrix
 def test_checks_and_rehearses_a_systemd_member_with_a_separate_wal_directory(
     systemd_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:
@@ -539,6 +541,7 @@ def test_checks_and_rehearses_a_systemd_member_with_a_separate_wal_directory(
     assert rehearsed["source"] == "member m1"
 
 
+@pytest.mark.matrix
 def test_check_on_talos_inspects_the_sources_that_the_role_can_read(
     talos_simulator: Callable[..., TalosSimulator], tmp_path: Path
 ) -> None:

@@ -48,6 +48,7 @@ def write(cluster: LocalCluster, stop: Event) -> int:
     return written
 
 
+@pytest.mark.matrix
 @pytest.mark.every_etcd
 def test_defragmentation_interrupts_neither_a_snapshot_nor_a_writer(
     fresh_cluster: FreshCluster, tmp_path: Path
@@ -124,6 +125,7 @@ def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FreshClus
     assert disarmed.document["alarm"] is None
 
 
+@pytest.mark.matrix
 def test_talos_nodes_are_defragmented_through_the_machine_api(talos_simulator: MakeSimulator, tmp_path: Path) -> None:
     site = TalosHarness(talos_simulator(nodes=3), tmp_path)
 
