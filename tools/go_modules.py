@@ -24,12 +24,6 @@ _HELM = "helm.sh/helm/v4"
 _KUBERNETES = "k8s.io/kubernetes"
 _BUILD_TIMEOUT_SECONDS = 3600
 
-# A higher GOGC lets the compiler spend less time on garbage collection.
-BUILD_VARIABLES = {"CGO_ENABLED": "0", "GOGC": "400"}
-# The compiler omits debug information, which the linker would strip. A mostly idle program needs no optimization either.
-OPTIMIZED = "all=-dwarf=false"
-UNOPTIMIZED = f"{OPTIMIZED} -N -l"
-
 
 def is_go_installed() -> bool:
     return shutil.which("go") is not None
@@ -118,9 +112,9 @@ def build_kubernetes(scratch: Path, program: str, *, version: str) -> Path:
     return scratch / program
 
 
-def build_static(module: Path, package: str, *, to: Path, ldflags: str = "-s -w", gcflags: str = OPTIMIZED) -> None:
-    environ = {**os.environ, **BUILD_VARIABLES, "GOFLAGS": "-mod=mod -buildvcs=false"}
-    build = ("go", "build", "-trimpath", "-gcflags", gcflags, "-ldflags", ldflags, "-o", to, package)
+def build_static(module: Path, package: str, *, to: Path, ldflags: str = "-s -w") -> None:
+    environ = {**os.environ, "CGO_ENABLED": "0", "GOFLAGS": "-mod=mod -buildvcs=false"}
+    build = ("go", "build", "-trimpath", "-ldflags", ldflags, "-o", to, package)
     run(*build, cwd=module, env=environ, timeout_seconds=_BUILD_TIMEOUT_SECONDS)
 
 

@@ -13,14 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from . import conda_forge
-from .go_modules import (
-    UNOPTIMIZED,
-    build_kubernetes,
-    build_static,
-    fetch_source,
-    init_kubernetes_module,
-    newest_release,
-)
+from .go_modules import build_kubernetes, build_static, fetch_source, init_kubernetes_module, newest_release
 from .install_directory import InstallDirectory
 from .process import ToolError, log, run
 
@@ -127,7 +120,7 @@ def _build_coredns(scratch: Path, target: Path) -> Path:
     all_plugins = re.findall(rf'"({_COREDNS}/plugin/([a-z]+))"', plugins.read_text())
     imports = [f'import _ "{package}"' for package, name in all_plugins if name in _COREDNS_PLUGINS]
     plugins.write_text("\n".join(["package plugin", *imports, ""]))
-    build_static(source, ".", to=target, gcflags=UNOPTIMIZED)
+    build_static(source, ".", to=target)
     return target
 
 
