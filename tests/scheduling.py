@@ -8,7 +8,7 @@ All tests of a file run on one worker, so that they can share a cluster. Files t
 - The `api-server` group shares one API server, which uses about 11 CPU seconds to start.
 
 A cluster uses CPU time for as long as it runs, so a test on nodes costs more if other tests slow it down. The `nodes`
-group therefore has a higher priority, and its largest cluster runs next to tests that start no servers.
+group therefore has a higher priority, and its first clusters run next to tests that start no servers.
 """
 
 from __future__ import annotations

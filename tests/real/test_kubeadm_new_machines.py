@@ -1,6 +1,6 @@
 """One command replaces destroyed kubeadm machines with blank ones.
 
-CI restores all machines of a cluster that was installed by the README. The other cases are marked `matrix`.
+Four machines overload a slow host with two CPUs, so CI runs the smaller rebuild in test_kubespray.py instead.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from real.kubeadm.sites import CREDENTIALS
 from real.kubeadm.user import User
 from real.readme_sandbox import REPLACE_MACHINES
 
-pytestmark = pytest.mark.timeout(2400)
+pytestmark = [pytest.mark.matrix, pytest.mark.timeout(2400)]
 
 SAME_NAMES = {"cp1": "cp1", "cp2": "cp2", "cp3": "cp3"}
 
@@ -99,7 +99,6 @@ def test_restores_three_machines_with_new_names_and_addresses(
         assert b"PRIVATE KEY" not in text
 
 
-@pytest.mark.matrix
 def test_restores_the_only_machine_at_its_old_address(
     make_site: Callable[..., ProductionSite], stock_program: Callable[[str], Path]
 ) -> None:
@@ -121,7 +120,6 @@ def test_restores_the_only_machine_at_its_old_address(
     site.wait_for_scheduled_snapshot(user)
 
 
-@pytest.mark.matrix
 def test_replaces_a_minority_and_then_a_majority_without_losing_data(
     make_site: Callable[..., ProductionSite], stock_program: Callable[[str], Path]
 ) -> None:
@@ -145,7 +143,6 @@ def test_replaces_a_minority_and_then_a_majority_without_losing_data(
         site.wait_for_scheduled_snapshot(user)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("lost", [["cp3"], ["cp2", "cp3"], ["cp1", "cp2", "cp3"]], ids=["minority", "majority", "all"])
 def test_resumes_after_being_killed_at_each_step(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(ProductionSite, 3)
@@ -162,7 +159,6 @@ def test_resumes_after_being_killed_at_each_step(make_site: Callable[..., Produc
     site.assert_same_cluster(SAME_NAMES)
 
 
-@pytest.mark.matrix
 def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 3)
     user = site.save_snapshot()
@@ -180,7 +176,6 @@ def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site:
     site.assert_same_cluster(SAME_NAMES)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("lost", [["cp3"], ["cp2", "cp3"], ["cp1", "cp2", "cp3"]], ids=["minority", "majority", "all"])
 def test_abort_makes_the_machines_blank_again(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(ProductionSite, 3)
@@ -195,7 +190,6 @@ def test_abort_makes_the_machines_blank_again(make_site: Callable[..., Productio
     site.assert_same_cluster(SAME_NAMES)
 
 
-@pytest.mark.matrix
 def test_refuses_machines_that_are_not_blank(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 1)
     user = site.save_snapshot()
@@ -229,7 +223,6 @@ def run_advice_on_worker(site: ProductionSite, user: User, marker: str) -> None:
         site.cluster.machines[WORKER].run("sh", "-c", command)
 
 
-@pytest.mark.matrix
 def test_changes_an_endpoint_that_was_the_address_of_the_lost_machine(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(SiteWithoutEndpoint, 1)
     user = site.save_snapshot()
@@ -251,7 +244,6 @@ class SiteWithFirstNodeAsEndpoint(ProductionSite):
     endpoint = "10.0.0.1:6443"
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("lost", [["cp1"], ["cp1", "cp2"]], ids=["minority", "majority"])
 def test_changes_the_endpoint_on_surviving_nodes(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(SiteWithFirstNodeAsEndpoint, 3)
@@ -264,7 +256,6 @@ def test_changes_the_endpoint_on_surviving_nodes(make_site: Callable[..., Produc
     site.assert_same_cluster(SAME_NAMES)
 
 
-@pytest.mark.matrix
 def test_creates_new_keys_if_the_backup_has_none(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 1)
     user = site.save_snapshot(encrypts=False)  # An unencrypted snapshot has no keys.
@@ -294,7 +285,6 @@ def test_creates_new_keys_if_the_backup_has_none(make_site: Callable[..., Produc
     site.assert_works()
 
 
-@pytest.mark.matrix
 def test_runs_on_the_new_machine_without_a_terminal(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 1)
     key = site.save_snapshot().home / "etcd-dr.key"
@@ -307,7 +297,6 @@ def test_runs_on_the_new_machine_without_a_terminal(make_site: Callable[..., Pro
     site.assert_same_cluster({"cp1": "cp1"})
 
 
-@pytest.mark.matrix
 def test_relaxes_webhooks_only_with_consent_and_until_the_run_ends(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(HardenedSite, 1)
     user = site.save_snapshot()

@@ -227,6 +227,7 @@ class Scenario:
                 assert datetime.fromisoformat(pod["creationTimestamp"]) < datetime.fromisoformat(finished_at)
 
 
+@pytest.mark.matrix
 def test_reattaches_the_retained_volume_of_a_deleted_pvc(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Retain"))
     scenario.lose_follower_pvc("etcd-1")
