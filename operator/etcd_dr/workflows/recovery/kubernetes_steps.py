@@ -73,21 +73,20 @@ def start_first_node(step: steps.StartFirstApiServer, execution: RecoveryExecuti
 
 
 def restart_kubelet(step: steps.RestartKubelet, execution: RecoveryExecution) -> StepFacts:
+    """Restart the node's kubelet.
+
+    Failures are logged, not raised, because the kubelet may be managed externally.
+    """
     if (execution.facts_of(steps.StartFirstApiServer, node=step.node) or {}).get("pod_ran_on") == step.node:
         return {
             "restarted": False,
             "why": ("the kubelet was already restarted during this recovery and is starting pods"),
         }
-    return try_restart_kubelet(step.node, execution)
-
-
-def try_restart_kubelet(name: str, execution: RecoveryExecution) -> StepFacts:
-    """Restart a node's kubelet. A failure is logged, not raised, because the kubelet may be managed externally."""
-    node = execution.kubelet_node(name)
+    node = execution.kubelet_node(step.node)
     try:
         return {"restarted": node.restart_kubelet(deadline=execution.limits.node_deadline)}
     except NodeFault as error:
-        execution.warn("recovery.kubelet_not_restarted", node=name, error=error)
+        execution.warn("recovery.kubelet_not_restarted", node=step.node, error=error)
         return {"restarted": False, "why": error.message}
 
 

@@ -9,7 +9,6 @@ from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.errors import NodeFault
 from etcd_dr.ports.control_plane import KUBELET_STOPPED, POD_NOT_STARTED, KubeletNode
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.kubernetes_steps import try_restart_kubelet
 
 
 def renew_certificates(step: steps.RenewCertificates, execution: RecoveryExecution) -> StepFacts:
@@ -80,7 +79,10 @@ def _clear_kubelet_cache(name: str, execution: RecoveryExecution) -> None:
     """
     node = execution.node(name)
     if isinstance(node, KubeletNode) and execution.has_started(steps.LiftFence | steps.StartFirstApiServer):
-        try_restart_kubelet(name, execution)
+        try:
+            node.restart_kubelet(deadline=execution.limits.node_deadline)
+        except NodeFault as error:
+            execution.warn("recovery.kubelet_not_restarted", node=name, error=error)
 
 
 def _start_kubelet_for_undo(name: str, execution: RecoveryExecution) -> bool:
