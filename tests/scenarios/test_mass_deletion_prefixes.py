@@ -27,6 +27,7 @@ from etcd_dr.domain.operator.notifications import (
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.errors import AccessDenied, ObjectLocked, StoreError
 from etcd_dr.hints import hint_commands
+from etcd_dr.operator.object_counts import SnapshotObjectCounter
 from etcd_dr.workflows.snapshots.removal import unpin_snapshot
 
 
@@ -335,6 +336,44 @@ def test_alert_names_the_prefix_if_the_store_rejects_the_pin_update(
 
     assert [alert.evidence["prefixes"] for alert in alerts] == ["/apisix/routes/"] * 2
     assert len(pins) == 2
+
+
+def test_pin_is_not_rewritten_while_an_earlier_snapshot_is_running(operator: OperatorHarness) -> None:
+    put_keys(operator, ROUTES)
+    run_scheduled_snapshot(operator)
+    delete_keys(operator, ROUTES)
+
+    with operator.scope.snapshot_lock:
+        check_for_alert(operator)
+        first_pin = stored_pin(operator)
+        check_for_alert(operator)
+        assert stored_pin(operator) == first_pin
+
+    assert check_for_alert(operator).evidence["prefixes"] == "/apisix/routes/"
+
+
+def test_prefix_is_found_if_the_deletion_is_detected_just_before_a_snapshot_finishes(
+    operator: OperatorHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put_keys(operator, ROUTES)
+    run_scheduled_snapshot(operator)
+    revision = delete_keys(operator, ROUTES)
+    publish = SnapshotObjectCounter.publish
+    pins = []
+
+    def check_and_publish(*arguments: object) -> None:
+        operator.check_for_mass_deletion(after_minutes=0)
+        pins.append(stored_pin(operator))
+        publish(*arguments)
+
+    monkeypatch.setattr(SnapshotObjectCounter, "publish", check_and_publish)
+
+    history_id = run_scheduled_snapshot(operator)
+
+    assert len(pins) == 1
+    assert restore_commands(check_for_alert(operator)) == [
+        f"etcd-dr keys restore --prefix /apisix/routes/ --from {history_id} --at-revision {revision}"
+    ]
 
 
 def test_notification_is_sent_again_when_the_prefix_becomes_known(operator: OperatorHarness) -> None:

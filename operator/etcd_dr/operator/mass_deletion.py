@@ -170,15 +170,16 @@ class MassDeletionDetector:
             good_snapshot = last_snapshot_before_drop(catalog, drop, settings)
             if self._pending_drop is None:
                 self._report(drop, good_snapshot)
+            elif drop.lost <= self._pending_drop.lost and _is_pinned_for(good_snapshot, self._pending_drop):
+                drop = self._pending_drop
             self._pending_drop = drop
-            if good_snapshot is not None:
+            if good_snapshot is not None and not _is_pinned_for(good_snapshot, drop):
                 self._unpinned = good_snapshot.id
                 self._pin(good_snapshot, drop, term)
                 self._unpinned = None
-            has_later_snapshot = catalog.newest is not None and is_after_drop(catalog.newest, drop)
-            if not has_later_snapshot and not self._runs.take_now(term, _SNAPSHOT_ORIGIN):
+            if not self._ensure_later_snapshot(catalog.newest, drop, term):
                 self._scope.read_combined_catalog()
-                return  # the running snapshot may predate the deletion, so retry on the next check
+                return  # retry on the next check
             try:
                 self._add_details_to_pin(drop, term)
             except StoreError as error:
@@ -193,6 +194,16 @@ class MassDeletionDetector:
         self._cooldown_until = self._clock.now() + _COOLDOWN
         self._readings = self._readings[-1:]
         self._needs_baseline = False
+
+    def _ensure_later_snapshot(self, newest: Snapshot | None, drop: KeyCountDrop, term: Term) -> bool:
+        """Take a snapshot of the remaining data if none exists. Return False if a running snapshot must finish first."""
+        if newest is None or not is_after_drop(newest, drop):
+            return self._runs.take_now(term, _SNAPSHOT_ORIGIN)
+        if not self._scope.snapshot_lock.locked():
+            return True
+        # A running snapshot appears in the store before it publishes which keys are missing.
+        objects = self._scope.state.objects
+        return objects is not None and objects.snapshot_id == str(newest.id)
 
     def _add_details_to_pin(self, drop: KeyCountDrop, term: Term) -> None:
         scope = self._scope
@@ -250,3 +261,7 @@ class MassDeletionDetector:
             else:
                 return
         raise errors[0]
+
+
+def _is_pinned_for(snapshot: Snapshot | None, drop: KeyCountDrop) -> bool:
+    return snapshot is not None and snapshot.pin is not None and snapshot.pin.fall == drop
