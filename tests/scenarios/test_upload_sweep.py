@@ -10,7 +10,7 @@ import pytest
 from builders.environment import FakeEnvironment
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.errors import StoreDenied
-from etcd_dr.ports.object_store import StoreEntry
+from etcd_dr.ports.object_store import StoreEntry, UnfinishedUpload
 from etcd_dr.workflows.snapshots import sweep
 from etcd_dr.workflows.snapshots.sweep import SweepOutcome, sweep_uploads
 from fakes.catalog import snapshot
@@ -29,6 +29,21 @@ def assert_kept_only_the_first(env: FakeEnvironment, outcome: SweepOutcome) -> N
     assert [leftover.name for leftover in outcome.retained] == [str(FIRST_ID)]
     assert [leftover.name for leftover in outcome.removed] == [str(SECOND_ID)]
     assert [key for key, _ in env.store.deleted] == [env.layout.data(SECOND_ID)]
+
+
+def test_upload_without_a_start_time_is_as_old_as_its_snapshot(
+    env: FakeEnvironment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    recent_id = SnapshotId.create(env.clock.now(), FIRST_ID.token)
+    uploads = [UnfinishedUpload(env.layout.data(snapshot_id), "token", None) for snapshot_id in (FIRST_ID, recent_id)]
+    monkeypatch.setattr(
+        env.store, "unfinished_uploads", lambda prefix: uploads if prefix == env.layout.snapshots else []
+    )
+
+    outcome = sweep_uploads(env.archive, grace=GRACE, dry_run=True)
+
+    assert [leftover.name for leftover in outcome.removed] == [str(FIRST_ID)]
+    assert [leftover.name for leftover in outcome.retained] == [str(recent_id)]
 
 
 def test_reports_a_denied_deletion_and_continues(env: FakeEnvironment) -> None:

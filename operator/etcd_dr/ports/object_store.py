@@ -43,11 +43,14 @@ class StoreEntry(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class UnfinishedUpload:
-    """An upload that was started but neither committed nor aborted. `token` is the store's upload ID."""
+    """An upload that was started but neither committed nor aborted. `token` is the store's upload ID.
+
+    `started_at` is None if the store omits it, as SeaweedFS 4.18 does.
+    """
 
     key: str
     token: str
-    started_at: datetime
+    started_at: datetime | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +162,7 @@ class ObjectStore(Protocol):
         """Return a URL for reading the object without credentials, or raise StoreError if that is unsupported."""
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        """Yield all objects under `prefix` in key order. For `on_omitted`, see `ReadableStore.list`."""
+        """Yield all objects under `prefix` in any order. For `on_omitted`, see `ReadableStore.list`."""
 
     def list_folders(self, prefix: str) -> Iterator[str]:
         """Yield the names of the non-empty folders directly under `prefix`.

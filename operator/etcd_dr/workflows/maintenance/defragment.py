@@ -47,6 +47,7 @@ from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.execution import RecoveryLimits
 from etcd_dr.workflows.recovery.member_steps import await_compaction
+from etcd_dr.workflows.snapshots.folders import parse_folder_name
 from etcd_dr.workflows.snapshots.slots import find_active_claim
 
 _LIMITS = RecoveryLimits()
@@ -260,10 +261,11 @@ class Defragmenter:
             yield snapshot_blocker(f"{claim.holder} is taking a snapshot")
         with suppress(StoreDenied):  # Listing uploads requires a separate permission.
             for upload in archive.store.unfinished_uploads(archive.layout.snapshots):
-                if abs(now - upload.started_at) < _MAX_UPLOAD_AGE:
+                folder = parse_folder_name(upload.key.removeprefix(archive.layout.snapshots).partition("/")[0])
+                started_at = upload.started_at or (folder.taken_at if folder else None)
+                if started_at is not None and abs(now - started_at) < _MAX_UPLOAD_AGE:
                     yield snapshot_blocker(
-                        "a snapshot upload is still in progress (started "
-                        f"{format_time_ago(upload.started_at, now=now)})"
+                        f"a snapshot upload is still in progress (started {format_time_ago(started_at, now=now)})"
                     )
 
     def _defragmentation_conflict(self, other: Defragmentation) -> DefragmentationBlocker:

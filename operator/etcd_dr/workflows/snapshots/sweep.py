@@ -86,8 +86,8 @@ def _find_unfinished_uploads(archive: Archive, now: datetime, grace: timedelta) 
     for prefix in (archive.layout.snapshots, archive.layout.undo):
         for upload in archive.store.unfinished_uploads(prefix):
             name = upload.key.removeprefix(prefix).partition("/")[0]
-            if parse_folder_name(name) is not None:
-                age = now - upload.started_at
+            if (folder := parse_folder_name(name)) is not None:
+                age = now - (upload.started_at or folder.taken_at)
                 yield Leftover(
                     name, f"unfinished upload, started {format_duration(age)} ago", age > grace, upload=upload
                 )

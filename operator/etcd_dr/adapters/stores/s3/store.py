@@ -346,7 +346,9 @@ class S3ObjectStore(S3BucketWriter):
                     return  # the store misinterpreted the request and listed objects
                 for entry in uploads:
                     if entry["Key"].startswith(prefix) and is_valid_key(entry["Key"]):
-                        yield UnfinishedUpload(key=entry["Key"], token=entry["UploadId"], started_at=entry["Initiated"])
+                        yield UnfinishedUpload(
+                            key=entry["Key"], token=entry["UploadId"], started_at=entry.get("Initiated")
+                        )
         except StoreError as error:
             if _is_listing_unavailable(error):
                 self._warn_cannot_list_uploads(error)
