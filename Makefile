@@ -4,8 +4,8 @@
 #   PYTHON                    the interpreter for .venv (3.11 or newer; default: search PATH)
 #   ETCD_DR_TOOLS_DIR         a replacement for .tools, which several clones can share
 #   ETCD_DR_TEST_ETCD_DIRS    colon-separated directories with your own etcd, etcdctl and etcdutl
-#   KUBEBUILDER_ASSETS        an envtest directory with kube-apiserver and kube-controller-manager
-#   ETCD_DR_TEST_ENVTEST_DIR  a directory with those two programs from Kubernetes 1.20, compressed with xz
+#   KUBEBUILDER_ASSETS        a directory with your own kube-apiserver and kube-controller-manager
+#   SUITE                     a test suite from tests/suites.toml (default: quick)
 #   JOBS, PYTEST_ARGS         pytest options, for example: make test JOBS=0 PYTEST_ARGS='-k pages --maxfail=1'
 
 define NOT_LINUX
@@ -27,20 +27,27 @@ LOCK := tests/requirements.lock
 VENV_STAMP := $(VENV)/.made-from-lock
 # If .venv is not built yet, the demo uses a smaller environment without the test dependencies, so it starts sooner.
 DEMO_VENV := $(if $(wildcard $(VENV_STAMP)),$(VENV),.demo)
-# Use two more workers than CPUs, because many tests spend their time waiting for etcd.
-JOBS ?= $(shell expr $$(nproc 2>/dev/null || echo 1) + 2)
+SUITE ?= quick
+JOBS ?= auto
+CPUS = $(shell nproc 2>/dev/null || echo 1)
 PYTEST_ARGS ?=
 export ETCD_DR_TOOLS_DIR ?= $(CURDIR)/.tools
 # CI images often set this variable. Without cached bytecode, every worker and tested command recompiles all modules.
 unexport PYTHONDONTWRITEBYTECODE
 
-# `--dist loadfile` runs the tests of a file on one worker, so that they can share a cluster.
-# `--no-loadscope-reorder` keeps the order from tests/scheduling.py instead of starting with the largest files.
-PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
+# A new user's `make test` skips the tests whose programs are missing. Every other suite fails instead.
+ifneq ($(SUITE),quick)
+export ETCD_DR_TEST_REQUIRE_TOOLS ?= 1
+endif
+
+# `loadfile` runs the tests of a file on one worker, so that they can share servers. The exceptions have few, long files.
+DISTRIBUTION := $(if $(filter crashes fuzz model,$(SUITE)),worksteal,loadfile)
+# Without reordering, the short unit tests come last, so the workers finish at about the same time.
+PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist $(DISTRIBUTION) --no-loadscope-reorder --suite=$(SUITE)
 TOOLS := $(BIN)/python -m tools
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test-unit test test-all robustness mutate check docs format tools tools-quick tools-ci tools-all envtest kubeadm chart pages bench release lock stubs clean
+.PHONY: help demo test-unit test test-all robustness mutate check docs format tools chart pages bench release lock stubs clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -49,29 +56,24 @@ demo: $(DEMO_VENV)/.made-from-lock ## Back up, break and recover a local three-m
 	@$(DEMO_VENV)/bin/python -m tools
 	@$(DEMO_VENV)/bin/etcd-dr demo
 
-# SUITE=ci, which .ci/run uses, adds more end-to-end tests against the oldest and the newest etcd.
-SUITE ?= quick
-pytest-args-quick := -m "not slow and not matrix"
-pytest-args-ci := -m "not matrix"
-pytest-args-all := --hypothesis-profile=thorough
-
 # The tests of the adapters are omitted, because they use real sockets, shells and timeouts. The other tests do not wait,
 # so additional workers would only add startup time.
-test-unit: JOBS = $(shell nproc 2>/dev/null || echo 1)
+test-unit: JOBS = $(CPUS)
 test-unit: $(VENV_STAMP) tools ## Run the unit tests of everything except the adapters (about a minute)
-	$(PYTEST) -q $(pytest-args-quick) tests/unit --ignore tests/unit/adapters $(PYTEST_ARGS)
+	$(PYTEST) -q tests/unit --ignore tests/unit/adapters $(PYTEST_ARGS)
 
-test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests against real etcd and S3
-	$(PYTEST) $(pytest-args-$(SUITE)) $(PYTEST_ARGS)
+test: tools ## Run the quick tests, including some against real etcd and S3, or another suite with SUITE=NAME
+	$(PYTEST) $(PYTEST_ARGS)
 
-test-all: ## Run all tests against every available etcd version (over two hours)
-	@$(MAKE) test SUITE=all
+test-all: $(VENV_STAMP) ## Run every suite that has not yet passed on the current files (many hours)
+	@$(BIN)/python -m tools.all_suites
 
 SEED ?= 1
 ROUNDS ?= 20
 ROUND ?=
 ROBUSTNESS_ARGS ?=
 
+robustness: JOBS = $(shell expr $(CPUS) + 2)
 robustness: $(VENV_STAMP) tools ## Recover real etcd from random disasters, with SEED=n ROUNDS=n (see tests/robustness/README.md)
 	@PYTHONPATH=tests:. $(BIN)/python -m robustness --seed $(SEED) --rounds $(ROUNDS) --jobs $(JOBS) $(if $(ROUND),--round $(ROUND)) $(ROBUSTNESS_ARGS)
 
@@ -79,7 +81,7 @@ MUTATE_TESTS ?= tests/unit tests/scenarios tests/contract tests/model/test_journ
 MUTATE_ARGS ?=
 
 mutate: $(VENV_STAMP) tools ## Check that the tests catch faults in retention and recovery (see tests/mutation/README.md)
-	$(BIN)/python -m pytest -q --tb=native -p tools.mutation.plugin $(pytest-args-quick) $(MUTATE_TESTS) $(MUTATE_ARGS)
+	$(BIN)/python -m pytest -q --tb=native -p tools.mutation.plugin --suite=quick $(MUTATE_TESTS) $(MUTATE_ARGS)
 
 check: $(VENV_STAMP) docs ## Check style, types, import contracts and documentation links
 	$(BIN)/ruff check .
@@ -98,22 +100,8 @@ format: $(VENV_STAMP) ## Format the code and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-tools: $(VENV_STAMP) ## Install etcd, Helm, kubectl and other programs for the tests in .tools
-	@$(TOOLS) --tests
-
-tools-quick: tools
-
-tools-all: $(VENV_STAMP) envtest ## Also install Kubernetes, a browser, MinIO, CoreDNS, cloud emulators, and etcd 3.4 to 3.7 (requires Debian, npm and Go)
-	@$(TOOLS) --ci
-	@$(BIN)/python -m tools.kubeadm --if-supported
-
-tools-ci: tools-all
-
-envtest: $(VENV_STAMP) ## Install kube-apiserver and kube-controller-manager from conda-forge, or build them with Go
-	@$(BIN)/python -m tools.envtest
-
-kubeadm: $(VENV_STAMP) ## Build kubeadm test nodes (requires root and Go; 4 minutes with micromamba, otherwise 15)
-	@$(BIN)/python -m tools.kubeadm
+tools: $(VENV_STAMP) ## Install the programs for the quick tests, or for other suites with SUITE='NAME ...'
+	@$(TOOLS) $(SUITE)
 
 chart: $(VENV_STAMP) tools ## Regenerate the chart's schema, data files, README, plain manifests and golden rendering
 	@for module in chart_schema chart_files chart_values_page chart_renderings; do $(BIN)/python -m tools.$$module || exit; done
@@ -122,6 +110,7 @@ pages: $(VENV_STAMP) ## Regenerate the reference pages in docs/
 	@for module in configuration_page findings_page metrics_page commands_page renamed_page errors_page json_output_page records_page alerts_page; do $(BIN)/python -m tools.$$module || exit; done
 
 bench: $(VENV_STAMP) tools ## Run the benchmarks against etcdctl, etcdutl and other standard tools
+	@$(TOOLS) --program rclone --program kube-apiserver
 	@for script in tests/bench/bench_*.py; do \
 	  test -e "$$script" || { echo 'no benchmarks were found in tests/bench' >&2; exit 1; }; \
 	  echo "== $$script"; PYTHONPATH=tests:. $(BIN)/python "$$script" || exit; \
@@ -141,7 +130,7 @@ stubs: ## Regenerate the gRPC stubs from the .proto files
 	@PYTHON='$(PYTHON)' sh tools/stubs.sh
 
 clean: ## Remove the virtual environments, downloaded programs, build output and caches
-	rm -rf $(VENV) .demo .tools .bench .cache build dist site .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis
+	rm -rf $(VENV) .demo .tools .bench .cache .passed-suites build dist site .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis
 	find operator tests tools -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # The package is installed in editable mode. Its entry points are in pyproject.toml, so a change requires a reinstall.

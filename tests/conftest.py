@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from contextlib import suppress
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -19,8 +21,8 @@ pytest_plugins = [
     "builders.fixtures",
     "cpu_time",
     "excluded_modules",
-    "scheduling",
     "skips",
+    "suite_selection",
     "yaml_cache",
     "real.peers.fixtures",
     "real.peers.cloud_fixtures",
@@ -29,7 +31,6 @@ pytest_plugins = [
     "real.peers.chart_fixtures",
     "real.kubeadm.failure_report",
     "real.kubeadm.fixtures",
-    "real.kubeadm.summary",
 ]
 
 # Property tests use the same examples in every run, and have no deadline, so that results do not depend on chance or on
@@ -85,3 +86,18 @@ def pytest_collection() -> Iterator[None]:
     gc.collect()
     gc.freeze()
     gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Let one worker at a time import a test file, so that the other workers find its bytecode in the cache.
+
+    In a fresh clone, every worker would otherwise rewrite the assertions of every file, which doubles the cost of
+    collection. Workers can still import different files at the same time.
+    """
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open("rb") as file:
+        with suppress(OSError):  # NFS cannot lock a file that is open only for reading.
+            fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)

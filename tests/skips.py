@@ -1,4 +1,4 @@
-"""Counts the skipped tests by reason, and turns a missing program into a failure in CI."""
+"""Counts the skipped tests by reason, and turns a missing program into a failure if programs are required."""
 
 from __future__ import annotations
 

@@ -5,7 +5,6 @@ the project root. It needs no root privileges. tools/requirements.py lists the p
 
     .tools/etcd-<version>/{etcd,etcdctl,etcdutl}     one directory per version, as reported by the binary
     .tools/bin, .tools/lib                           the other programs, and libraries that the host may lack
-    .tools/envtest/kube-apiserver                    if ETCD_DR_TEST_ENVTEST_DIR is set (see tools/envtest.py)
 
 Slow builds are cached in `~/.cache/etcd-dr` for all clones.
 """

@@ -1,7 +1,7 @@
-"""Install the missing third-party programs: `python -m tools [--tests | --ci]`.
+"""Install etcd and the missing programs of some test suites: `python -m tools [SUITE ...]`.
 
 The exit status is 1 if no suitable etcd is available. Other programs are optional, unless `ETCD_DR_TEST_REQUIRE_TOOLS=1`
-is set, as it is in CI.
+is set.
 """
 
 from __future__ import annotations
@@ -19,28 +19,31 @@ from . import requirements
 from .install_directory import InstallDirectory
 from .process import ToolError, log
 from .requirements import Requirement
-
-_PROJECT = Path(__file__).resolve().parents[1]
+from .suites import PROJECT, Suite, parse_suite
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        prog="tools", description="Install etcd for the demo, or the programs for the tests."
+    parser = argparse.ArgumentParser(prog="tools", description="Install etcd and the programs for the tests.")
+    parser.add_argument("suites", nargs="*", type=parse_suite, metavar="SUITE", help="a name from tests/suites.toml")
+    parser.add_argument(
+        "--program",
+        action="append",
+        default=[],
+        choices=list(requirements.catalog()),
+        metavar="NAME",
+        help="an additional program",
     )
-    parser.set_defaults(select=requirements.for_demo)
-    group = parser.add_mutually_exclusive_group()
-    for name, select, help_text in (
-        (
-            "--tests",
-            requirements.for_quick_tests,
-            "also install Helm, kubectl, talosctl, Prometheus, age, zstd and sshd",
-        ),
-        ("--ci", requirements.for_all_tests, "also install other etcd versions, a browser, MinIO and cloud emulators"),
-    ):
-        group.add_argument(name, action="store_const", dest="select", const=select, help=help_text)
-    install_dir = InstallDirectory(Path(os.environ.get("ETCD_DR_TOOLS_DIR") or _PROJECT / ".tools").absolute())
+    options = parser.parse_args()
+    selection = requirements_of(options.suites, *options.program)
+    install_dir = InstallDirectory(Path(os.environ.get("ETCD_DR_TOOLS_DIR") or PROJECT / ".tools").absolute())
     require_all = os.environ.get("ETCD_DR_TEST_REQUIRE_TOOLS") == "1"
-    return 0 if install_all(parser.parse_args().select(), install_dir, require_all=require_all) else 1
+    return 0 if install_all(selection, install_dir, require_all=require_all) else 1
+
+
+def requirements_of(suites: Sequence[Suite], *programs: str) -> list[Requirement]:
+    catalog = requirements.catalog()
+    names = ["etcd", *(name for suite in suites for name in suite.tools), *programs]
+    return [catalog[name] for name in dict.fromkeys(names)]
 
 
 def install_all(selection: Sequence[Requirement], install_dir: InstallDirectory, *, require_all: bool) -> bool:

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import shutil
 import tempfile
+import threading
 from collections.abc import Sequence
 from pathlib import Path
 
 from .process import run
 
-
-def is_micromamba_installed() -> bool:
-    return shutil.which("micromamba") is not None
+# Several requirements use the same packages, which micromamba extracts into one cache.
+_CACHE_LOCK = threading.Lock()
 
 
 def download(packages: Sequence[str], directory: Path, *, programs: Sequence[str]) -> None:
     """Put these programs of the packages in `directory`."""
-    with tempfile.TemporaryDirectory(dir=directory) as scratch:
+    with _CACHE_LOCK, tempfile.TemporaryDirectory(dir=directory) as scratch:
         prefix = Path(scratch) / "conda"
         run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", *packages)
         for program in programs:

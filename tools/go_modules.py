@@ -1,4 +1,4 @@
-"""Build etcd, Helm and the Kubernetes programs from their Go modules.
+"""Build etcd, Helm, crictl and the Kubernetes programs from their Go modules.
 
 The builds use the host's Go module proxy and caches, and Go verifies each module against its checksum database. etcd is
 built once in a shared cache and is linked into the tools directory of each repository clone.
@@ -21,50 +21,27 @@ _SERVER = "go.etcd.io/etcd/server/v3"
 _CTL = "go.etcd.io/etcd/etcdctl/v3"
 _UTL = "go.etcd.io/etcd/etcdutl/v3"
 _HELM = "helm.sh/helm/v4"
+_CRICTL = "sigs.k8s.io/cri-tools"
 _KUBERNETES = "k8s.io/kubernetes"
 _BUILD_TIMEOUT_SECONDS = 3600
 
 
-def is_go_installed() -> bool:
-    return shutil.which("go") is not None
-
-
 def fetch_etcd(install_dir: InstallDirectory, version: str) -> Path:
     """Install an etcd release such as 3.5.33, and build it first if it is not in the cache."""
-    cache = _etcd_cache()
+    cache = InstallDirectory(shared_cache(os.environ) / "etcd")
     with cache.lock():
-        built = cache.installed_from(version) or _build_etcd(cache, version, source=version)
+        built = cache.installed_from(version) or _build_etcd(cache, version)
     return install_dir.link_directory(f"go-{version}", built)
 
 
-def fetch_latest_etcd(install_dir: InstallDirectory, minor: str) -> Path:
-    """Install the latest patch release of a minor version, or the cached build if the Go proxy is unavailable."""
-    cache = _etcd_cache()
-    with cache.lock(), cache.staging_directory() as scratch:
-        built = cache.installed_from(minor)
-        try:
-            version = newest_release(_SERVER, minor, cwd=scratch).removeprefix("v")
-        except ToolError:
-            if built is None:
-                raise
-        else:
-            if built is None or built.name != f"etcd-{version}":
-                built = _build_etcd(cache, version, source=minor)
-    return install_dir.link_directory(f"go-{minor}", built)
-
-
-def _etcd_cache() -> InstallDirectory:
-    return InstallDirectory(shared_cache(os.environ) / "etcd")
-
-
-def _build_etcd(cache: InstallDirectory, version: str, *, source: str) -> Path:
+def _build_etcd(cache: InstallDirectory, version: str) -> Path:
     with cache.staging_directory() as scratch:
         _init_module(scratch)
         log(f"building etcd {version} with Go (1 to 3 minutes; the result is cached for all clones)")
         _require(scratch, *(f"{module}@v{version}" for module in (_SERVER, _CTL, _UTL)))
         for name, module in (("etcd", _SERVER), ("etcdctl", _CTL), ("etcdutl", _UTL)):
             build_static(scratch, module, to=scratch / name)
-        return cache.put_etcd(source, scratch)
+        return cache.put_etcd(version, scratch)
 
 
 def build_helm(directory: Path, *, version: str) -> None:
@@ -75,6 +52,16 @@ def build_helm(directory: Path, *, version: str) -> None:
     build_static(directory, f"{_HELM}/cmd/helm", to=directory / "helm", ldflags=ldflags)
 
 
+def build_crictl(directory: Path, *, version: str) -> None:
+    _init_module(directory)
+    log(f"building crictl {version} with Go (3 to 5 minutes)")
+    source = directory / "source"
+    shutil.copytree(_fetch_source(directory, _CRICTL, f"v{version}"), source, copy_function=shutil.copyfile)
+    run("chmod", "-R", "u+w", source)
+    ldflags = f"-s -w -X {_CRICTL}/pkg/version.Version={version}"
+    build_static(source, "./cmd/crictl", to=directory / "crictl", ldflags=ldflags)
+
+
 def init_kubernetes_module(scratch: Path, minor: str) -> str:
     """Create a Go module in `scratch` for building Kubernetes, and return the selected Kubernetes version.
 
@@ -83,8 +70,8 @@ def init_kubernetes_module(scratch: Path, minor: str) -> str:
     and replaces each staging directory with the published module of the same release.
     """
     _init_module(scratch)
-    version = newest_release(_KUBERNETES, minor, cwd=scratch)
-    module = fetch_source(scratch, _KUBERNETES, version)
+    version = _newest_release(_KUBERNETES, minor, cwd=scratch)
+    module = _fetch_source(scratch, _KUBERNETES, version)
     staging_version = f"v0{version.removeprefix('v1')}"  # k8s.io/api v0.37.2 belongs to Kubernetes v1.37.2
     lines = []
     for line in (module / "go.mod").read_text().splitlines():
@@ -118,7 +105,7 @@ def build_static(module: Path, package: str, *, to: Path, ldflags: str = "-s -w"
     run(*build, cwd=module, env=environ, timeout_seconds=_BUILD_TIMEOUT_SECONDS)
 
 
-def fetch_source(scratch: Path, module: str, version: str) -> Path:
+def _fetch_source(scratch: Path, module: str, version: str) -> Path:
     command = ("go", "list", "-mod=mod", "-m", "-f", "{{.Dir}}", f"{module}@{version}")
     directory = run(*command, cwd=scratch).strip()
     if not directory:
@@ -127,7 +114,7 @@ def fetch_source(scratch: Path, module: str, version: str) -> Path:
     return Path(directory)
 
 
-def newest_release(module: str, minor: str, *, cwd: Path) -> str:
+def _newest_release(module: str, minor: str, *, cwd: Path) -> str:
     versions = run("go", "list", "-m", "-versions", module, cwd=cwd, timeout_seconds=120).split()
     patches = [
         int(match[1]) for version in versions if (match := re.fullmatch(rf"v{re.escape(minor)}\.(\d+)", version))

@@ -99,7 +99,7 @@ def build(dist: Path, environ: Mapping[str, str], *, name: str) -> Path:
 
 
 def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str], etcd: Sequence[Path] = ()) -> Path:
-    layers = _cached_layers(environ)
+    layers = cached_layers(environ)
     [packages] = (layers / "python").glob("lib/python3*/site-packages")
     package_path = f"{_HOME}/{packages.relative_to(layers / 'python')}/etcd_dr"
     application_layer = {
@@ -116,7 +116,7 @@ def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str], 
 
 def build_archive_from_checkout(directory: Path, *, environ: Mapping[str, str], etcd: Sequence[Path]) -> Path:
     """Build a release-style test archive from the current checkout."""
-    python = _cached_layers(environ) / "python"
+    python = cached_layers(environ) / "python"
     [packages] = python.glob("lib/python3*/site-packages")
     package = f"python/{packages.relative_to(python)}/etcd_dr"
     contents = {
@@ -134,21 +134,19 @@ def build_archive_from_checkout(directory: Path, *, environ: Mapping[str, str], 
     return target
 
 
-def _cached_layers(environ: Mapping[str, str]) -> Path:
+def cached_layers(environ: Mapping[str, str]) -> Path:
     """Return a directory that contains the files of the `base` and `python` image layers.
 
     The etcd_dr package is not included. The directory is built on first use, and is cached for all clones of the
     repository.
     """
-    cache = InstallDirectory(shared_cache(environ) / "image")
-    inputs = [Path(module.__file__ or "") for module in (archive, relocatable_python)] + [Path(__file__)]
-    inputs += [_IMAGE / name for name in ("python-tree.sh", "left-out.txt", "requirements.lock")]
-    digest = hashlib.sha256(b"".join(path.read_bytes() for path in inputs) + sys.version.encode()).hexdigest()[:12]
+    cache = _cache(environ)
+    name = _layers_name()
     with cache.lock():
-        if (directory := cache.installed_from(f"parts-{digest}")) is None:
+        if (directory := cache.installed_from(name)) is None:
             log("building the image layers (the result is cached for all clones)")
             with cache.staging_directory() as scratch:
-                directory = scratch / f"parts-{digest}"
+                directory = scratch / name
                 directory.mkdir()
                 _build_base_layer(scratch).rename(directory / "base")
                 archive.build_python_tree(directory / "python", scratch, {**environ, "PYTHON": sys.executable})
@@ -156,6 +154,21 @@ def _cached_layers(environ: Mapping[str, str]) -> Path:
                 shutil.rmtree(next(directory.glob("python/lib/python3*/site-packages/etcd_dr")))
                 directory = cache.put_directory(directory.name, directory)
     return directory
+
+
+def has_cached_layers(environ: Mapping[str, str]) -> bool:
+    return _cache(environ).installed_from(_layers_name()) is not None
+
+
+def _cache(environ: Mapping[str, str]) -> InstallDirectory:
+    return InstallDirectory(shared_cache(environ) / "image")
+
+
+def _layers_name() -> str:
+    inputs = [Path(module.__file__ or "") for module in (archive, relocatable_python)] + [Path(__file__)]
+    inputs += [_IMAGE / name for name in ("python-tree.sh", "left-out.txt", "requirements.lock")]
+    digest = hashlib.sha256(b"".join(path.read_bytes() for path in inputs) + sys.version.encode()).hexdigest()
+    return f"parts-{digest[:12]}"
 
 
 def _add_commands(python: Path) -> None:

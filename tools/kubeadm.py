@@ -1,33 +1,27 @@
-"""Build the files for the kubeadm test nodes and cache them for all clones (`make kubeadm`).
+"""Build the files for the kubeadm test nodes and cache them for all clones.
 
     ~/.cache/etcd-dr/kubeadm/kubernetes-<version>/    kubelet, kubeadm, kube-apiserver ..., crictl, coredns, pause
     ~/.cache/etcd-dr/kubeadm/node-<version>-<n>/      the initial disk of every node (see tools/node_disk.py)
 
-The build requires root, Go, a Go module proxy and a Debian mirror, but no third-party Python packages. The tests
-download nothing, and are skipped if these files are missing or the machine cannot run nodes. With
-`ETCD_DR_TEST_REQUIRE_NODES=1`, both cases are errors.
+The build requires root, micromamba, Go and a Debian mirror. The nodes download nothing.
 
 `ETCD_DR_TEST_KUBERNETES=1.29` selects another minor version, for both the build and the tests.
 """
 
 from __future__ import annotations
 
-import argparse
 import os
 import shutil
-import sys
 import tempfile
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from . import conda_forge, kubeadm_releases, kubernetes_programs, node_disk
-from .go_modules import is_go_installed
+from . import kubernetes_programs, node_disk
 from .install_directory import InstallDirectory, shared_cache
 from .process import ToolError, log, run
 
-REQUIRE_NODES_VARIABLE = "ETCD_DR_TEST_REQUIRE_NODES"
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 # The kubelet uses these controllers, and also hugetlb if it is available (pkg/kubelet/cm in Kubernetes).
 CGROUP_V2_CONTROLLERS = ("cpu", "cpuset", "memory", "pids")
@@ -68,11 +62,6 @@ def selected_minor(environ: Mapping[str, str]) -> str:
     return environ.get("ETCD_DR_TEST_KUBERNETES") or kubernetes_programs.MINOR
 
 
-def are_nodes_required(environ: Mapping[str, str]) -> bool:
-    """Return whether the tests on nodes must fail instead of being skipped."""
-    return environ.get(REQUIRE_NODES_VARIABLE) == "1"
-
-
 def missing_requirement(environ: Mapping[str, str]) -> str:
     """Return the reason why this machine cannot build or run nodes, or an empty string if it can."""
     if os.geteuid() != 0:
@@ -88,8 +77,8 @@ def missing_requirement(environ: Mapping[str, str]) -> str:
         run("unshare", "--mount", "--net", "--pid", "--fork", "true")
     except ToolError as error:
         return f"kubeadm nodes require permission to create namespaces: {error}"
-    if find(environ) is None and not (is_go_installed() and shutil.which("apt-get")):
-        return "building the kubeadm node image requires Go and apt-get"
+    if find(environ) is None and not all(map(shutil.which, ("micromamba", "go", "apt-get"))):
+        return "building the kubeadm node image requires micromamba, Go and apt-get"
     return ""
 
 
@@ -111,12 +100,12 @@ def is_cgroup_v2(root: Path) -> bool:
 
 def build(environ: Mapping[str, str]) -> KubeadmAssets:
     """Build any missing test node assets under the cache lock. Cached assets are assumed to be complete."""
+    if reason := missing_requirement(environ):
+        raise ToolError(reason)
     cache = _cache(environ)
     with cache.lock():
         programs = cache.installed_from(f"kubernetes-{selected_minor(environ)}")
         if programs is None:
-            if not is_go_installed():
-                raise ToolError("Go is not installed")
             log("installing the Kubernetes binaries (the result is cached for all clones)")
             programs = kubernetes_programs.build(cache, selected_minor(environ))
         node = cache.installed_from(_disk_name(programs))
@@ -147,32 +136,3 @@ def _cache(environ: Mapping[str, str]) -> InstallDirectory:
 
 def _disk_name(programs: Path) -> str:
     return f"node-{programs.name.removeprefix('kubernetes-')}-{node_disk.REVISION}"
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="tools.kubeadm", description="Build the files for the kubeadm test nodes.")
-    parser.add_argument(
-        "--if-supported",
-        action="store_true",
-        help=f"do nothing if this machine cannot run nodes, or fail if {REQUIRE_NODES_VARIABLE}=1 is set",
-    )
-    if parser.parse_args().if_supported and (reason := missing_requirement(os.environ)):
-        if are_nodes_required(os.environ):
-            log(f"{REQUIRE_NODES_VARIABLE}=1 is set, but {reason}")
-            return 1
-        log(f"the tests on kubeadm nodes will be skipped: {reason}")
-        return 0
-    try:
-        assets = build(os.environ)
-        if conda_forge.is_micromamba_installed():
-            for minor in kubeadm_releases.CONDA_FORGE_MINORS:
-                kubeadm_releases.install(os.environ, minor)
-    except ToolError as error:
-        log(f"kubeadm nodes: {error}")
-        return 1
-    log(f"kubeadm nodes: Kubernetes {assets.version} in {assets.programs.parent}")
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -2,7 +2,7 @@
 
     python -m tools.kubeadm_releases 1.36 1.37
 
-`make kubeadm` installs the versions that conda-forge has. Any other version is built with Go, and only on request.
+Its suite installs the versions that conda-forge has. Any other version is built with Go, and only on request.
 """
 
 from __future__ import annotations

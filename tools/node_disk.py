@@ -23,7 +23,7 @@ PAUSE_IMAGE = f"{REGISTRY}/pause:3.10.1"
 ADDONS_IMAGE = f"{REGISTRY}/addons:built"
 HAPROXY_IMAGE = f"{REGISTRY}/haproxy:built"
 COREDNS_TAG = "built"
-REVISION = 4  # Increase this number when the disk changes, so that cached disks are rebuilt.
+REVISION = 5  # Increase this number when the disk changes, so that cached disks are rebuilt.
 
 # The official image sets cap_net_bind_service=+ep (build/server-image/kube-apiserver/Dockerfile in Kubernetes).
 _FILE_CAPABILITIES = {"kube-apiserver": 1 << 10}
@@ -115,6 +115,13 @@ libraries=$(ldd ./* $extensions | sed -n 's|^[^/]*\\(/[^ ]*\\) (0x.*|\\1|p' | so
 cd /
 cp --dereference --parents $libraries $extensions /image
 """
+# kubeadm's Corefile disables the cache for the cluster's domain, with an option that conda-forge's CoreDNS does not have.
+# The nodes resolve no other domain, so this entrypoint removes the cache. Its arguments are `-conf FILE`.
+_START_COREDNS_SCRIPT = """\
+#!/usr/local/bin/sh
+sed '/cache [0-9]* {/,/}/d' "$2" > /dev/shm/Corefile
+exec coredns -conf /dev/shm/Corefile
+"""
 # Imports the images in directory $2 into the disk at $1. The mounts are private, and containerd exits with the script.
 _IMPORT_SCRIPT = """\
 set -eu
@@ -201,13 +208,21 @@ def _import_images(scratch: Path, disk: Path, programs: Path, previous: Path | N
     images.mkdir()
     for release in filter(None, (programs, previous)):
         _pack_release(disk, images, release, pause=programs / "pause")
-    pack_programs(images / "coredns.tar", name=f"{REGISTRY}/coredns:{COREDNS_TAG}", programs=[programs / "coredns"])
+    _pack_coredns(scratch, images, programs / "coredns")
     _pack_from_disk(disk, images, HAPROXY_IMAGE, ["haproxy"])
     build_static(scratch, str(Path(__file__).with_name("node_addons.go")), to=disk / "tmp/addons")
     _pack_from_disk(disk, images, ADDONS_IMAGE, ["addons", "ip"])
     (disk / "tmp/addons").unlink()
     unshare = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
     run(*unshare, "sh", "-c", _IMPORT_SCRIPT, "sh", disk, images)
+
+
+def _pack_coredns(scratch: Path, images: Path, coredns: Path) -> None:
+    entrypoint = scratch / "start-coredns"
+    entrypoint.write_text(_START_COREDNS_SCRIPT)
+    entrypoint.chmod(0o755)
+    programs = [entrypoint, coredns, Path("/bin/sh"), Path("/bin/sed")]
+    pack_programs(images / "coredns.tar", name=f"{REGISTRY}/coredns:{COREDNS_TAG}", programs=programs)
 
 
 def _pack_release(disk: Path, images: Path, programs: Path, *, pause: Path) -> None:

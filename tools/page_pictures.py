@@ -28,7 +28,7 @@ SCREENSHOTS: dict[str, tuple[str, dict[str, Any]]] = {
 def take_screenshots(directory: Path, *, full_page: bool = False) -> list[Path]:
     program = find_chromium()
     if program is None:
-        raise SystemExit("cannot find chromium in PATH or in .tools. Install it, or run `make tools-all`.")
+        raise SystemExit("cannot find chromium in PATH or in .tools. Install it, or run `make tools SUITE=monitoring`.")
     paths = []
     with (
         serve_status_page() as client,

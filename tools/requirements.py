@@ -11,14 +11,24 @@ from pathlib import Path
 
 from etcd_dr.adapters.etcd_programs import find_runnable_etcds, supports_every_recovery
 
-from . import azurite, chromium_bundle, conda_forge, debian_suites, fake_gcs_server, go_modules, kubernetes_schemas
+from . import (
+    azurite,
+    chromium_bundle,
+    conda_forge,
+    debian_suites,
+    envtest,
+    fake_gcs_server,
+    go_modules,
+    image_archive,
+    kubeadm,
+    kubeadm_releases,
+    kubernetes_schemas,
+)
 from .install_directory import InstallDirectory
-from .upstream_releases import ETCD, HELM, KUBECTL, download
+from .kubernetes_programs import COREDNS_VERSION
+from .upstream_releases import ETCD, ETCD_3_6, HELM, KUBECTL, SEAWEEDFS, Release, download
 
 _RELEASE = "official release"
-_TALOSCTL_VERSION = "1.12.6"
-# The package of each program that CI requires only if micromamba is installed.
-CONDA_FORGE_ONLY = {"minio": "minio-server", "coredns": "coredns"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +46,15 @@ class Requirement:
     is_essential: bool = False
 
 
-def for_demo() -> list[Requirement]:
+def catalog() -> dict[str, Requirement]:
+    """Return all requirements by the names that tests/suites.toml uses."""
+    requirements = (*_etcd_versions(), *_kubernetes(), *_object_stores(), *_other_programs())
+    return {requirement.name: requirement for requirement in requirements}
+
+
+def _etcd_versions() -> list[Requirement]:
     sources = {
-        _RELEASE: _fetch_etcd_release,
+        _RELEASE: partial(_fetch_etcd_release, ETCD),
         # sid has the more recent release, but may stop providing a suitable one at any time.
         "Debian sid": partial(debian_suites.fetch_etcd, suite="sid"),
         "Debian trixie": partial(debian_suites.fetch_etcd, suite="trixie"),
@@ -48,60 +64,48 @@ def for_demo() -> list[Requirement]:
         "Download etcd 3.5.10 or later from https://github.com/etcd-io/etcd/releases, and add the directory that "
         "contains etcd, etcdctl and etcdutl to PATH. Alternatively, install Go."
     )
-    return [Requirement("etcd", _has_suitable_etcd, sources, remedy, is_essential=True)]
+    return [
+        Requirement("etcd", _has_suitable_etcd, sources, remedy, is_essential=True),
+        _debian_etcd("etcd-3.4", suite="bookworm"),
+        _debian_etcd("etcd-3.5.16", suite="trixie"),
+        _newer_etcd("etcd-3.6", ETCD_3_6.version, release=ETCD_3_6),
+        _newer_etcd("etcd-3.7", "3.7.3"),  # test_upgrades.py reproduces a bug that 3.7.4 has fixed.
+    ]
 
 
-def for_quick_tests() -> list[Requirement]:
-    helm = _program(
-        "helm",
-        HELM.version,
-        {
-            _RELEASE: partial(download, HELM),
-            "conda-forge": partial(conda_forge.download, [f"kubernetes-helm={HELM.version}"], programs=["helm"]),
-            "Go": partial(go_modules.build_helm, version=HELM.version),
-        },
-        remedy="Add helm to PATH, or install micromamba or Go.",
-    )
-    kubectl = _program(
-        "kubectl",
-        KUBECTL.version,
-        {
-            _RELEASE: partial(download, KUBECTL),
-            "conda-forge": partial(
-                conda_forge.download, [f"kubernetes-client={KUBECTL.version}"], programs=["kubectl"]
-            ),
-            "Debian trixie": partial(debian_suites.download_program, "kubectl", suite="trixie"),
-        },
-        remedy="Add kubectl to PATH, or install micromamba.",
-    )
-    talosctl = _program(
-        "talosctl",
-        _TALOSCTL_VERSION,
-        {"conda-forge": partial(conda_forge.download, [f"talosctl={_TALOSCTL_VERSION}"], programs=["talosctl"])},
-        remedy=f"Add talosctl {_TALOSCTL_VERSION} to PATH, or install micromamba.",
-    )
-    debian_programs = Requirement(
-        "age, zstd, BusyBox, ShellCheck, sshd, Prometheus and Alertmanager",
-        _has_stamps(*(f"debian-{name}" for name in debian_suites.PROGRAMS)),
-        {"Debian": debian_suites.fetch_programs},
-        remedy="Install them with your package manager.",
-    )
-    return [*for_demo(), helm, kubectl, talosctl, debian_programs]
-
-
-def for_all_tests() -> list[Requirement]:
-    on_debian = "Run the tests on Debian."
-    requirements = for_quick_tests()
-    for suite, version in ((debian_suites.PROGRAM_SUITE, "3.4"), ("trixie", "3.5.16")):
-        fetch = partial(debian_suites.fetch_etcd, suite=suite)
-        requirements.append(
-            Requirement(f"etcd {version}", _has_stamps(f"debian-{suite}"), {"Debian": fetch}, on_debian)
-        )
-    requirements += [
-        Requirement("etcd 3.6 and 3.7", _has_stamps("go-3.6", "go-3.7"), {"Go": _build_newer_etcds}, "Install Go."),
-        Requirement("Azurite", _has_stamps(azurite.SOURCE), {"npm": azurite.fetch}, "Install npm."),
+def _kubernetes() -> list[Requirement]:
+    helm_sources = {
+        _RELEASE: partial(download, HELM),
+        "conda-forge": partial(conda_forge.download, [f"kubernetes-helm={HELM.version}"], programs=["helm"]),
+        "Go": partial(go_modules.build_helm, version=HELM.version),
+    }
+    kubectl_sources = {
+        _RELEASE: partial(download, KUBECTL),
+        "conda-forge": partial(conda_forge.download, [f"kubernetes-client={KUBECTL.version}"], programs=["kubectl"]),
+        "Debian trixie": partial(debian_suites.download_program, "kubectl", suite="trixie"),
+    }
+    return [
         Requirement(
-            "fake-gcs-server", _has_stamps(fake_gcs_server.SOURCE), {"Go": fake_gcs_server.fetch}, "Install Go."
+            "nodes",
+            lambda _: not kubeadm.missing_requirement(os.environ) and kubeadm.find(os.environ) is not None,
+            {"local build": lambda _: kubeadm.build(os.environ)},
+            'See "kubeadm nodes" in tests/README.md.',
+        ),
+        Requirement(
+            "image-layers",
+            lambda _: image_archive.has_cached_layers(os.environ),
+            {"Debian and PyPI": lambda _: image_archive.cached_layers(os.environ)},
+            "Run the tests on Debian, and check that pip can reach a package index.",
+        ),
+        _program("helm", HELM.version, helm_sources),
+        _program("kubectl", KUBECTL.version, kubectl_sources),
+        _api_server("kube-apiserver", envtest.MINOR),
+        _api_server("kube-apiserver-1.20", envtest.OLDEST_MINOR),
+        Requirement(
+            "kubeadm-versions",
+            lambda _: kubeadm_releases.find(os.environ).keys() >= set(kubeadm_releases.CONDA_FORGE_MINORS),
+            {"conda-forge": _install_kubeadm_versions},
+            "Install micromamba.",
         ),
         Requirement(
             kubernetes_schemas.NAME,
@@ -110,14 +114,36 @@ def for_all_tests() -> list[Requirement]:
             "Check that pip can reach a package index.",
         ),
     ]
-    if shutil.which(chromium_bundle.NAME) is None:
-        is_met = _has_stamps(chromium_bundle.SOURCE)
-        requirements.append(Requirement("Chromium", is_met, {"Debian": chromium_bundle.fetch}, "Add chromium to PATH."))
-    if conda_forge.is_micromamba_installed():
-        for name, package in CONDA_FORGE_ONLY.items():
-            sources = {"conda-forge": partial(conda_forge.download, [package], programs=[name])}
-            requirements.append(_program(name, "conda", sources, remedy=f"Add {name} to PATH."))
-    return requirements
+
+
+def _object_stores() -> list[Requirement]:
+    seaweedfs_sources = {
+        _RELEASE: partial(download, SEAWEEDFS),
+        "conda-forge": partial(conda_forge.download, ["seaweedfs=4.18"], programs=["weed"]),
+    }
+    return [
+        _program("weed", SEAWEEDFS.version, seaweedfs_sources),
+        _conda_forge_program("rclone", "1.73.3"),
+        _conda_forge_program("minio", "2025.01.20.14.49.07", package="minio-server"),
+        Requirement("azurite", _has_stamps(azurite.SOURCE), {"npm": azurite.fetch}, "Install npm."),
+        Requirement(
+            "fake-gcs-server", _has_stamps(fake_gcs_server.SOURCE), {"Go": fake_gcs_server.fetch}, "Install Go."
+        ),
+    ]
+
+
+def _other_programs() -> list[Requirement]:
+    return [
+        _conda_forge_program("talosctl", "1.12.6"),
+        _conda_forge_program("coredns", COREDNS_VERSION),
+        Requirement(
+            "utilities",
+            _has_stamps(*(f"debian-{name}" for name in debian_suites.PROGRAMS)),
+            {"Debian": debian_suites.fetch_programs},
+            "Install age, zstd, BusyBox, ShellCheck, sshd, Prometheus and Alertmanager with your package manager.",
+        ),
+        Requirement("chromium", _has_chromium, {"Debian": chromium_bundle.fetch}, "Add chromium to PATH."),
+    ]
 
 
 def _has_suitable_etcd(install_dir: InstallDirectory) -> bool:
@@ -125,22 +151,51 @@ def _has_suitable_etcd(install_dir: InstallDirectory) -> bool:
     return any(map(supports_every_recovery, find_runnable_etcds(environ)))
 
 
-def _fetch_etcd_release(install_dir: InstallDirectory) -> None:
-    with install_dir.staging_directory() as scratch:
-        download(ETCD, scratch)
-        install_dir.put_etcd(f"release-{ETCD.version}", scratch)
-
-
-def _build_newer_etcds(install_dir: InstallDirectory) -> None:
-    for minor in ("3.6", "3.7"):
-        go_modules.fetch_latest_etcd(install_dir, minor)
+def _has_chromium(install_dir: InstallDirectory) -> bool:
+    return bool(shutil.which(chromium_bundle.NAME) or install_dir.installed_from(chromium_bundle.SOURCE))
 
 
 def _has_stamps(*sources: str) -> Callable[[InstallDirectory], bool]:
     return lambda install_dir: all(map(install_dir.installed_from, sources))
 
 
-def _program(name: str, version: str, sources: Mapping[str, Callable[[Path], None]], *, remedy: str) -> Requirement:
+def _fetch_etcd_release(release: Release, install_dir: InstallDirectory) -> None:
+    with install_dir.staging_directory() as scratch:
+        download(release, scratch)
+        install_dir.put_etcd(f"release-{release.version}", scratch)
+
+
+def _install_kubeadm_versions(_: InstallDirectory) -> None:
+    for minor in kubeadm_releases.CONDA_FORGE_MINORS:
+        kubeadm_releases.install(os.environ, minor)
+
+
+def _debian_etcd(name: str, *, suite: str) -> Requirement:
+    sources = {f"Debian {suite}": partial(debian_suites.fetch_etcd, suite=suite)}
+    return Requirement(name, _has_stamps(f"debian-{suite}"), sources, "Run the tests on Debian.")
+
+
+def _newer_etcd(name: str, version: str, *, release: Release | None = None) -> Requirement:
+    sources = {_RELEASE: partial(_fetch_etcd_release, release)} if release else {}
+    sources["Go"] = partial(go_modules.fetch_etcd, version=version)
+    return Requirement(name, lambda tools: (tools.root / f"etcd-{version}").exists(), sources, "Install Go.")
+
+
+def _api_server(name: str, minor: str) -> Requirement:
+    return Requirement(
+        name,
+        lambda _: envtest.find(os.environ, minor) is not None,
+        {"conda-forge or Go": lambda _: envtest.install(os.environ, minor)},
+        "Install micromamba.",
+    )
+
+
+def _conda_forge_program(name: str, version: str, *, package: str = "") -> Requirement:
+    source = partial(conda_forge.download, [f"{package or name}={version}"], programs=[name])
+    return _program(name, version, {"conda-forge": source})
+
+
+def _program(name: str, version: str, sources: Mapping[str, Callable[[Path], None]]) -> Requirement:
     """Return the requirement for one program in bin/. Each source puts the program in the directory that it is given."""
     stamp = f"{name}-{version}"
 
@@ -150,4 +205,4 @@ def _program(name: str, version: str, sources: Mapping[str, Callable[[Path], Non
             install_dir.put_program(stamp, scratch / name)
 
     installers = {source: partial(install, put_in_directory) for source, put_in_directory in sources.items()}
-    return Requirement(name, _has_stamps(stamp), installers, remedy)
+    return Requirement(name, _has_stamps(stamp), installers, f"Install micromamba, or add {name} {version} to PATH.")

@@ -1,8 +1,9 @@
-"""Download etcd, Helm and kubectl from their makers, pinned by version and SHA-256.
+"""Download programs from their makers, pinned by version and SHA-256.
 
-The checksums of etcd and kubectl are from Kubespray (roles/kubespray_defaults/vars/main/checksums.yml in commit
+The checksums of etcd, kubectl and crictl are from Kubespray (roles/kubespray_defaults/vars/main/checksums.yml in commit
 46dbdd39 of kubernetes-sigs/kubespray). The checksums of Helm are from its release notes
-(https://github.com/helm/helm/releases/tag/v4.2.0).
+(https://github.com/helm/helm/releases/tag/v4.2.0). Those of SeaweedFS are from public installation scripts that pin the
+same release and agree with each other.
 """
 
 from __future__ import annotations
@@ -44,6 +45,33 @@ ETCD = Release(
     {
         "amd64": "5025b5b24d81a9616b6e284ccd439b9a3df055ef8fdcdc142af3ec8f6a3b3c95",
         "arm64": "0764c5c0acef155f4bfa0487791cc5776adef66315bf16ec0653883bfd463a90",
+    },
+)
+ETCD_3_6 = Release(
+    ETCD_PROGRAMS,
+    "3.6.14",
+    ETCD.url_template,
+    {
+        "amd64": "ffe840ff9295808e88cce2794a18a5ac87f12a5203c8314d0bf6aa119b41bac5",
+        "arm64": "fa1b80565ee6fc2df1ae6f57a508b221f3ecc7d591c317c581cd8281b0842b3e",
+    },
+)
+CRICTL = Release(
+    ("crictl",),
+    "1.34.0",
+    "https://github.com/kubernetes-sigs/cri-tools/releases/download/v{version}/crictl-v{version}-linux-{architecture}.tar.gz",
+    {
+        "amd64": "a8ff2a3edb37a98daf3aba7c3b284fe0aa5bff24166d896ab9ef64c8913c9f51",
+        "arm64": "c31d252e203df5f4cf37f314bd3092eb79087e791631c1e607087c74b6d0423f",
+    },
+)
+SEAWEEDFS = Release(
+    ("weed",),
+    "4.48",
+    "https://github.com/seaweedfs/seaweedfs/releases/download/{version}/linux_{architecture}.tar.gz",
+    {
+        "amd64": "4a7d108384d044d95212d1342cdda9533fa55842c1c9b41f606ca3c8a9561124",
+        "arm64": "557e92c38c5c7d180748eb8e2b2b45e426f8e5282a4caca8e098a90d09f03a07",
     },
 )
 HELM = Release(

@@ -36,14 +36,31 @@ jobs:
       - run: make demo
       - run: make test
 
-  test:
-    name: Python ${{ matrix.python }}
+  # A push or a pull request runs the merge gate. The weekly run and a manual run have one job for each suite.
+  select:
+    name: Select the suites
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    outputs:
+      suites: ${{ steps.all.outputs.suites || '["gate"]' }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: all
+        if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        run: |
+          python3 -c 'import json, tools.suites as s; print("suites=" + json.dumps([*s.read_suites()]))' >> "$GITHUB_OUTPUT"
+
+  test:
+    name: ${{ matrix.suite }} on Python ${{ matrix.python }}
+    needs: select
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
         python: ["3.11", "3.13"]
+        suite: ${{ fromJSON(needs.select.outputs.suites) }}
     # The node image is built from Debian packages, and the tests create namespaces and cgroups as root.
     container:
       image: python:${{ matrix.python }}-bookworm
@@ -54,7 +71,6 @@ jobs:
         - /var/cache/tests
     env:
       PYTHON: python${{ matrix.python }}
-      ETCD_DR_TEST_REQUIRE_NODES: "1"
       ETCD_DR_TEST_REQUIRE_TOOLS: "1"
       XDG_CACHE_HOME: /var/cache/tests
     steps:
@@ -72,6 +88,7 @@ jobs:
         with:
           init-shell: none
       - uses: actions/cache@v4
+        if: matrix.suite == 'gate' # A copy of the node image for each suite would exceed the cache's quota.
         with:
           path: /var/cache/tests/etcd-dr
           key: programs-${{ matrix.python }}-${{ hashFiles('tools/*.py', 'deploy/image/**') }}
@@ -80,8 +97,9 @@ jobs:
           apt-get update
           apt-get install --yes iproute2 jq less mmdebstrap sudo
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make demo
-      - if: github.event_name == 'push' || github.event_name == 'pull_request'
+      - if: matrix.suite == 'gate'
         run: .ci/run
-      - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-        run: make check test-all
+      - if: matrix.suite != 'gate'
+        run: make test PYTEST_ARGS=--hypothesis-profile=thorough
+        env:
+          SUITE: ${{ matrix.suite }}

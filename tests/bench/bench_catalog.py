@@ -21,7 +21,6 @@ import re
 import shutil
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 import urllib.request
@@ -39,8 +38,8 @@ from fakes.signers import SigningUser
 from real.peers.local_cluster import preferred_etcd_binaries, to_base64
 from real.peers.s3_server import ADMIN, wait_until
 from real.peers.weed import WeedS3
+from real.programs import require_program
 
-RCLONE = str(Path(sys.executable).with_name("rclone"))
 CLUSTER = "c00"
 
 
@@ -62,12 +61,16 @@ def main() -> None:
             config["stores"] = [{"name": "main", "s3": {"bucket": "startup", **s3_settings}}]
             keys = f"access_key_id={ADMIN.access_key},secret_access_key={ADMIN.secret_key}"
             rclone_source = [f":s3,provider=Other,{keys},endpoint='{server.endpoint}':startup", "--use-server-modtime"]
-            subprocess.run([RCLONE, "copy", "-q", "--transfers=8", work / "store", *rclone_source], check=True)
+            subprocess.run(
+                [require_program("rclone"), "copy", "-q", "--transfers=8", work / "store", *rclone_source], check=True
+            )
         file = work / "etcd-dr.yaml"
         file.write_text(json.dumps(config))
         list_command = [*PROGRAM, "snapshot", "list", "--config", str(file)]
         print(f"| {count} snapshots | seconds | CPU s | resident MB | CPU ratio to rclone |\n|---|--:|--:|--:|--:|")
-        baseline_cpu = measure("rclone lsl", [RCLONE, "lsl", "-q", "--fast-list", *rclone_source], calls)
+        baseline_cpu = measure(
+            "rclone lsl", [require_program("rclone"), "lsl", "-q", "--fast-list", *rclone_source], calls
+        )
         measure("list without an index", list_command, 1, baseline_cpu)
         run_operator("operator without an index", file, baseline_cpu, until_event="index.stored")
         measure("list", list_command, calls, baseline_cpu)

@@ -20,6 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
+from programs import PROGRAM
+
 from bench.bench_save import recipient
 from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.private_memory import PrivateMemory
@@ -27,8 +29,9 @@ from bench.processor_time import child_cpu_seconds
 from bench.rounds import format_ratio
 from bench.s3_store import BUCKET
 from real.peers.local_cluster import preferred_etcd_binaries
-from real.peers.s3_server import ADMIN, venv_program
+from real.peers.s3_server import ADMIN
 from real.peers.weed import WeedS3
+from real.programs import require_program
 
 DATASET = Dataset("950k-1KB", 950_000, 1024)
 KINDS = ("directory", "S3")
@@ -126,7 +129,7 @@ def import_uncompressed(file: Path, store: Store) -> None:
 
 
 def run(program: str, *arguments: str) -> Measurement:
-    command = [venv_program(program), *arguments]
+    command = [PROGRAM if program == "etcd-dr" else require_program(program), *arguments]
     cpu_before = child_cpu_seconds()
     started = time.perf_counter()
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=ENVIRONMENT, text=True)

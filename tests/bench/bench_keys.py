@@ -23,6 +23,7 @@ from pathlib import Path
 from statistics import median
 
 import grpc
+from programs import PROGRAM
 
 from bench.etcd_files import BENCH_DIRECTORY
 from bench.private_memory import PrivateMemory
@@ -32,7 +33,6 @@ from builders.command_line import CommandLine
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from real.etcd_command_line import etcdctl_environment
 from real.peers.local_cluster import ClusterSettings, LocalCluster, preferred_etcd_binaries, revision_of, to_base64
-from real.peers.s3_server import venv_program
 
 PREFIX = b"/app/"
 PREFIX_END = b"/app0"
@@ -161,7 +161,7 @@ def read_keys(cluster: LocalCluster) -> dict[bytes, bytes]:
 
 
 def run(cluster: LocalCluster, *arguments: str) -> Measurement:
-    command = [venv_program("etcd-dr"), *arguments]
+    command = [PROGRAM, *arguments]
     environment = etcdctl_environment(cluster) | {"ETCD_DR_SCRATCH_DIR": str(cluster.directory)}
     cpu_before = child_cpu_seconds()
     started = time.perf_counter()

@@ -2,7 +2,7 @@
 
 The nodes, the S3 server and etcd-dr share this machine's CPUs, so dedicated nodes are faster. The baseline is a plain
 start of the same nodes with their data in place, timed from the first etcd process. It includes no download, shutdown,
-copying or verification. Run `make kubeadm` first.
+copying or verification. Run `make tools SUITE=cluster` first.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_kubeadm.py [--smallest]
 """
@@ -12,14 +12,12 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from datetime import datetime
 from itertools import groupby
-from pathlib import Path
 from typing import Any
 
 from etcd_dr.adapters.kubernetes.control_plane import KubeApiServer, open_api_server
@@ -31,6 +29,7 @@ from real.kubeadm.fixtures import kubeadm_skip_reason, protected
 from real.kubeadm.machines import Machine, wait_for
 from real.kubeadm.protected import ProtectedCluster
 from real.peers.local_cluster import preferred_etcd_binaries
+from real.programs import locate_program
 from tools import kubeadm
 
 NODES = 3
@@ -51,13 +50,12 @@ def main() -> int:
     options = parser.parse_args()
     kit = kubeadm.find(os.environ)
     skip_reason = kubeadm_skip_reason()
-    tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
-    helm = shutil.which("helm", path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
+    helm = locate_program("helm")
     if kit is None or skip_reason or helm is None:
         print(f"not measured: {skip_reason or 'helm is not installed: run `make tools`'}")
         return 0
     size = 1 if options.smallest else NODES
-    with protected(size, kit=kit, etcd=preferred_etcd_binaries(os.environ), helm=Path(helm)) as cluster:
+    with protected(size, kit=kit, etcd=preferred_etcd_binaries(os.environ), helm=helm) as cluster:
         report = measure_restore(cluster)
         baseline = measure_plain_start(cluster.cluster)
     print("\n".join(format_table(report, baseline)), flush=True)

@@ -24,8 +24,9 @@ from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.domain.operator.leadership import LeaseTimings
 from etcd_dr.operator.leadership import LeaseHolder
 from fakes.context import fake_context
-from real.peers.kube_apiserver import KubeApiserver, find_kube_apiserver
+from real.peers.kube_apiserver import KubeApiserver
 from real.peers.local_cluster import preferred_etcd_binaries
+from tools import envtest
 
 ROUNDS = 20
 SHORT_TIMINGS = LeaseTimings(lease_seconds=3.0, renew_deadline_seconds=1.5, retry_seconds=0.2, request_seconds=1.0)
@@ -39,13 +40,13 @@ def main() -> None:
     options = parser.parse_args()
     leases = 2 if options.smallest else options.leases
     timings = SHORT_TIMINGS if options.smallest else LeaseTimings()
-    program = find_kube_apiserver()
+    programs = envtest.find(os.environ)
     binaries = preferred_etcd_binaries(os.environ)
-    if program is None or binaries is None:
-        raise SystemExit("kube-apiserver and etcd are required: run `make envtest tools`")
+    if programs is None or binaries is None:
+        raise SystemExit("kube-apiserver and etcd are required: run `make tools SUITE=integration`")
     with (
         tempfile.TemporaryDirectory() as directory,
-        KubeApiserver(Path(directory), program=program, etcd_binaries=binaries) as server,
+        KubeApiserver(Path(directory), program=programs / envtest.API_SERVER, etcd_binaries=binaries) as server,
     ):
         api = open_api(kubeconfig=server.admin_kubeconfig, namespace="default")
         names = [f"c{number}" for number in range(leases)]

@@ -2,7 +2,7 @@
 
 The baseline is `kubeadm init` and two `kubeadm join` commands on machines that already have the images. It creates an
 empty cluster, and includes no download, verification or snapshot. All machines share this machine's CPUs. Run
-`make kubeadm` first.
+`make tools SUITE=cluster` first.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_new_machines.py [--smallest]
 """
@@ -13,7 +13,6 @@ import argparse
 import compileall
 import json
 import os
-import shutil
 import sys
 import tempfile
 import time
@@ -28,6 +27,7 @@ from real.kubeadm.sites import CREDENTIALS, STORE_FLAG
 from real.kubeadm.store import ExternalS3Server
 from real.kubeadm.user import User
 from real.peers.local_cluster import preferred_etcd_binaries
+from real.programs import locate_program
 from tools import kubeadm
 from tools.image_archive import build_archive_from_checkout
 
@@ -46,8 +46,7 @@ def main() -> int:
     options = parser.parse_args()
     kit = kubeadm.find(os.environ)
     skip_reason = kubeadm_skip_reason()
-    tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
-    zstd = shutil.which("zstd", path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
+    zstd = locate_program("zstd")
     if kit is None or skip_reason or zstd is None:
         print(f"not measured: {skip_reason or 'zstd is not installed: run `make tools`'}")
         return 0
@@ -62,7 +61,7 @@ def main() -> int:
     ):
         release = Path(tempfile.mkdtemp(dir=directory))
         archive = build_archive_from_checkout(release, environ=os.environ, etcd=programs)
-        site = ProductionSite(network, store, kit=kit, archive=archive, zstd=Path(zstd))
+        site = ProductionSite(network, store, kit=kit, archive=archive, zstd=zstd)
         with site.cleanup:
             site.create(1 if options.smallest else NODES, etcd)
             user = site.save_snapshot()

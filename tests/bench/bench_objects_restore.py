@@ -15,7 +15,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import shutil
 import statistics
 import subprocess
 import sys
@@ -32,6 +31,7 @@ from real.lost_objects import kube_command_line, open_admin_api
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.kube_controllers import KubeControllers, is_ready_for_pods
 from real.peers.local_cluster import preferred_etcd_binaries
+from real.programs import locate_program
 from real.shop import delete_shop, fill_shop, settle, shop_objects, wait_while
 from tools import envtest
 
@@ -53,11 +53,10 @@ def main() -> None:
     parser.add_argument("--smallest", action="store_true", help="run one round as a smoke test")
     options = parser.parse_args()
     precompile()
-    programs = next(envtest.find_control_plane_dirs(os.environ), None)
-    tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
-    kubectl = shutil.which("kubectl", path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
+    programs = envtest.find(os.environ)
+    kubectl = locate_program("kubectl")
     if programs is None or kubectl is None:
-        print("not measured: needs kube-apiserver, its controllers and kubectl: run `make envtest tools`")
+        print("not measured: needs kube-apiserver, its controllers and kubectl: run `make tools SUITE=integration`")
         return
     with (
         tempfile.TemporaryDirectory(prefix="etcd-dr-bench-") as directory,

@@ -42,8 +42,9 @@ from bench.rounds import alternate, format_ratio, format_spread
 from bench.s3_store import BUCKET, s3_store
 from real.operator_process import OperatorUnderTest
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
-from real.peers.s3_server import ADMIN, venv_program
+from real.peers.s3_server import ADMIN
 from real.peers.weed import WeedS3
+from real.programs import require_program
 from real.quiet_cron import cron_of_half_a_day_ago
 
 DATASETS = (
@@ -194,7 +195,7 @@ def measure_baseline(work: Path, etcd: LiveEtcd, s3: WeedS3, binaries: EtcdBinar
     phases = {
         "save": timed([binaries.etcdctl, *etcd.etcdctl_flags, "snapshot", "save", file], {"ETCDCTL_API": "3"}),
         "status": timed([binaries.etcdutl or binaries.etcdctl, "snapshot", "status", file, "-w", "json"]),
-        "upload": timed([venv_program("rclone"), "copyto", file, f"local:{BUCKET}/baseline/snapshot.db"], remote),
+        "upload": timed([require_program("rclone"), "copyto", file, f"local:{BUCKET}/baseline/snapshot.db"], remote),
     }
     file.unlink()
     return Run(sum(phases.values()), phases, child_cpu_seconds() - cpu_before)

@@ -17,7 +17,6 @@ import argparse
 import compileall
 import hashlib
 import os
-import shutil
 import statistics
 import subprocess
 import sys
@@ -33,6 +32,7 @@ from fakes.etcd_database import EtcdDatabase
 from real.peers.local_cluster import preferred_etcd_binaries
 from real.peers.s3_server import ADMIN
 from real.peers.weed import WeedS3
+from real.programs import locate_program
 
 SNAPSHOTS = 50
 PROGRAM = (str(Path(sys.executable).parent / "etcd-dr"),)
@@ -78,10 +78,10 @@ def reference_commands() -> list[tuple[str, list[str]]]:
     except ToolMissing:
         print("| etcdctl: not installed |", file=sys.stderr)
     for name in ("rclone", "restic", "aws"):
-        path = shutil.which(name, path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")
+        path = locate_program(name)
         if path is not None:
             argument = "--version" if name == "aws" else "version"
-            commands.append((f"{name} {argument}", [path, argument]))
+            commands.append((f"{name} {argument}", [str(path), argument]))
     return commands
 
 

@@ -14,7 +14,6 @@ import argparse
 import json
 import os
 import re
-import shutil
 import tempfile
 import time
 from pathlib import Path
@@ -27,6 +26,7 @@ from real.peers.local_cluster import preferred_etcd_binaries
 from real.peers.talos import TalosSimulator
 from real.peers.talos.client import reset_request
 from real.peers.talos.settings import REAL_TIMINGS, TalosSettings, Timings
+from real.programs import locate_program
 from real.talos_harness import TalosHarness
 
 _TIMEOUT_SECONDS = 900.0
@@ -57,11 +57,10 @@ def main() -> None:
 def _create_simulator(directory: Path, pace: Timings) -> TalosSimulator:
     directory.mkdir()
     binaries = preferred_etcd_binaries(os.environ)
-    tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
-    talosctl = shutil.which(tools / "bin" / "talosctl") or shutil.which("talosctl")
+    talosctl = locate_program("talosctl")
     if talosctl is None:
         raise SystemExit("talosctl is not installed: add it to PATH, or run `make tools`")
-    settings = TalosSettings(binaries, Path(talosctl), timings=pace, load_balancer=True)
+    settings = TalosSettings(binaries, talosctl, timings=pace, load_balancer=True)
     return TalosSimulator(directory / "double", settings=settings)
 
 

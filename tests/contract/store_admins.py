@@ -46,7 +46,7 @@ class StoreAdmin(ExitStack):
     """An empty store. `settings` is the content of its configuration section."""
 
     kind: ClassVar[str]
-    is_slow: ClassVar[bool] = False
+    suite: ClassVar[str] = "quick"
     settings: dict[str, Any]
 
     def __init__(self, request: pytest.FixtureRequest) -> None:
@@ -151,7 +151,7 @@ class MockS3Admin(StoreAdmin):
 
 class MinioAdmin(StoreAdmin):
     kind = "s3"
-    is_slow = True
+    suite = "integration"
 
     def start(self) -> None:
         server = self.fixture("minio_server")
@@ -240,7 +240,7 @@ class SimulatedGcsAdmin(SimulatedAdmin):
 
 class AzuriteAdmin(StoreAdmin):
     kind = "azure"
-    is_slow = True
+    suite = "stores"
 
     def start(self) -> None:
         self.settings = self.fixture("azure_container").settings
@@ -267,7 +267,7 @@ class AzuriteAdmin(StoreAdmin):
 
 class GcsEmulatorAdmin(StoreAdmin):
     kind = "gcs"
-    is_slow = True
+    suite = "stores"
 
     def start(self) -> None:
         self._server = self.fixture("gcs_server")
@@ -298,7 +298,7 @@ ADMINS = (
 def on_stores_with(method: str, *, except_kinds: tuple[str, ...] = ()) -> pytest.MarkDecorator:
     """Run a test for each administrator that has the method. The module must define the fixture `admin`."""
     parameters = [
-        pytest.param(admin, marks=[pytest.mark.slow] if admin.is_slow else [])
+        pytest.param(admin, marks=pytest.mark.suite(admin.suite))
         for admin in ADMINS
         if hasattr(admin, method) and admin.kind not in except_kinds
     ]

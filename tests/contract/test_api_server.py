@@ -164,7 +164,7 @@ def _allowed_nodes(pod: dict[str, Any]) -> list[str]:
     return [node for term in selector["nodeSelectorTerms"] for node in term["matchFields"][0]["values"]]
 
 
-@pytest.fixture(params=[pytest.param("fake"), pytest.param("kubernetes", marks=pytest.mark.slow)])
+@pytest.fixture(params=[pytest.param("fake"), pytest.param("kubernetes", marks=pytest.mark.suite("integration"))])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     if request.param == "fake":
         fake = FakeKubernetes({NODE: True}, addresses={NODE: HOST}, missing_endpoints={HOST}, runs_pods=False)
@@ -308,7 +308,7 @@ def test_lists_api_server_pods_with_the_state_of_their_nodes(cluster: Cluster) -
     assert cluster.since < first.heartbeat_revision < second.heartbeat_revision
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 @pytest.mark.parametrize("cluster", ["kubernetes"], indirect=True)
 @pytest.mark.parametrize(
     ("node_address", "flags", "advertised"),
@@ -344,7 +344,7 @@ def test_lists_nodes_and_pending_certificate_requests(cluster: Cluster) -> None:
     assert cluster.server.nodes_and_requests(deadline=TIMEOUT_SECONDS).requests == ()
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_distinguishes_a_certificate_error_from_a_stopped_server(kube_apiserver: KubeApiserver) -> None:
     """Retrying helps only if the server is down."""
     kubeconfig = kube_apiserver.admin_kubeconfig.read_bytes()

@@ -239,6 +239,7 @@ class TestMember(ChangeFeedContract):
 
 
 @pytest.mark.parametrize("is_real", [pytest.param(False, id="fake"), pytest.param(True, id="real")])
+@pytest.mark.suite("integration")
 def test_feed_fails_if_the_member_loses_its_leader(is_real: bool, fresh_cluster: Callable[..., LocalCluster]) -> None:
     """Otherwise, the feed would wait forever and the cluster would appear idle."""
     keyspace = MemberKeyspace(fresh_cluster(size=3)) if is_real else FakeKeyspace()
@@ -338,6 +339,7 @@ def test_reads_the_history_of_a_data_directory(tmp_path: Path) -> None:
     check_history_contract(keyspace, keyspace.open_history)
 
 
+@pytest.mark.suite("integration")
 def test_reads_the_history_of_a_member_and_its_snapshot(fresh_cluster: Callable[..., LocalCluster]) -> None:
     """Also covers etcd's batches of 1,000 revisions, fragmented responses, and a compaction between two reads."""
     keyspace = MemberKeyspace(fresh_cluster(size=1))
@@ -356,6 +358,7 @@ def test_reads_the_history_of_a_member_and_its_snapshot(fresh_cluster: Callable[
     assert {len(change.value) for change in changes if change.key == A} == {600_000}
 
 
+@pytest.mark.suite("integration")
 def test_learner_rejects_a_feed_and_a_paused_member_times_out(fresh_cluster: Callable[..., LocalCluster]) -> None:
     keyspace = MemberKeyspace(fresh_cluster(size=1))
     learner = keyspace.cluster.add_learner()

@@ -62,7 +62,7 @@ class RealCodecs:
 Codecs = FakeCodecs | RealCodecs
 
 
-@pytest.fixture(params=["fake", "zstd-age", pytest.param("age-plugin", marks=pytest.mark.slow)])
+@pytest.fixture(params=["fake", "zstd-age", pytest.param("age-plugin", marks=pytest.mark.suite("integration"))])
 def codecs(request: pytest.FixtureRequest, tmp_path: Path) -> Codecs:
     age = request.getfixturevalue("stock_program")("age") if request.param == "age-plugin" else None
     return FakeCodecs() if request.param == "fake" else RealCodecs(tmp_path, age)

@@ -362,7 +362,7 @@ def planes(
         yield plane_of
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 class RealNode:
     """Provides a `machine` that runs real etcd."""
 
@@ -627,7 +627,7 @@ class TestSystemd(RealProcessContract, FencingContract):
         assert any("asserts failed" in line and node.id in line for line in node.inspect().log_tail)
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("recovery")
 class TestSystemdData(RemoteDataContract):
     platform = "systemd"
 
@@ -641,7 +641,7 @@ def etcd(
         yield statefulset
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("pods-contract")
 @pytest.mark.timeout(1800)
 class TestPods(ProcessContract, DataContract):
     """Overrides the tests that do not apply to pods with the equivalent behavior or an expected failure."""

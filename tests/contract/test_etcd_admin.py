@@ -173,6 +173,7 @@ class TestGrpcAdmin(EtcdAdminContract):
 
 
 @pytest.mark.parametrize("is_real", [pytest.param(False, id="fake"), pytest.param(True, id="real")])
+@pytest.mark.suite("integration")
 def test_without_quorum_writes_time_out_but_keys_can_be_counted(is_real: bool, fresh_cluster: ClusterFactory) -> None:
     etcd = RealClusterDriver(fresh_cluster(size=2)) if is_real else FakeClusterDriver()
     for index in range(1, len(etcd.connector.endpoints)):
@@ -186,6 +187,7 @@ def test_without_quorum_writes_time_out_but_keys_can_be_counted(is_real: bool, f
             dead.put(b"a", b"b", deadline=TIMEOUT_SECONDS)
 
 
+@pytest.mark.suite("integration")
 def test_full_member_accepts_writes_after_defragmentation_and_disarming(fresh_cluster: ClusterFactory) -> None:
     etcd = RealClusterDriver(fresh_cluster(size=1, quota_bytes=1 << 20))
     revisions = []
@@ -206,6 +208,7 @@ def test_full_member_accepts_writes_after_defragmentation_and_disarming(fresh_cl
         assert admin.put(b"/again", b"1", deadline=TIMEOUT_SECONDS) > revisions[-1]
 
 
+@pytest.mark.suite("integration")
 def test_promotes_a_learner_that_has_caught_up(fresh_cluster: ClusterFactory) -> None:
     """The learner's own status reflects the promotion after a short delay."""
     etcd = RealClusterDriver(fresh_cluster(size=1))

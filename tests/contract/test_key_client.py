@@ -160,7 +160,7 @@ class TestFakeKeyClient(KeyClientContract):
         return lambda key: client.put(key, b"leased", lease=LEASE_ID)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 @pytest.mark.every_etcd
 class TestGrpcKeyClient(KeyClientContract):
     @pytest.fixture

@@ -32,7 +32,7 @@ def open_leases(stack: ExitStack, kubeconfig: Path, namespace: str, *, seconds: 
     return KubernetesLeases(api, group="test", clusters=["prod"], seconds=seconds)
 
 
-@pytest.fixture(params=["fake", pytest.param("kubernetes", marks=pytest.mark.slow)])
+@pytest.fixture(params=["fake", pytest.param("kubernetes", marks=pytest.mark.suite("kubernetes"))])
 def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
     """Open a new connection to the same leases, as another replica would."""
     if request.param == "fake":
@@ -79,7 +79,7 @@ def test_rejects_a_conflicting_create_or_update(connect: Connect) -> None:
     assert [record.holder for record in other.list()] == ["one"]
 
 
-@pytest.mark.slow
+@pytest.mark.suite("kubernetes")
 def test_times_out_if_the_api_server_hangs(kube_apiserver: KubeApiserver, kube_namespace: str) -> None:
     """A paused server accepts connections but never responds."""
     with ExitStack() as stack:

@@ -27,7 +27,7 @@ MATCHING_TAG = {"Key": "team", "Value": OBJECT_TAGS["team"]}
 OTHER_TAG = {"Key": "temporary", "Value": "yes"}
 
 
-@pytest.fixture(params=["mock", pytest.param("minio", marks=pytest.mark.slow)])
+@pytest.fixture(params=["mock", pytest.param("minio", marks=pytest.mark.suite("integration"))])
 def bucket(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Bucket]:
     if request.param == "mock":
         bucket = MockBucket(tmp_path)

@@ -199,7 +199,7 @@ class TestFakeTalos(MemberFilesContract):
             )
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 class TestTalos(MemberFilesContract):
     """The real client, connected to a simulated Talos node on which etcd has not started."""
 

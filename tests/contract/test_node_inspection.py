@@ -149,12 +149,12 @@ def assert_diagnosis(node: StoppedNode, *, finding: str, verdict: MemberVerdict,
     assert member.cause is cause, member.evidence
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_a_stopped_member(node: StoppedNode) -> None:
     assert_diagnosis(node, finding="etcd.down", verdict=MemberVerdict.DOWN)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_a_missing_data_directory(node: StoppedNode) -> None:
     node.remove()
 
@@ -167,14 +167,14 @@ def test_detects_an_empty_data_directory(node: StoppedNode) -> None:
     assert_diagnosis(node, finding="data.missing", verdict=MemberVerdict.WIPED)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_a_renamed_member_directory(node: StoppedNode) -> None:
     (node.data / "member").rename(node.data / "old")
 
     assert_diagnosis(node, finding="data.missing", verdict=MemberVerdict.WIPED)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_a_member_that_was_bootstrapped_again_empty(node: StoppedNode) -> None:
     node.bootstrap_empty()
 
@@ -187,7 +187,7 @@ def test_detects_an_unmounted_disk(unmounted_node: StoppedNode) -> None:
     assert_diagnosis(unmounted_node, finding="data.not_mounted", verdict=MemberVerdict.UNKNOWN)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_an_unmounted_disk_with_new_data_in_its_mount_point(unmounted_node: StoppedNode) -> None:
     unmounted_node.bootstrap_empty()
 
@@ -202,7 +202,7 @@ def test_detects_an_unmounted_disk_with_new_data_in_its_mount_point(unmounted_no
         pytest.param("link/my disk/etcd/data", r"my\040disk", id="several links and a space"),
     ],
 )
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_an_unmounted_disk_behind_symbolic_links(
     unmounted_node: StoppedNode, tmp_path: Path, data_link: str, mount_point: str
 ) -> None:
@@ -216,7 +216,7 @@ def test_detects_an_unmounted_disk_behind_symbolic_links(
     assert_diagnosis(unmounted_node, finding="data.not_mounted", verdict=MemberVerdict.UNKNOWN)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_mounted_disk_behind_a_symbolic_link_is_not_reported(unmounted_node: StoppedNode, tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to("/")
     (tmp_path / "fstab").write_text(f"/dev/sda1 {tmp_path / 'link'} ext4 defaults 0 2\n")
@@ -231,35 +231,35 @@ def test_detects_a_missing_wal(node: StoppedNode) -> None:
     assert_diagnosis(node, finding="data.damaged", verdict=MemberVerdict.DAMAGED)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_a_zeroed_wal(node: StoppedNode) -> None:
     node.wal.write_bytes(bytes(8192))
 
     assert_diagnosis(node, finding="data.damaged", verdict=MemberVerdict.DAMAGED)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_a_missing_database(node: StoppedNode) -> None:
     node.database.unlink()
 
     assert_diagnosis(node, finding="data.damaged", verdict=MemberVerdict.DOWN)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_a_zeroed_database(node: StoppedNode) -> None:
     node.database.write_bytes(bytes(8192))
 
     assert_diagnosis(node, finding="data.damaged", verdict=MemberVerdict.DAMAGED)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_disk_errors(node: StoppedNode) -> None:
     node.fail("ls", "Input/output error")
 
     assert_diagnosis(node, finding="data.damaged", verdict=MemberVerdict.DAMAGED)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 @pytest.mark.parametrize(
     ("tmpfs_option", "finding"),
     [pytest.param("size=1m", "disk.full", id="no space"), pytest.param("nr_inodes=6", "disk.inodes", id="no inodes")],
@@ -279,21 +279,21 @@ def test_detects_a_failed_start(node: StoppedNode) -> None:
     assert_diagnosis(node, finding="etcd.down", verdict=MemberVerdict.DOWN, cause=Cause.MANIFEST_WRONG)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_a_port_conflict(node: StoppedNode) -> None:
     node.log_failed_start("listen tcp :2380: bind: address already in use")
 
     assert_diagnosis(node, finding="log.address", verdict=MemberVerdict.DOWN, cause=Cause.MANIFEST_WRONG)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_a_changed_peer_address(node: StoppedNode) -> None:
     node.change_peer_port()
 
     assert_diagnosis(node, finding="etcd.readdressed", verdict=MemberVerdict.DOWN, cause=Cause.ADDRESS_CHANGED)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_detects_force_new_cluster(node: StoppedNode) -> None:
     node.write_etcd_manifest("--force-new-cluster")
 

@@ -138,7 +138,7 @@ class TestFake(ObjectLockContract):
         return FakeBucket()
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 class TestS3(ObjectLockContract):
     @pytest.fixture(params=[pytest.param("minio_server", id="minio"), pytest.param("s3_server", id="seaweedfs")])
     def server(self, request: pytest.FixtureRequest) -> S3Server:

@@ -272,7 +272,7 @@ class TestFakeObjectServer(ObjectServerContract):
         return Collection(server, "shop")
 
 
-@pytest.mark.slow
+@pytest.mark.suite("kubernetes")
 class TestKubernetesObjects(ObjectServerContract):
     @pytest.fixture
     def config_maps(self, kube_apiserver: KubeApiserver, kube_namespace: str) -> Iterator[Collection]:

@@ -40,7 +40,9 @@ class Traits:
     put_if_absent: bool = True
     """rclone ignores If-None-Match."""
     orders_by_key: bool = True
-    """S3 sorts listings by the full key. SeaweedFS walks a tree, so it lists `a/b` before `a-b`."""
+    """S3 sorts listings by the full key. SeaweedFS walks a tree, and rclone 1.73 does not sort by name."""
+    serves_folders: bool = False
+    """SeaweedFS 4.18 does not report the name of a folder as a missing object."""
     removes_empty_folders_immediately: bool = True
     """SeaweedFS lists a folder for a few seconds after its last object is deleted."""
     keeps_folders_of_aborted_uploads: bool = False
@@ -50,6 +52,8 @@ class Traits:
     uses_system_clock: bool = True
     lists_unfinished_uploads: bool = True
     """GCS has no API to list resumable uploads. They expire after a week."""
+    dates_unfinished_uploads: bool = True
+    """SeaweedFS 4.18 omits the start time."""
 
 
 @dataclass(frozen=True)
@@ -87,12 +91,19 @@ def minio_backend(request: pytest.FixtureRequest) -> Backend:
 
 
 def seaweedfs_backend(request: pytest.FixtureRequest) -> Backend:
-    traits = Traits(orders_by_key=False, removes_empty_folders_immediately=False)
+    traits = Traits(
+        orders_by_key=False,
+        removes_empty_folders_immediately=False,
+        dates_unfinished_uploads=False,
+        serves_folders=True,
+    )
     return s3_backend(request, request.getfixturevalue("s3_server"), traits)
 
 
 def rclone_backend(request: pytest.FixtureRequest) -> Backend:
-    traits = Traits(put_if_absent=False, accepts_arbitrary_names=False, keeps_folders_of_aborted_uploads=True)
+    traits = Traits(
+        put_if_absent=False, orders_by_key=False, accepts_arbitrary_names=False, keeps_folders_of_aborted_uploads=True
+    )
     return s3_backend(request, request.getfixturevalue("rclone_server"), traits)
 
 
@@ -124,12 +135,12 @@ def gcs_backend(request: pytest.FixtureRequest) -> Backend:
         pytest.param(fake_backend, id="fake"),
         pytest.param(partial(fake_backend, put_if_absent=False), id="fake-without-conditional-writes"),
         pytest.param(directory_backend, id="directory"),
-        pytest.param(minio_backend, id="minio", marks=pytest.mark.slow),
-        pytest.param(seaweedfs_backend, id="seaweedfs", marks=pytest.mark.slow),
-        pytest.param(rclone_backend, id="rclone", marks=pytest.mark.slow),
-        pytest.param(mock_s3_backend, id="mock-s3", marks=pytest.mark.slow),
-        pytest.param(azurite_backend, id="azurite", marks=pytest.mark.slow),
-        pytest.param(gcs_backend, id="gcs", marks=pytest.mark.slow),
+        pytest.param(minio_backend, id="minio", marks=pytest.mark.suite("integration")),
+        pytest.param(seaweedfs_backend, id="seaweedfs", marks=pytest.mark.suite("integration")),
+        pytest.param(rclone_backend, id="rclone", marks=pytest.mark.suite("stores")),
+        pytest.param(mock_s3_backend, id="mock-s3", marks=pytest.mark.suite("integration")),
+        pytest.param(azurite_backend, id="azurite", marks=pytest.mark.suite("stores")),
+        pytest.param(gcs_backend, id="gcs", marks=pytest.mark.suite("stores")),
     ]
 )
 def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
@@ -327,16 +338,18 @@ def test_lists_unfinished_uploads_by_prefix_and_aborts_them_idempotently(backend
     store.abort_unfinished(entry)
 
     assert entry.key == "v1/prod/data"
-    assert entry.started_at.tzinfo is not None
+    if backend.traits.dates_unfinished_uploads:
+        assert entry.started_at.tzinfo is not None
     assert [remaining.key for remaining in store.unfinished_uploads("")] == ["v1/test/data"]
     assert keys(store) == []
 
 
-def test_every_read_of_a_missing_object_raises_object_missing(store: ObjectStore) -> None:
+def test_every_read_of_a_missing_object_raises_object_missing(backend: Backend, store: ObjectStore) -> None:
     store.put("v1/prod/cluster.json", b"{}", if_absent=True)
+    folders = () if backend.traits.serves_folders else ("v1/prod",)
 
     for key, read in itertools.product(
-        ("v1/prod/nothing", "v1/prod", "v1/prod/cluster.json/deeper", "v2"),
+        ("v1/prod/nothing", *folders, "v1/prod/cluster.json/deeper", "v2"),
         (store.head, lambda key: store.get(key, limit_bytes=10), lambda key: read_all(store, key)),
     ):
         with pytest.raises(ObjectMissing) as raised:
@@ -348,14 +361,15 @@ def test_lists_keys_under_the_prefix_in_order(backend: Backend, store: ObjectSto
     """A prefix matches as a string, so it needs a trailing slash to select a single folder."""
     names = ["v1/prod/a", "v1/prod/b/c", "v1/prod/b/d", "v1/prod2/a", "v1/test/a"]
     put_objects(store, *reversed(names))
+    in_order = list if backend.traits.orders_by_key else sorted
 
-    assert keys(store) == names
-    assert keys(store, "v1/prod/") == names[:3]
-    assert keys(store, "v1/prod") == names[:4]
+    assert in_order(keys(store)) == names
+    assert in_order(keys(store, "v1/prod/")) == names[:3]
+    assert in_order(keys(store, "v1/prod")) == names[:4]
     assert keys(store, "v1/prod/b/d") == ["v1/prod/b/d"]
     assert keys(store, "v9/") == []
     put_objects(store, "v2/a/b", "v2/a-b", "v2/a.b/c")
-    assert (keys(store, "v2/") == ["v2/a-b", "v2/a.b/c", "v2/a/b"]) is backend.traits.orders_by_key
+    assert in_order(keys(store, "v2/")) == ["v2/a-b", "v2/a.b/c", "v2/a/b"]
 
 
 def test_lists_only_non_empty_folders_directly_under_the_prefix(backend: Backend, store: ObjectStore) -> None:

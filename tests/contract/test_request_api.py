@@ -64,7 +64,7 @@ class Clients:
         return self.user_api.create(RequestSpec(kind, "prod", name, **options))
 
 
-@pytest.fixture(scope="module", params=["fake", pytest.param("kubernetes", marks=pytest.mark.slow)])
+@pytest.fixture(scope="module", params=["fake", pytest.param("kubernetes", marks=pytest.mark.suite("kubernetes"))])
 def shared_clients(request: pytest.FixtureRequest) -> Iterator[Clients]:
     if request.param == "fake":
         yield Clients(fake := FakeRequestApi(FakeClock()), fake)

@@ -405,7 +405,7 @@ class DisruptiveContract:
         _assert_rejected(lambda: _bootstrap(node), reason="not-ready", detail="time is not in sync yet")
         assert node.version(deadline=TIMEOUT_SECONDS).is_container
 
-    @pytest.mark.matrix
+    @pytest.mark.suite("talos")
     def test_removed_member_is_no_longer_listed(self, new_talos: Callable[..., TalosDriver]) -> None:
         node = new_talos().open()
         own = node.etcd_status(deadline=TIMEOUT_SECONDS).member_id
@@ -445,7 +445,7 @@ class TestClient(TalosNodeContract):
             yield SimulatedTalosDriver(shared_talos, stack)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 class TestClientWithDisruptions(DisruptiveContract):
     @pytest.fixture
     def new_talos(self, talos_simulator: Callable[..., TalosSimulator]) -> Iterator[Callable[..., TalosDriver]]:

@@ -15,7 +15,7 @@ from etcd_dr.errors import ObjectMissing, StoreError
 KEY = "v1/prod/data"
 
 
-@pytest.fixture(params=["mock", pytest.param("minio", marks=pytest.mark.slow)])
+@pytest.fixture(params=["mock", pytest.param("minio", marks=pytest.mark.suite("integration"))])
 def bucket(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Bucket]:
     if request.param == "mock":
         bucket = MockBucket(tmp_path)

@@ -17,8 +17,11 @@ PAGE_BYTES = 4096
 TRAILER_BYTES = 32
 MUTANT_RANGES = [
     range(0, 600, 12),
-    pytest.param(range(1, 600, 12), marks=pytest.mark.slow),
-    *(pytest.param(range(part, 60_000, 8), marks=[pytest.mark.matrix, pytest.mark.timeout(1800)]) for part in range(8)),
+    pytest.param(range(1, 600, 12), marks=pytest.mark.suite("integration")),
+    *(
+        pytest.param(range(part, 60_000, 8), marks=[pytest.mark.suite("fuzz"), pytest.mark.timeout(1800)])
+        for part in range(8)
+    ),
 ]
 
 
@@ -70,7 +73,10 @@ def damaged_copies(snapshot: bytes, *, stride: int) -> Iterator[tuple[str, bytes
     yield "trailer truncated", snapshot[:-1]
 
 
-@pytest.mark.parametrize("stride", [pytest.param(4, marks=pytest.mark.slow), pytest.param(1, marks=pytest.mark.matrix)])
+@pytest.mark.parametrize(
+    "stride",
+    [pytest.param(4, marks=pytest.mark.suite("integration")), pytest.param(1, marks=pytest.mark.suite("fuzz"))],
+)
 def test_detects_all_damage_and_detects_truncation_without_the_trailer(stride: int) -> None:
     """The trailer covers every byte, but a database that was copied from a data directory has no trailer."""
     snapshot = BoltFile(random_history().buckets()).snapshot_bytes()

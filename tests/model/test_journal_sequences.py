@@ -249,7 +249,7 @@ def check_resume_completes_every_store(machine: Machine) -> None:
     [
         pytest.param(1, 3, 100, id="one store"),
         pytest.param(2, 2, 2, id="two stores, two steps"),
-        pytest.param(2, 3, 3, id="two stores, three steps", marks=[pytest.mark.slow, pytest.mark.matrix]),
+        pytest.param(2, 3, 3, id="two stores, three steps", marks=pytest.mark.suite("model")),
     ],
 )
 def test_stores_hold_a_prefix_of_the_journal_and_the_lag_is_true(

@@ -1,7 +1,7 @@
 """The planner keeps the safety rules in every state of the model.
 
-A state combines the states of the members and of the store. `make test` covers every pair of these, CI covers every
-triple, and `make test-all` checks all states. CI therefore checks every possible cluster of up to three members.
+A state combines the states of the members and of the store. `make test` covers every pair of these, and the
+`model` suite checks the rest, including every possible cluster of up to three members.
 On Talos, only the pairs are checked, because each assessment reads real database files.
 """
 
@@ -47,13 +47,13 @@ def sampled_worlds(size: int, count: int) -> list[WorldStates]:
     return worlds
 
 
-def covering_sample(worlds: Sequence[WorldStates], *, strength: int) -> list[WorldStates]:
-    """Return a sample with every combination of `strength` states, each of a member or of the store."""
+def covering_sample(worlds: Sequence[WorldStates]) -> list[WorldStates]:
+    """Return a sample with every pair of states, each of a member or of the store."""
     covered: set[tuple[str, ...]] = set()
     sample = []
     shuffled = random.Random(_SEED).sample(worlds, len(worlds))
     for members, store in shuffled:
-        groups = set(combinations([*sorted(members), store], min(strength, len(members) + 1)))
+        groups = set(combinations([*sorted(members), store], 2))
         if len(members) == 1:
             groups.add(members)  # A single member behaves differently from the same member in a cluster.
         if not groups <= covered:
@@ -81,12 +81,8 @@ def assess_without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
 
 _SMALL_WORLDS = list(product(possible_clusters(1) + possible_clusters(3), STORE_STATES))
 _FIVE_MEMBER_WORLDS = sampled_worlds(5, _FIVE_MEMBER_SAMPLES)
-_QUICK_WORLDS = covering_sample(_SMALL_WORLDS, strength=2) + _FIVE_MEMBER_WORLDS[:_QUICK_FIVE_MEMBER_SAMPLES]
-_CI_WORLDS = {*covering_sample(_SMALL_WORLDS, strength=3), *_FIVE_MEMBER_WORLDS}
-_REMAINING_WORLDS = [
-    pytest.param(*world, marks=pytest.mark.slow if world in _CI_WORLDS else pytest.mark.matrix)
-    for world in sorted({*_SMALL_WORLDS, *_FIVE_MEMBER_WORLDS} - set(_QUICK_WORLDS))
-]
+_QUICK_WORLDS = covering_sample(_SMALL_WORLDS) + _FIVE_MEMBER_WORLDS[:_QUICK_FIVE_MEMBER_SAMPLES]
+_REMAINING_WORLDS = sorted({*_SMALL_WORLDS, *_FIVE_MEMBER_WORLDS} - set(_QUICK_WORLDS))
 
 
 @pytest.mark.parametrize(("members", "store"), _QUICK_WORLDS, ids=label)
@@ -94,6 +90,7 @@ def test_sampled_states(members: tuple[str, ...], store: str) -> None:
     check_world(World.of(members, store))
 
 
+@pytest.mark.suite("model")
 @pytest.mark.usefixtures("assess_without_threads")
 @pytest.mark.parametrize(("members", "store"), _REMAINING_WORLDS, ids=label)
 def test_remaining_states(members: tuple[str, ...], store: str) -> None:

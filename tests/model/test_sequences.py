@@ -51,13 +51,13 @@ def test_sampled_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("model")
 @pytest.mark.parametrize("events", sampled_sequences(_SEED + 1, 240), ids=label)
 def test_more_random_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("model")
 @pytest.mark.parametrize("events", [events for events in _SEQUENCES if events not in _QUICK_SEQUENCES], ids=label)
 def test_remaining_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)

@@ -1,10 +1,27 @@
-"""Runs programs that must succeed."""
+"""Finds and runs third-party programs."""
 
 from __future__ import annotations
 
+import os
+import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
+
+from skips import skip_for_missing_program
+
+
+def locate_program(name: str) -> Path | None:
+    """Return a program from the tools directory or from PATH, or None if it is not installed."""
+    tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or Path(__file__).parents[2] / ".tools").absolute()
+    path = shutil.which(name, path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
+    return Path(path) if path else None
+
+
+def require_program(name: str) -> Path:
+    """Return a program. If it is not installed, skip or fail the test."""
+    reason = f"{name} is not installed: add it to PATH, or run `make tools SUITE=NAME` with the test's suite"
+    return locate_program(name) or skip_for_missing_program(reason)
 
 
 def run_checked(*command: str | Path, **options: Any) -> str:

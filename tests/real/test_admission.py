@@ -37,6 +37,8 @@ from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.local_cluster import EtcdBinaries, to_base64
 
+pytestmark = pytest.mark.suite("kubernetes")
+
 SECONDS = 60.0
 ADMISSION = "admissionregistration.k8s.io/v1"
 NETWORK_POD = manifest("v1", "Pod", "network/new", labels=NETWORK_LABELS, spec={"containers": CONTAINERS})

@@ -20,7 +20,7 @@ from real.alert_rules import PROJECT, chart_rules, dashboard_queries, load_dashb
 from real.programs import run_checked
 from tools.dashboards import DASHBOARDS, DIRECTORY, dashboard_text
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 ALERTS = re.findall(r"- alert: (\w+)", (PROJECT / "charts" / "etcd-dr" / "files" / "alerts.yaml").read_text())
 GRID_COLUMNS = 24
 
@@ -70,7 +70,7 @@ def test_rules_and_dashboard_queries_are_valid(rules: dict[str, Any], promtool: 
     assert len(recording_rules) > 60
 
 
-@pytest.mark.slow
+@pytest.mark.suite("monitoring")
 @pytest.mark.parametrize("alert", ALERTS)
 def test_alert_fires_once_and_only_when_expected(rules: dict[str, Any], promtool: Promtool, alert: str) -> None:
     """Runs the cases in tests/alerts, which also check the alert's labels and text."""

@@ -24,6 +24,8 @@ from real.peers.monitoring import Alertmanager, Prometheus
 from real.peers.webhook_receiver import WebhookReceiver
 from real.slow_machine import HIGH_LATENCY_THRESHOLDS
 
+pytestmark = pytest.mark.suite("monitoring")
+
 _PANELS_WITHOUT_DATA = {
     # The cluster is healthy.
     "etcd-dr-members: Alarms",
@@ -183,7 +185,6 @@ def test_alerts_are_delivered_when_they_fire_and_when_they_resolve(
     assert monitoring.operator.stop() == 0
 
 
-@pytest.mark.matrix
 def test_healthy_cluster_fires_no_alerts_and_populates_the_dashboards(
     fresh_cluster: Callable[..., LocalCluster], monitoring: MonitoringStack, tmp_path: Path
 ) -> None:

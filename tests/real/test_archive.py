@@ -22,7 +22,7 @@ from tools.relocatable_python import GLIBC_LIBRARY
 _UNSHARE = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
 
 pytestmark = [
-    pytest.mark.matrix,
+    pytest.mark.suite("release"),
     pytest.mark.timeout(1800),
     pytest.mark.skipif(
         subprocess.run([*_UNSHARE, "true"], capture_output=True, check=False).returncode != 0,

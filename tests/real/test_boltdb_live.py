@@ -26,6 +26,8 @@ from real.peers.etcd_tools import StockTools
 from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import LocalCluster, to_base64
 
+pytestmark = pytest.mark.suite("integration")
+
 TIMEOUT_SECONDS = 30.0
 KEPT_REVISIONS = 1000
 """Several seconds of load, so that a revision is not compacted if the machine pauses briefly."""
@@ -94,13 +96,14 @@ def compare_snapshots_under_load(
     return comparisons
 
 
+@pytest.mark.suite("snapshots")
 def test_snapshot_hash_matches_every_member_under_load(
     fresh_cluster: FreshCluster, stock_tools: StockTools, load_writer: NewWriter, tmp_path: Path
 ) -> None:
     assert compare_snapshots_under_load(fresh_cluster(), stock_tools, load_writer, tmp_path, rounds=3) >= 6
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("snapshots")
 @pytest.mark.every_etcd
 def test_snapshot_hash_matches_every_member_in_every_etcd_version(
     fresh_cluster: FreshCluster, stock_tools: StockTools, load_writer: NewWriter, tmp_path: Path

@@ -39,9 +39,12 @@ from real.helm_chart import (
 )
 from real.peers.s3_server import ADMIN
 from real.peers.weed import WeedS3
+from skips import skip_for_missing_program
 from tools.chart_renderings import Rendering, renderings
 from tools.kubernetes_schemas import NAME
 from tools.release import Release, make_chart, make_manifest
+
+pytestmark = pytest.mark.suite("integration")
 
 for_all_examples = pytest.mark.parametrize("values", [*EXAMPLES.values(), ALL_VALUES], ids=lambda path: path.stem)
 
@@ -57,6 +60,7 @@ def test_committed_manifest_matches_the_chart(chart: Chart, rendering: Rendering
         assert (manifest["metadata"].get("namespace") is None) is is_cluster_wide, manifest["kind"]
 
 
+@pytest.mark.suite("chart")
 @pytest.mark.parametrize("kubernetes", ["1.25", "1.37"])
 def test_manifests_are_valid_for_the_oldest_and_the_newest_kubernetes(kubernetes: str) -> None:
     assert_valid([rendering.manifest for rendering in renderings()], kubernetes)
@@ -66,7 +70,7 @@ def assert_valid(files: list[Path], kubernetes: str) -> None:
     """Assert that no field is unknown, misplaced or of the wrong type. Third-party kinds only produce a warning."""
     packages = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or PROJECT / ".tools").absolute() / NAME
     if not packages.is_dir():
-        pytest.skip(f"{NAME} is not installed: run `make tools-all`")
+        skip_for_missing_program(f"{NAME} is not installed: run `make tools SUITE=chart`")
     command = [sys.executable, "-m", "kubernetes_validate", "--strict", "-k", kubernetes, *files]
 
     result = subprocess.run(command, env={"PYTHONPATH": str(packages)}, capture_output=True, text=True, check=False)
@@ -77,6 +81,7 @@ def assert_valid(files: list[Path], kubernetes: str) -> None:
     assert re.findall(r"^(INFO|WARN) ", result.stdout, re.MULTILINE) == expected, result.stdout
 
 
+@pytest.mark.suite("chart")
 def test_release_manifest_uses_the_published_image_and_requires_configuration(tmp_path: Path) -> None:
     """The manifest is valid, but the operator does not start until the user sets the recipients."""
     release = Release(__version__, commit="c0ffee", committed_at=1_700_000_000, registry="registry.example/team")
@@ -95,7 +100,7 @@ def test_release_manifest_uses_the_published_image_and_requires_configuration(tm
     assert "encryption.recipients" in result.err
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     "arguments", [pytest.param((), id="defaults"), pytest.param(("--values", ALL_VALUES), id="all values")]
 )
@@ -105,7 +110,7 @@ def test_chart_lints_without_a_warning(chart: Chart, arguments: tuple[str, ...])
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @for_all_examples
 def test_operator_reads_its_configuration_environment_and_files(chart: Chart, values: Path) -> None:
     """The configuration is unchanged, every variable maps to a setting, and every path is on a mounted volume."""
@@ -128,7 +133,7 @@ def test_operator_reads_its_configuration_environment_and_files(chart: Chart, va
     assert config.status_page.is_on_loopback is (config.status_page == StatusPageSection())
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_alerts_have_runbooks_and_can_be_disabled_and_labeled(chart: Chart) -> None:
     overrides = {"disabled": {"EtcdDRQuorumLost": True}, "additionalRuleLabels": {"team": "platform"}}
 
@@ -149,7 +154,7 @@ def test_alerts_have_runbooks_and_can_be_disabled_and_labeled(chart: Chart) -> N
     assert {alert["labels"]["team"] for alert in changed} == {"platform"}
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_dashboards_are_installed_unchanged(chart: Chart) -> None:
     """Grafana's sidecar finds each file in a ConfigMap with its label."""
     result = chart.template(KUBEADM, {"grafana.dashboards.enabled": True})
@@ -187,7 +192,7 @@ def test_monitoring_object_is_rendered_unless_the_cluster_lacks_its_api(
     assert (kind in {manifest["kind"] for manifest in manifests(result.stdout)}) is is_rendered
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @for_all_examples
 def test_pods_have_only_the_required_privileges(chart: Chart, values: Path) -> None:
     """Reading kubeadm's key files requires root. All other examples need an API token for leases."""
@@ -223,7 +228,7 @@ def pod_privileges(pod: Manifest) -> Iterator[str]:
         yield from (f"writes {mount['mountPath']}" for mount in mounts if not mount.get("readOnly"))
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_roles_have_only_the_required_permissions(chart: Chart) -> None:
     """The operator has one Role. The ClusterRoles are unbound, and only add etcd-dr's resources to user roles."""
     rendered = chart.render(ALL_VALUES)
@@ -318,7 +323,7 @@ def restore_commands(text: str) -> list[list[str]]:
     return [shlex.split(line) for line in re.findall(r"^  etcd-dr (restore .*)$", text, re.MULTILINE)]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_notes_are_short_and_list_what_to_keep(chart: Chart) -> None:
     text = release_notes(chart, KUBEADM)
 

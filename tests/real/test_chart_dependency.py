@@ -10,6 +10,8 @@ import yaml
 
 from real.helm_chart import CHART, KUBEADM, Chart, Manifest, manifests
 
+pytestmark = pytest.mark.suite("integration")
+
 VALUES = yaml.safe_load(KUBEADM.read_text(encoding="utf-8"))
 
 

@@ -18,6 +18,8 @@ from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver
 from tools.chart_renderings import renderings
 
+pytestmark = pytest.mark.suite("chart")
+
 CRDS = ("etcdsnapshots.etcd-dr.io", "etcddrills.etcd-dr.io")
 
 
@@ -31,7 +33,7 @@ def any_version_cluster(
 @pytest.fixture
 def cluster(any_version_cluster: HelmCluster) -> HelmCluster:
     if any_version_cluster.server.release < (1, 25):
-        pytest.skip("the chart requires kube-apiserver 1.25 or later: run `make envtest`")
+        pytest.skip("the chart requires kube-apiserver 1.25 or later")
     any_version_cluster.kubectl("create", "namespace", "etcd-dr")
     any_version_cluster.kubectl(
         "label", "namespace", "etcd-dr", "kube-system", "pod-security.kubernetes.io/warn=restricted"
@@ -70,7 +72,6 @@ def test_signing_keys_survive_upgrades_and_reinstallation(any_version_cluster: H
     assert any_version_cluster.get("secret", "etcd-dr-signing")["data"] == upgraded_keys
 
 
-@pytest.mark.matrix
 def test_release_can_be_installed_upgraded_and_uninstalled(cluster: HelmCluster) -> None:
     release = ("etcd-dr", CHART, "--values", TALOS, "--set", "talos.serviceAccount=false")
 
@@ -87,7 +88,6 @@ def test_release_can_be_installed_upgraded_and_uninstalled(cluster: HelmCluster)
     assert len(cluster.get("crd", *CRDS)["items"]) == 2
 
 
-@pytest.mark.matrix
 def test_later_releases_reuse_the_crds_of_the_first_release(cluster: HelmCluster) -> None:
     """The first release still owns the CRDs after it is uninstalled, so Helm would reject another owner."""
     values = (CHART, "--values", KUBEADM)
@@ -101,7 +101,6 @@ def test_later_releases_reuse_the_crds_of_the_first_release(cluster: HelmCluster
     assert len(cluster.get("crd", *CRDS)["items"]) == 2
 
 
-@pytest.mark.matrix
 def test_plain_manifests_are_accepted(cluster: HelmCluster) -> None:
     """Third-party kinds are skipped. Only a hostPath volume violates the "restricted" Pod Security Standard."""
     cluster.kubectl("create", "namespace", "apisix")
@@ -125,7 +124,6 @@ def test_plain_manifests_are_accepted(cluster: HelmCluster) -> None:
         assert all("restricted volume types" in line for line in warnings), result.stderr
 
 
-@pytest.mark.matrix
 def test_manually_applied_crds_are_kept_and_accept_the_artifact_hub_examples(cluster: HelmCluster) -> None:
     """docs/how-to/use-custom-resources.md describes how to apply the CRDs manually."""
     annotations = yaml.safe_load((CHART / "Chart.yaml").read_text(encoding="utf-8"))["annotations"]

@@ -11,7 +11,7 @@ from etcd_dr.domain.snapshots.pod_access import PERMISSION_HINT
 from etcd_dr.hints import hint_commands
 from real.helm_chart import RECOMMENDED, Chart, Overrides
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 CLUSTER = "config.clusters[0]"
 

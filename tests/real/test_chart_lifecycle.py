@@ -21,6 +21,8 @@ from real.helm_cluster import HelmCluster
 from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver
 
+pytestmark = pytest.mark.suite("chart")
+
 APPROVE = ("patch", "etcdrecoveries.etcd-dr.io")
 
 
@@ -111,7 +113,6 @@ def test_upgrade_reuses_the_values_of_an_older_chart(cluster: HelmCluster, relea
     assert "page is the former name of statusPage" in conflict.stderr
 
 
-@pytest.mark.matrix
 def test_documented_commands_delete_everything_that_uninstall_leaves(
     cluster: HelmCluster, release: tuple[str | Path, ...]
 ) -> None:

@@ -17,6 +17,8 @@ from etcd_dr.config.load import parse_config
 from etcd_dr.renamed import HELM_VALUES, SETTINGS
 from real.helm_chart import CHART, KUBEADM, RECOMMENDED, RELEASED_VALUES, Chart, Overrides, RenderedChart, manifests
 
+pytestmark = pytest.mark.suite("chart")
+
 PINNED = {"image.tag": "0.0.1"}
 EXPOSED_PAGE = {"config.status_page": {"enabled": True, "proxy": {"trusted_addresses": ["10.0.3.0/24"]}}}
 FORMER_DEFAULTS = RELEASED_VALUES["default values"]["values"]

@@ -8,6 +8,8 @@ import pytest
 
 from real.helm_chart import KUBEADM, Chart, Manifest, Overrides
 
+pytestmark = pytest.mark.suite("integration")
+
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 MASTER = "node-role.kubernetes.io/master"
 RKE1_CONTROL_PLANE = "node-role.kubernetes.io/controlplane"
@@ -73,12 +75,13 @@ CONTROL_PLANE_NODES = {
 }
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("distribution", CONTROL_PLANE_NODES)
 def test_pods_run_on_control_plane_nodes(chart: Chart, distribution: str) -> None:
     assert accepts_pods(chart, CONTROL_PLANE_NODES[distribution])
 
 
+@pytest.mark.suite("chart")
 def test_pods_avoid_workers_and_cordoned_nodes(chart: Chart) -> None:
     assert not accepts_pods(chart, Node({"node-role.kubernetes.io/worker": "true"}))
     assert not accepts_pods(chart, Node({CONTROL_PLANE: ""}, {"node.kubernetes.io/unschedulable": "NoSchedule"}))

@@ -18,6 +18,8 @@ from etcd_dr.config.store_location import location_of
 from etcd_dr.config.stores.argument import parse_store_url
 from real.helm_chart import CHART, EXAMPLES, Chart, RenderedChart
 
+pytestmark = pytest.mark.suite("integration")
+
 AZURE = EXAMPLES["azure"]
 GCS = EXAMPLES["gcs"]
 COPIES = EXAMPLES["copies"]

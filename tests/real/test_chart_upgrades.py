@@ -23,6 +23,8 @@ from real.helm_cluster import HelmCluster
 from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver
 
+pytestmark = pytest.mark.suite("integration")
+
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 MASTER = "node-role.kubernetes.io/master"
 LEASES = {"config.kubernetes": {}}
@@ -104,7 +106,7 @@ def test_job_does_not_wait_for_objects_that_the_same_release_creates(chart: Char
     assert rendered.container["envFrom"] == [{"configMapRef": {"name": "settings"}}]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_another_configuration_is_mounted_from_another_config_map(chart: Chart) -> None:
     """The drill CronJob reads the ConfigMap that has the release's name."""
     before = chart.render(KUBEADM)
@@ -122,7 +124,7 @@ def cluster(
     """A cluster without nodes, in which no pod starts."""
     cluster = HelmCluster(fresh_kube_cluster(), chart, stock_program("kubectl"))
     if cluster.server.release < (1, 25):
-        pytest.skip("the chart requires kube-apiserver 1.25 or later: run `make envtest`")
+        pytest.skip("the chart requires kube-apiserver 1.25 or later")
     cluster.server.make_namespace("etcd-dr")
     return cluster
 
@@ -132,7 +134,7 @@ def add_node(cluster: HelmCluster, name: str, *labels: str) -> None:
     cluster.kubectl("create", "-f", "-", stdin=json.dumps(node))
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("chart")
 def test_upgrade_keeps_the_config_map_of_old_pods_and_selects_the_master_label_only_if_needed(
     cluster: HelmCluster,
 ) -> None:

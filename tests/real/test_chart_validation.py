@@ -14,6 +14,8 @@ from builders.command_line import CommandLine, CommandResult
 from etcd_dr.errors import ConfigError
 from real.helm_chart import EXAMPLES, KUBEADM, RECOMMENDED, Chart, Manifest, Overrides, RenderedChart
 
+pytestmark = pytest.mark.suite("chart")
+
 RECIPIENT = "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2"
 CLUSTER = "config.clusters[0]"
 CRON = f"{CLUSTER}.schedule.cron"
@@ -208,7 +210,7 @@ def test_rejects_invalid_copies(chart: Chart, overrides: Overrides, error: str) 
     assert error in rejection(chart, EXAMPLES["copies"], overrides)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("overrides", "error"),
     [
@@ -296,7 +298,7 @@ def test_accepts_values_that_etcd_dr_accepts(chart: Chart, overrides: Overrides)
     assert result.status == 0, result.err
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize("example", EXAMPLES)
 def test_job_accepts_the_examples_without_their_secrets(chart: Chart, example: str) -> None:
     rendered = chart.render(EXAMPLES[example])

@@ -13,6 +13,8 @@ import yaml
 from etcd_dr.config.load import parse_config
 from real.helm_chart import ALL_VALUES, CHART, HOST_CERTIFICATES, KUBEADM, TALOS, Chart, Overrides
 
+pytestmark = pytest.mark.suite("integration")
+
 PKI = "/etc/etcd-dr/pki"
 MINIMAL_VALUES = """\
 config:
@@ -33,7 +35,7 @@ def minimal_values(tmp_path: Path) -> Path:
     return path
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_minimal_values_are_sufficient(chart: Chart, minimal_values: Path) -> None:
     """The chart fills in the paths of the files that it mounts, and accepts a single item in place of a list."""
     values = yaml.safe_load(MINIMAL_VALUES)["config"]
@@ -298,7 +300,7 @@ def test_status_page_is_exposed_only_with_authentication(chart: Chart, secret: s
     assert secret or len(rendered["NetworkPolicy"][0]["spec"]["ingress"]) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_pod_mounts_only_the_signing_key_of_its_node(chart: Chart) -> None:
     """The key has the same path in every pod, and the chart adds that path to the configuration."""
     rendered = chart.render(TALOS, {"signing.secretName": "keys", "signing.nodes": ["cp1", "cp2"]})
@@ -444,7 +446,7 @@ def test_requires_enough_scratch_space_for_buffered_changes(chart: Chart, overri
     assert chart.template(KUBEADM, overrides).returncode == 0, "the values must be valid if recording is disabled"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_cannot_generate_a_signing_key_without_cluster_access(chart: Chart) -> None:
     """Argo CD would generate a new key on every render, so the error shows how to create the key manually."""
     error = chart.render_error(TALOS, {"signing.create": True})

@@ -25,6 +25,8 @@ from fakes.loopback import closed_port
 from real.kubeadm.machines import wait_for
 from real.peers.local_cluster import EtcdBinaries
 
+pytestmark = pytest.mark.suite("integration")
+
 PROGRAM = str(Path(sys.executable).with_name("etcd-dr"))
 Spawn = Callable[..., "pexpect.spawn[str]"]
 
@@ -67,7 +69,7 @@ def closed_endpoint(tmp_path: Path) -> Iterator[str]:
         yield endpoint
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_operator_prints_a_summary_and_text_logs_on_a_terminal(spawn: Spawn, closed_endpoint: str) -> None:
     child = spawn("operator", TERM="dumb")
 
@@ -89,6 +91,7 @@ def test_operator_prints_a_summary_and_text_logs_on_a_terminal(spawn: Spawn, clo
     assert '{"' not in output
 
 
+@pytest.mark.suite("recovery")
 def test_operator_uses_the_configured_log_format_on_a_terminal(spawn: Spawn, closed_endpoint: str) -> None:
     """A terminal may belong to a log collector (`tty: true` in a pod)."""
     child = spawn("operator", ETCD_DR_LOG__FORMAT="json")
@@ -140,7 +143,7 @@ def test_long_page_waits_in_less(spawn: Spawn) -> None:
     assert wait_for_exit(child)[0] == 0
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_ctrl_c_is_left_to_the_pager(spawn: Spawn) -> None:
     """Ctrl-C cancels a search in less. If etcd-dr exited, the pager and the shell would share the terminal."""
     pager = "trap '' INT; cat >/dev/null; echo ready; read key </dev/tty; echo got $key"
@@ -170,7 +173,7 @@ def test_runs_with_closed_standard_streams(arguments: str, status: int, closed: 
     assert "Traceback" not in result.stdout + result.stderr
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.parametrize(
     ("arguments", "status"),
     [
@@ -192,6 +195,7 @@ def test_exits_quietly_on_a_broken_pipe(arguments: str, status: int, tmp_path: P
     assert result.stderr == ""
 
 
+@pytest.mark.suite("recovery")
 def test_health_watch_exits_when_its_pipe_is_closed(tmp_path: Path, closed_endpoint: str) -> None:
     """The watch prints only changes, so it must notice the closed pipe without writing to it."""
     line = f"{PROGRAM} health --watch --interval 1h --no-snapshots -o json | head -c 1; "
@@ -226,7 +230,8 @@ def test_demo_completes_and_fits_in_80_columns(demo: psutil.Popen, tmp_path: Pat
     assert "\x1b" not in out
 
 
-@pytest.mark.parametrize("signal_number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.matrix)])
+@pytest.mark.suite("recovery")
+@pytest.mark.parametrize("signal_number", [signal.SIGINT, pytest.param(signal.SIGTERM)])
 def test_stopped_demo_leaves_neither_members_nor_files(demo: psutil.Popen, tmp_path: Path, signal_number: int) -> None:
     def members() -> list[psutil.Process]:
         processes = psutil.process_iter(["cmdline"])

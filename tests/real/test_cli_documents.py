@@ -10,6 +10,8 @@ from real.etcd_command_line import command_line
 from real.peers.local_cluster import LocalCluster
 from scenarios.documented_json import differences, examples
 
+pytestmark = pytest.mark.suite("integration")
+
 
 @pytest.mark.every_etcd
 @pytest.mark.parametrize("command", ["snapshot save", "status", "status health", "members"])

@@ -22,6 +22,8 @@ from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.peers.tcp_proxy import TcpProxy
 
+pytestmark = pytest.mark.suite("integration")
+
 MEMBERS = 1
 FreshCluster = Callable[..., LocalCluster]
 ETCD_DR = [sys.executable, "-m", "etcd_dr.cli"]
@@ -40,7 +42,7 @@ def poll_status(cli: CommandLine, first_words: str) -> CommandResult:
     return result
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_save_members_and_health_work_with_etcdctls_environment(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     cli = command_line(cluster := fresh_cluster(), tmp_path)
     members_arguments = ("members", "--endpoints", cluster.endpoints[0], "-o", "json")
@@ -229,6 +231,7 @@ def test_verify_checks_consistency_only_if_members_are_available(cli: CommandLin
     assert consistency_required.status == 69
 
 
+@pytest.mark.suite("snapshots")
 def test_sigterm_cancels_a_stalled_save_and_cleans_up(
     cli: CommandLine, shared_cluster: LocalCluster, tcp_proxy: Callable[[int], TcpProxy], tmp_path: Path
 ) -> None:

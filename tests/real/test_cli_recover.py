@@ -20,6 +20,9 @@ from real.etcd_command_line import poll_health
 from real.local_nodes import LocalNodes, TerminalSession
 from real.peers.local_cluster import LocalCluster, find_etcd_binaries
 from scenarios.documented_json import differences, examples
+from skips import skip_for_missing_program
+
+pytestmark = pytest.mark.suite("recovery")
 
 FreshCluster = Callable[..., LocalCluster]
 
@@ -49,6 +52,7 @@ def choose_recommended_method(child: TerminalSession) -> str:
     return child.confirmation()
 
 
+@pytest.mark.suite("integration")
 @pytest.mark.parametrize(
     ("command", "message"),
     [
@@ -73,6 +77,7 @@ def test_invalid_command_fails_with_a_message_and_a_hint(
     assert "next:" in result.err
 
 
+@pytest.mark.suite("integration")
 def test_abort_releases_the_lock_of_a_recovery_that_never_started(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     """The process was killed before it stored a plan. Its lock would otherwise block every later recovery."""
     nodes = LocalNodes(shared_cluster, tmp_path)
@@ -94,7 +99,7 @@ def test_abort_releases_the_lock_of_a_recovery_that_never_started(shared_cluster
     assert not lock_file.exists()
 
 
-@pytest.mark.parametrize("term", ["dumb", pytest.param("xterm-256color", marks=pytest.mark.matrix)])
+@pytest.mark.parametrize("term", ["dumb", "xterm-256color"])
 def test_interactive_recovery_ends_with_a_healthy_cluster(single_node: LocalNodes, term: str) -> None:
     single_node.wipe("m1")
 
@@ -129,12 +134,8 @@ def test_rollback_of_a_serving_cluster_requires_consent_and_the_plan_digest(sing
     ("signal_number", "after_output"),
     [
         pytest.param(signal.SIGINT, r"Choose a method \([^)]*\): ", id="SIGINT at the prompt"),
-        pytest.param(
-            signal.SIGTERM, r"Choose a method \([^)]*\): ", id="SIGTERM at the prompt", marks=pytest.mark.matrix
-        ),
-        pytest.param(
-            signal.SIGINT, "This check makes no changes", id="SIGINT during the assessment", marks=pytest.mark.matrix
-        ),
+        pytest.param(signal.SIGTERM, r"Choose a method \([^)]*\): ", id="SIGTERM at the prompt"),
+        pytest.param(signal.SIGINT, "This check makes no changes", id="SIGINT during the assessment"),
     ],
 )
 def test_signal_before_the_confirmation_cancels_without_waiting_for_input(
@@ -154,7 +155,7 @@ def test_signal_before_the_confirmation_cancels_without_waiting_for_input(
     ("args", "final_state", "wiped_member_runs"),
     [
         pytest.param(["resume"], "finished", True, id="resume"),
-        pytest.param(["abort", "--yes"], "aborted", False, id="abort", marks=pytest.mark.matrix),
+        pytest.param(["abort", "--yes"], "aborted", False, id="abort"),
     ],
 )
 def test_interrupted_recovery_can_be_resumed_or_aborted(
@@ -243,7 +244,6 @@ def _without_variable_fields(document: dict[str, Any]) -> dict[str, Any]:
     return {**document, "steps": []} if "chosen" in document else document
 
 
-@pytest.mark.matrix
 def test_second_disaster_is_recovered_like_the_first(nodes: LocalNodes) -> None:
     """The second revision bump supersedes the record of the first. etcd, the database reader and the plan must still
     agree on the hash.
@@ -302,6 +302,7 @@ def test_plan_is_rejected_if_overridden_edited_stale_or_for_another_cluster(
     assert not single_node.is_running("m1")
 
 
+@pytest.mark.suite("integration")
 def test_missing_recipient_is_reported_during_planning(single_node: LocalNodes) -> None:
     """The recovery saves a snapshot, which would otherwise fail only after the user has confirmed the plan."""
     single_node.document["encryption"] = {"enabled": True}
@@ -402,6 +403,7 @@ def test_cluster_is_recovered_even_if_the_store_disappears_during_the_run(
     assert resumed.document["journal_lag"] == 0
 
 
+@pytest.mark.suite("upgrades")
 def test_snapshot_from_another_minor_version_requires_a_flag(single_node: LocalNodes) -> None:
     """etcdutl, etcd and the snapshot must match (etcd #13070). An older etcd might not support newer data."""
     current = single_node.cluster.binaries
@@ -409,7 +411,7 @@ def test_snapshot_from_another_minor_version_requires_a_flag(single_node: LocalN
         (binaries for binaries in find_etcd_binaries(os.environ) if binaries.release[:2] < current.release[:2]), None
     )
     if older is None:
-        pytest.skip("no older minor version of etcd is installed: run `make tools-all`")
+        skip_for_missing_program("etcd 3.4 is not installed: run `make tools SUITE=upgrades`")
     single_node.wipe("m1")
     single_node.change_command("m1", lambda args: [str(older.etcd), *args[1:]])
     single_node.document["tools"]["directories"].append(str(older.etcd.parent))

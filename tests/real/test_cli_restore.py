@@ -20,6 +20,8 @@ from real.snapshot_harness import wait_until_applied
 from real.talos_harness import TalosHarness
 from scenarios.documented_json import examples
 
+pytestmark = pytest.mark.suite("recovery")
+
 
 @pytest.fixture
 def make_nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Callable[[int], LocalNodes]:
@@ -46,7 +48,7 @@ def restore_in_terminal(nodes: LocalNodes, *arguments: str) -> Transcript:
     return answer_prompts([*PROGRAM, "restore", "--config", str(nodes.directory / "etcd-dr.yaml"), *arguments])
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_cluster_with_quorum_is_restored_only_with_roll_back(make_nodes: Callable[[int], LocalNodes]) -> None:
     nodes = make_nodes(1)
 
@@ -87,6 +89,7 @@ def test_unencrypted_store_is_restored_without_a_key(make_nodes: Callable[[int],
     assert has_key(nodes.cluster, b"/registry/0")
 
 
+@pytest.mark.suite("integration")
 def test_restore_without_store_does_not_claim_to_take_a_snapshot(make_nodes: Callable[[int], LocalNodes]) -> None:
     nodes = make_nodes(1)
     nodes.wipe("m1")
@@ -112,6 +115,7 @@ def test_specified_snapshot_is_restored_instead_of_the_newest(make_nodes: Callab
     assert not has_key(nodes.cluster, b"/late")
 
 
+@pytest.mark.suite("integration")
 @pytest.mark.parametrize("wiped", [["m3"], ["m2", "m3"]], ids=["one member lost", "quorum lost"])
 def test_method_that_loses_less_is_offered_first(make_nodes: Callable[[int], LocalNodes], wiped) -> None:
     nodes = make_nodes(3)
@@ -152,6 +156,7 @@ def ssh_flags(host: Sshd) -> list[str]:
     return ["--ssh-node=127.0.0.1", *(f"--ssh-option={option}" for option in options)]
 
 
+@pytest.mark.suite("integration")
 def test_systemd_unit_and_client_certificate_are_detected_over_ssh(
     systemd_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:
@@ -241,6 +246,7 @@ def test_talos_cluster_is_restored_with_a_talosconfig(
     assert_concise(result.err + result.out)
 
 
+@pytest.mark.suite("integration")
 def test_kit_check_does_not_promise_a_recovery_unless_it_checked_the_nodes(
     make_nodes: Callable[[int], LocalNodes], tmp_path: Path
 ) -> None:

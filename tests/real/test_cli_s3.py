@@ -21,6 +21,8 @@ from real.peers.unresponsive_server import unresponsive_port
 from real.peers.weed import READER, WeedS3
 from real.store_settings import key_files
 
+pytestmark = pytest.mark.suite("integration")
+
 
 class BucketCli:
     """Runs `etcd-dr snapshot` commands against one bucket. `settings` become the query of the store URL."""
@@ -130,6 +132,7 @@ def test_missing_permissions_or_credentials_are_reported_as_denied(
 AWS_ENVIRONMENT = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_EC2_METADATA_DISABLED": "true"}
 
 
+@pytest.mark.suite("stores")
 @pytest.mark.parametrize(
     ("arguments", "signal_number"),
     [

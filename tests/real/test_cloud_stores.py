@@ -33,6 +33,8 @@ from real.programs import run_checked
 from real.slow_machine import LONG_ETCD_TIMEOUTS
 from real.store_settings import system_context
 
+pytestmark = pytest.mark.suite("stores")
+
 PREFIX = "etcd"
 
 

@@ -17,6 +17,8 @@ from etcd_dr.workflows.external_backups.import_file import ImportRequest, import
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("integration")
+
 
 def import_and_fetch(directory: Path, file: Path) -> tuple[Snapshot, Path]:
     directory.mkdir()

@@ -14,6 +14,8 @@ from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import SnapshotDamaged
 from fakes.etcd_database import EtcdDatabase
 
+pytestmark = pytest.mark.suite("integration")
+
 PLAIN = EtcdDatabase.with_keys(2000).to_bytes()
 Run = Callable[..., bytes]
 

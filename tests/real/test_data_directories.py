@@ -18,6 +18,8 @@ from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import EtcdGateway, LocalCluster, to_base64
 from real.snapshot_harness import compact_with_retries
 
+pytestmark = pytest.mark.suite("quick")
+
 Versions = dict[tuple[bytes, int], bytes | None]
 KEYS = [b"/registry/pods/shop/%d" % number for number in range(8)]
 
@@ -71,7 +73,6 @@ def open_second_half_of_wal(directory: Path) -> Iterator[WalHistory]:
         yield WalHistory(log, versions, applied=status.consistent_index or 0)
 
 
-@pytest.mark.quick
 @pytest.mark.every_etcd
 def test_compacted_versions_are_read_from_the_wal(
     fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path

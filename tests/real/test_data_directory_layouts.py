@@ -27,6 +27,8 @@ from fakes.bolt_file import BoltFile, Content
 from real.peers.control_planes import RunningControlPlane
 from real.peers.stub_node import shell_with_mounts
 
+pytestmark = pytest.mark.suite("integration")
+
 DB = "member/snap/db"
 WAL = wal_header(0xA1, 0xC1)
 UNUSED: Content = {b"meta": {}}

@@ -18,6 +18,8 @@ from real.peers.control_planes import RunningControlPlane
 from real.slow_machine import HIGH_LATENCY_THRESHOLDS
 from scenarios.documented_json import differences, examples
 
+pytestmark = pytest.mark.suite("monitoring")
+
 
 class Doctor:
     """Runs the command against one control plane. `document` and `findings` hold the result of the last run."""
@@ -64,7 +66,6 @@ def manifests(doctor: Doctor, name: str) -> Path:
     return doctor.plane.directory / name / "kubernetes" / "manifests"
 
 
-@pytest.mark.matrix
 def test_skipping_tls_verification_reaches_members_despite_a_wrong_ca(doctor: Doctor, tmp_path: Path) -> None:
     wrong_ca = ("--cacert", create_authority(tmp_path / "other").ca)
 
@@ -101,7 +102,6 @@ def test_diagnoses_healthy_faulty_and_hanging_static_pod_nodes(doctor: Doctor) -
     assert "crictl timed out" in findings["host.runtime"]["summary"]
 
 
-@pytest.mark.matrix
 def test_diagnoses_a_moved_manifest_and_a_damaged_database(doctor: Doctor) -> None:
     plane = doctor.plane
     moved = manifests(doctor, "m3").parent / "etcd.yaml"
@@ -125,7 +125,6 @@ def test_diagnoses_a_moved_manifest_and_a_damaged_database(doctor: Doctor) -> No
     assert "etcd-dr restore --config" in damaged["next_step"]
 
 
-@pytest.mark.matrix
 def test_diagnoses_a_leftover_fence_and_an_unknown_flag_under_systemd(
     systemd_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:

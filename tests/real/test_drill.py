@@ -21,6 +21,8 @@ from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import EtcdBinaries, LocalCluster, to_base64
 from scenarios.documented_json import differences, examples
 
+pytestmark = pytest.mark.suite("integration")
+
 
 @pytest.fixture
 def cluster(fresh_cluster: Callable[..., LocalCluster]) -> LocalCluster:
@@ -57,7 +59,7 @@ def run_passing_drill(cli: CommandLine) -> dict[str, Any]:
     return result.document
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.every_etcd
 def test_snapshot_is_restored_started_and_compared(cluster: LocalCluster, cli: CommandLine, scratch_dir: Path) -> None:
     """Each version uses its own binaries. If they are missing, the error lists the searched directories."""
@@ -150,6 +152,7 @@ def start_hanging_drill(
     return child, psutil.Process(int((tools / "started").read_text()))
 
 
+@pytest.mark.suite("snapshots")
 def test_terminated_or_killed_drill_leaves_no_processes_or_files(
     cluster: LocalCluster, cli: CommandLine, scratch_dir: Path
 ) -> None:
@@ -191,6 +194,7 @@ def configure(cluster: LocalCluster, directory: Path, *, key: str, recipient: st
     (directory / "etcd-dr.yaml").write_text(yaml.safe_dump(document))
 
 
+@pytest.mark.suite("snapshots")
 def test_old_key_is_reported_until_no_snapshot_needs_it(cluster: LocalCluster, tmp_path: Path) -> None:
     """Follows docs/how-to/rotate-the-encryption-key.md.
 

@@ -17,6 +17,8 @@ from fakes.etcd_section import connect_to_member, etcd_section
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("integration")
+
 MEMBERS = 1
 TIMEOUT_SECONDS = 60.0
 PASSWORD = "open sesame"

@@ -17,6 +17,8 @@ from etcd_dr.errors import MemberTimeout, MemberUnreachable, TlsRefused
 from fakes.etcd_section import PausedClock, connect_to_member, create_authority
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("integration")
+
 MEMBERS = 1
 TIMEOUT_SECONDS = 120.0
 YESTERDAY = datetime.now(UTC) - timedelta(days=1)
@@ -95,6 +97,7 @@ def test_connects_to_plain_http_and_ipv6_listeners(fresh_cluster: Callable[..., 
     assert expect_tls_error(cluster, f"https://127.0.0.1:{port}").context["reason"] == "tls-against-plain"
 
 
+@pytest.mark.suite("snapshots")
 @pytest.mark.every_etcd
 def test_snapshot_stream_handles_an_early_close_a_stall_and_a_crash(fresh_cluster: Callable[..., LocalCluster]) -> None:
     """The 80 MB database does not fit in the socket and gRPC buffers."""

@@ -13,6 +13,8 @@ import pytest
 from fakes.etcd_section import create_authority
 from real.peers.stub_node import CRICTL_PS_OUTPUT, StubNode
 
+pytestmark = pytest.mark.suite("integration")
+
 
 @pytest.fixture(params=["sh", "busybox"])
 def node(request: pytest.FixtureRequest, tmp_path: Path, stock_program: Callable[[str], Path]) -> StubNode:

@@ -24,8 +24,9 @@ from real.peers.local_cluster import EtcdBinaries, LocalCluster
 from real.peers.weed import READER, WeedS3
 from real.store_settings import open_bucket, s3_section
 
+pytestmark = pytest.mark.suite("quick")
 
-@pytest.mark.quick
+
 def test_backups_are_verified_drilled_and_fetched_with_read_only_access(
     shared_cluster: LocalCluster,
     etcd_binaries: EtcdBinaries,
@@ -74,7 +75,6 @@ def test_backups_are_verified_drilled_and_fetched_with_read_only_access(
     assert after == before
 
 
-@pytest.mark.quick
 def test_lost_cluster_is_restored_from_a_backup_that_was_never_verified(
     fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path
 ) -> None:
@@ -111,6 +111,7 @@ def test_lost_cluster_is_restored_from_a_backup_that_was_never_verified(
     assert sorted(file.stat().st_size > 0 for file in backup_dir.iterdir()) == [False, True]
 
 
+@pytest.mark.suite("integration")
 @pytest.mark.every_etcd
 def test_fetched_file_with_a_revision_bump_invalidates_old_watches(
     fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path

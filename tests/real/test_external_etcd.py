@@ -11,7 +11,7 @@ from real.kubeadm.machines import Machine
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG
 from real.kubeadm.user import User
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.suite("systemd"), pytest.mark.timeout(2400)]
 
 _RESTORE = "restore --yes --allow-data-loss"
 _TAR_THAT_CANNOT_EXTRACT = '#!/bin/sh\ncase " $* " in *" -x"*) exit 2 ;; esac\nexec /usr/bin/tar "$@"\n'

@@ -40,6 +40,8 @@ from real.peers.local_cluster import LocalCluster
 from real.peers.talos import TalosSimulator
 from real.talos_harness import TalosHarness
 
+pytestmark = pytest.mark.suite("monitoring")
+
 FormCluster = Callable[..., LocalCluster]
 ONE_MEMBER_DOWN = {"quorum.no_tolerance", "member.unreachable"}
 
@@ -139,6 +141,7 @@ def test_reports_quorum_as_members_pause_fail_and_restart(fresh_cluster: FormClu
     assert repetitions(all_down) == []
 
 
+@pytest.mark.suite("integration")
 def test_detects_a_load_balancer_and_a_wiped_member_that_forms_a_new_cluster(fresh_cluster: FormCluster) -> None:
     """Each connection through the load balancer can reach a different member."""
     cluster = fresh_cluster()
@@ -208,6 +211,7 @@ def test_quorum_counts_an_unstarted_voter_but_not_a_learner(fresh_cluster: FormC
     assert {MemberRole.LEARNER, MemberRole.NOT_STARTED} <= {member.role for member in with_unstarted.members}
 
 
+@pytest.mark.suite("integration")
 def test_discovers_the_metrics_url_from_the_etcd_process(fresh_cluster: FormCluster) -> None:
     """k3s and RKE2 serve no HTTP at the client URL, and serve /metrics only on localhost."""
     cluster = fresh_cluster(size=1)
@@ -231,6 +235,7 @@ def test_discovers_the_metrics_url_from_the_etcd_process(fresh_cluster: FormClus
     assert not report.by_code("metrics.unread")
 
 
+@pytest.mark.suite("integration")
 def test_reports_expired_certificates_by_role_even_if_the_handshake_fails(
     fresh_cluster: FormCluster,
 ) -> None:

@@ -22,7 +22,7 @@ from real.peers.tcp_proxy import TcpProxy
 from real.peers.weed import READER, WeedS3
 from real.store_settings import key_files
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.suite("chart"), pytest.mark.timeout(300)]
 
 
 class Release:
@@ -116,7 +116,6 @@ def test_pod_with_a_misconfigured_store_is_unready_and_fails_the_test(
     assert cause in readiness.body
 
 
-@pytest.mark.matrix
 def test_working_pod_of_the_previous_revision_does_not_pass_the_test(release: Release, s3_bucket: str) -> None:
     old = release.start_pod("old", bucket=s3_bucket, digest="previous")
     wait_for_status(old, "/storez", 200)
@@ -130,7 +129,6 @@ def test_working_pod_of_the_previous_revision_does_not_pass_the_test(release: Re
     assert "the bucket does not exist" in while_new_pod_is_unready.stderr
 
 
-@pytest.mark.matrix
 def test_outage_fails_the_test_and_delays_only_new_pods(
     release: Release, s3_server: WeedS3, s3_bucket: str, tcp_proxy: Callable[[int], TcpProxy]
 ) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from builders.command_line import CommandLine, CommandResult
+from etcd_dr.adapters.stores.s3.store import S3ObjectStore
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -26,6 +27,8 @@ from real.peers.s3_server import ADMIN, S3Server
 from real.store_settings import key_files, open_bucket, s3_section
 from scenarios.documented_json import examples
 from scenarios.signed_store import write_snapshot_file
+
+pytestmark = pytest.mark.suite("integration")
 
 LAYOUT = ClusterLayout("etcd", "prod")
 MEMBERS = 1
@@ -248,17 +251,21 @@ def test_snapshots_are_restored_while_versioning_is_suspended(bucket: Bucket) ->
     assert bucket.listed_ids() == snapshot_ids
 
 
-def test_undelete_fails_if_the_store_keeps_the_markers(s3_server: S3Server, tmp_path: Path) -> None:
-    """SeaweedFS does not remove a marker that was added while versioning was suspended."""
-    bucket = Bucket(s3_server, tmp_path)
+def test_undelete_fails_if_the_store_keeps_the_markers(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
+    """SeaweedFS 4.48 acknowledges the deletion of a marker from while versioning was suspended, but keeps the marker."""
     bucket.create_with_versioning()
     snapshot_ids = bucket.import_snapshots(1)
-    bucket.set_versioning("Suspended")
     bucket.delete()
+    call = S3ObjectStore.call
+
+    def ignore_deletions(store: S3ObjectStore, operation: str, **parameters: Any) -> object:
+        return {} if operation == "delete_object" else call(store, operation, **parameters)
+
+    monkeypatch.setattr(S3ObjectStore, "call", ignore_deletions)
 
     result = bucket.cli("snapshot", "undelete")
 
-    assert result.status != 0
+    assert result.status == 74, result.err
     assert bucket.hidden_ids() == snapshot_ids
 
 
@@ -290,6 +297,7 @@ def test_versions_are_listed_across_pages(bucket: Bucket) -> None:
     assert [snapshot.snapshot_id for snapshot in catalog.hidden] == snapshot_ids
 
 
+@pytest.mark.suite("stores")
 @pytest.mark.parametrize(("is_locked", "expected"), [(False, 0), (True, 1)])
 def test_intact_bucket_costs_at_most_one_version_listing(bucket: Bucket, is_locked: bool, expected: int) -> None:
     if is_locked:
@@ -326,6 +334,7 @@ def test_hidden_companion_files_are_reported_and_restored(bucket: Bucket, shared
     assert bucket.keys() == keys
 
 
+@pytest.mark.suite("stores")
 def test_recovery_points_to_hidden_snapshots(bucket: Bucket, fresh_cluster: Callable[..., LocalCluster]) -> None:
     bucket.create_with_object_lock()
     nodes = LocalNodes(fresh_cluster(size=1), bucket.directory)

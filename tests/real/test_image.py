@@ -21,7 +21,7 @@ from etcd_dr import __version__
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from real.peers.local_cluster import EtcdBinaries
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.suite("release"), pytest.mark.timeout(1800)]
 
 IMAGE = Path(__file__).resolve().parents[2] / "deploy" / "image"
 _IMAGE_USER: dict[str, Any] = {"user": 65532, "group": 65532, "extra_groups": []}

@@ -12,6 +12,8 @@ from real.lost_objects import open_admin_api
 from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
 
+pytestmark = pytest.mark.suite("kubernetes")
+
 
 def time_of_new_snapshot(server: KubeApiserver, path: Path) -> datetime | None:
     snapshot = StockTools(server.etcd.binaries).save_snapshot(server.etcd, path)

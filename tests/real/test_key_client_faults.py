@@ -28,6 +28,8 @@ from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.peers.tcp_proxy import TcpProxy
 
+pytestmark = pytest.mark.suite("integration")
+
 MEMBERS = 1
 APP = KeyRange(b"/app/")
 FreshCluster = Callable[..., LocalCluster]

@@ -36,6 +36,8 @@ from real.peers.local_cluster import LocalCluster, revision_of, to_base64
 from real.recording_harness import LiveRecordingHarness, restart_from_snapshot
 from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
 
+pytestmark = pytest.mark.suite("integration")
+
 APP = KeyRange(b"/app/")
 LEASE = 77
 
@@ -251,6 +253,7 @@ def test_does_not_use_a_history_that_a_cluster_restore_discarded(harness: KeySou
         harness.read(revision=reused)
 
 
+@pytest.mark.suite("snapshots")
 def test_reads_a_compacted_deletion_and_its_time_from_the_change_log(
     harness: KeySourceHarness, recording: LiveRecordingHarness
 ) -> None:
@@ -277,6 +280,7 @@ def test_reads_a_compacted_deletion_and_its_time_from_the_change_log(
     assert [entry.at is not None for entry in harness.sources().history(b"/app/events/1").entries] == [True, True]
 
 
+@pytest.mark.suite("snapshots")
 def test_a_damaged_change_log_is_not_reported_as_an_empty_result(
     harness: KeySourceHarness, recording: LiveRecordingHarness
 ) -> None:

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from builders.command_line import CommandLine
 from real.peers.coredns import CoreDns
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.slow_machine import LONG_ETCD_TIMEOUTS
+
+pytestmark = pytest.mark.suite("integration")
 
 MEMBERS = 1
 

@@ -5,10 +5,14 @@ from __future__ import annotations
 import shlex
 from pathlib import Path
 
+import pytest
+
 from builders.command_line import CommandLine
 from real.etcd_command_line import long_timeout_command_line, long_timeout_environment
 from real.peers.local_cluster import LocalCluster, to_base64
 from scenarios.documented_json import differences, examples
+
+pytestmark = pytest.mark.suite("integration")
 
 MEMBERS = 1
 

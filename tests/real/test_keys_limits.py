@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.domain.database import KeyVersion
@@ -17,6 +19,8 @@ from fakes.etcd_section import etcd_section
 from fakes.local_files import FakeScratch
 from real.peers.local_cluster import LocalCluster, to_base64
 from real.random_keys import get_all_keys
+
+pytestmark = pytest.mark.suite("integration")
 
 FreshCluster = Callable[..., LocalCluster]
 

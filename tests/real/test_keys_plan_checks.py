@@ -14,6 +14,8 @@ from real.key_application import Application, numbered_keys, printed_commands
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("integration")
+
 MEMBERS = 1
 TENANT = dict.fromkeys([b"namespaces/default", b"namespaces/kube-system", b"pods/shop/web"], b"k8s\0old")
 
@@ -141,6 +143,7 @@ def test_a_rollback_of_the_root_prefix_does_not_change_plain_data(
     assert b"apisix/routes/1" in app.read()
 
 
+@pytest.mark.suite("snapshots")
 def test_a_restore_that_exceeds_the_quota_leaves_the_cluster_writable(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:

@@ -27,6 +27,8 @@ from real.peers.local_cluster import LocalCluster
 from real.random_keys import RandomHistory, StoredKey, get_all_keys
 from real.recording_harness import LiveRecordingHarness
 
+pytestmark = pytest.mark.suite("snapshots")
+
 KeySpace = dict[bytes, StoredKey]
 Changes = dict[bytes, bytes | None]
 """The new value of each key. None is a deletion."""

@@ -20,6 +20,8 @@ from real.key_application import DAMAGED, ORIGINAL, Application, numbered_keys, 
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("integration")
+
 MEMBERS = 1
 
 
@@ -55,7 +57,7 @@ def write_during_prompt(monkeypatch: pytest.MonkeyPatch, app: Application, value
     monkeypatch.setattr("etcd_dr.cli.invocation.read_user_input", read_user_input)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.every_etcd
 def test_restores_a_deleted_prefix_without_a_store(app: Application, cli_without_store: CommandLine) -> None:
     app.put(ORIGINAL)
@@ -75,7 +77,7 @@ def test_restores_a_deleted_prefix_without_a_store(app: Application, cli_without
         ([], ORIGINAL | DAMAGED),
         (["--overwrite"], DAMAGED | ORIGINAL),
         (["--prune"], ORIGINAL | {b"changed": DAMAGED[b"changed"]}),
-        pytest.param(["--overwrite", "--prune"], ORIGINAL, marks=pytest.mark.quick),
+        pytest.param(["--overwrite", "--prune"], ORIGINAL, marks=pytest.mark.suite("quick")),
     ],
 )
 def test_each_mode_is_reverted_by_the_printed_command(
@@ -176,7 +178,7 @@ def test_suggests_before_deletion_if_the_store_is_empty(app: Application, cli: C
     assert printed_commands(rejected.err, "restore") == [[*app.restore, "--before-deletion"]]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_an_empty_source_does_not_prune_the_range(app: Application, cli: CommandLine) -> None:
     revision = app.put({b"a": b"1"})
 
@@ -216,7 +218,7 @@ def test_overwriting_requires_a_store_but_a_preview_does_not(app: Application, c
     assert app.read() == DAMAGED
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_writes_after_the_plan_survive_the_restore_and_its_undo(
     app: Application, cli: CommandLine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -370,6 +372,7 @@ def test_repeating_a_finished_prune_does_not_restore_the_pruned_keys(app: Applic
     assert app.read() == ORIGINAL
 
 
+@pytest.mark.suite("snapshots")
 def test_a_killed_restore_resumes_from_its_source_and_one_undo_reverts_both_runs(
     app: Application, cli: CommandLine
 ) -> None:
@@ -391,6 +394,7 @@ def test_a_killed_restore_resumes_from_its_source_and_one_undo_reverts_both_runs
     assert app.read() == numbered_keys(40, b"new")
 
 
+@pytest.mark.suite("snapshots")
 def test_a_restore_that_was_killed_while_pruning_resumes_the_same_deletion(app: Application, cli: CommandLine) -> None:
     app.put({b"config": b"old"})
     app.delete()
@@ -409,6 +413,7 @@ def test_a_restore_that_was_killed_while_pruning_resumes_the_same_deletion(app: 
     assert app.read() == numbered_keys(30, b"new")
 
 
+@pytest.mark.suite("snapshots")
 @pytest.mark.parametrize("hangs", [False, True])
 def test_ctrl_c_repeats_the_undo_command(app: Application, cli: CommandLine, hangs: bool) -> None:
     revision = app.put(numbered_keys(30, b"old"))
@@ -463,6 +468,7 @@ def test_adapts_to_low_server_limits_and_reports_a_key_that_cannot_fit(
     assert "--max-request-bytes" in restored.out
 
 
+@pytest.mark.suite("snapshots")
 def test_requires_write_permission_only_for_the_prefix(
     fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path
 ) -> None:
@@ -500,6 +506,7 @@ def test_requires_write_permission_only_for_the_prefix(
     assert read_values() == set(DAMAGED.values())
 
 
+@pytest.mark.suite("snapshots")
 @pytest.mark.parametrize("signs", [True, False])
 def test_the_printed_command_reverts_a_restore_in_an_encrypted_store_with_signers(
     app: Application, cli_without_store: CommandLine, tmp_path: Path, signs: bool

@@ -20,6 +20,8 @@ from real.peers.kube_apiserver import TenantApiserver
 from real.peers.local_cluster import LocalCluster, revision_of
 from real.slow_machine import LONG_ETCD_TIMEOUTS, LONG_HEALTH_TIMEOUTS
 
+pytestmark = pytest.mark.suite("kubernetes")
+
 MEMBERS = 1
 TIMEOUT_SECONDS = 60
 NAMESPACES = "/api/v1/namespaces"
@@ -137,7 +139,6 @@ def wait_until_recorded(operator: OperatorUnderTest, cluster: LocalCluster) -> i
     return revision
 
 
-@pytest.mark.matrix
 def test_one_tenant_is_rolled_back_while_the_other_keeps_writing(
     shared_cluster: LocalCluster,
     tenant: TenantApiserver,

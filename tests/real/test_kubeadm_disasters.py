@@ -16,7 +16,7 @@ from real.kubeadm.disasters import (
 )
 from real.kubeadm.protected import ProtectedCluster
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.suite("disasters"), pytest.mark.timeout(3600)]
 
 
 def test_three_nodes_without_data_are_restored_from_the_snapshot(three_nodes: ProtectedCluster) -> None:

@@ -10,14 +10,13 @@ import pytest
 from real.kubeadm.disasters import lose_data
 from real.kubeadm.protected import ProtectedCluster
 
-pytestmark = pytest.mark.timeout(1800)
+pytestmark = [pytest.mark.suite("disasters"), pytest.mark.timeout(1800)]
 
 
 _NAMESPACES = tuple(f"shop-{number}" for number in range(8))
 _MIN_SNAPSHOT_AGE = timedelta(minutes=2)
 
 
-@pytest.mark.matrix
 def test_point_in_time_recovery_restores_deleted_namespaces(protected_cluster: Callable[..., ProtectedCluster]) -> None:
     """The namespaces are created after the last snapshot, so only the change log contains them."""
     protected = protected_cluster(1, cron="@yearly")
@@ -48,7 +47,6 @@ def test_point_in_time_recovery_restores_deleted_namespaces(protected_cluster: C
     protected.wait_until_recorded(datetime.now(UTC))  # the recording resumes from a snapshot of the new cluster
 
 
-@pytest.mark.matrix
 def test_cluster_and_operator_work_after_a_lost_disk_is_restored(
     protected_cluster: Callable[[int], ProtectedCluster],
 ) -> None:

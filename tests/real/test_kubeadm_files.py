@@ -19,7 +19,7 @@ from real.kubeadm.sites import CREDENTIALS, STORE_FLAG, KubeadmSite
 from real.kubeadm.user import User
 from real.peers.local_cluster import EtcdBinaries
 
-pytestmark = [pytest.mark.timeout(1800), pytest.mark.matrix]
+pytestmark = [pytest.mark.suite("installation"), pytest.mark.timeout(1800)]
 
 API_SERVER = "etc/kubernetes/manifests/kube-apiserver.yaml"
 MOVED_API_SERVER = "root/kube-apiserver.yaml"

@@ -10,7 +10,7 @@ import pytest
 from real.kubeadm.haproxy import HAPROXY_CONFIG, HaproxySite
 from real.kubeadm.rebuilds import succeed
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.suite("rebuild-endpoints"), pytest.mark.timeout(2400)]
 
 
 def test_haproxy_fails_over_between_the_new_machines(make_site: Callable[..., HaproxySite]) -> None:

@@ -13,7 +13,7 @@ from real.kubeadm.machines import Machine, wait_for
 from real.kubeadm.sites import CREDENTIALS, KubeadmSite
 from real.kubeadm.user import User
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.suite("rebuild-faults"), pytest.mark.timeout(1800)]
 
 _PKI = "/etc/kubernetes/pki/etcd"
 

@@ -1,7 +1,4 @@
-"""One command replaces destroyed kubeadm machines with blank ones.
-
-Four machines overload a slow host with two CPUs, so CI runs the smaller rebuild in test_kubespray.py instead.
-"""
+"""One command replaces destroyed kubeadm machines with blank ones. test_main_job.py has the README's case."""
 
 from __future__ import annotations
 
@@ -11,11 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from builders.restore_output import visible_text
 from etcd_dr.hints import hint_commands
 from real.kubeadm.cluster import PATCHES
 from real.kubeadm.machines import Machine
-from real.kubeadm.operator_replicas import assert_replicas_are_spread
 from real.kubeadm.production import ENCRYPTION_CONFIG, WORKER, ProductionSite
 from real.kubeadm.rebuilds import (
     FLAGS,
@@ -31,9 +26,8 @@ from real.kubeadm.rebuilds import (
 )
 from real.kubeadm.sites import CREDENTIALS
 from real.kubeadm.user import User
-from real.readme_sandbox import REPLACE_MACHINES
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.suite("rebuild"), pytest.mark.timeout(2400)]
 
 SAME_NAMES = {"cp1": "cp1", "cp2": "cp2", "cp3": "cp3"}
 
@@ -75,28 +69,6 @@ def move_to_a_cloud(site: ProductionSite) -> None:
 def match_conditions(site: ProductionSite) -> list[dict]:
     [webhook] = site.get_json("validatingwebhookconfiguration", "pod-policy")["webhooks"]
     return webhook.get("matchConditions", [])
-
-
-def test_restores_three_machines_with_new_names_and_addresses(
-    make_site: Callable[..., ProductionSite], stock_program: Callable[[str], Path]
-) -> None:
-    site = make_site(ProductionSite, 3)
-    user = site.install_with_frequent_backups(stock_program("helm"))
-    site.replace_machines(["cp1", "cp2", "cp3"], {"new1": 7, "new2": 8, "new3": 9})
-
-    result = user.run_in_terminal(f"{CREDENTIALS}\n{REPLACE_MACHINES.replace('--new-node cp', '--new-node new')}")
-
-    assert result.status == 0, result.output
-    assert result.prompts == ["addresses", "lost", "lost", "lost", "condition", "plan"]
-    assert "pods.policy.example.com (pods in pod-network)" in " ".join(visible_text(result.output).split())
-    assert last_report(user)["kubernetes"]["pod_ran_on"] == "new1"
-    site.assert_same_cluster({"new1": "cp1", "new2": "cp2", "new3": "cp3"})
-    assert_replicas_are_spread(site)
-    site.wait_for_scheduled_snapshot(user)
-    key = (site.machines[0].disk / "etc/kubernetes/pki/ca.key").read_bytes().splitlines()[1]
-    for text in (result.output.encode(), *(path.read_bytes() for path in recovery_files(user))):
-        assert key not in text
-        assert b"PRIVATE KEY" not in text
 
 
 def test_restores_the_only_machine_at_its_old_address(
@@ -143,6 +115,7 @@ def test_replaces_a_minority_and_then_a_majority_without_losing_data(
         site.wait_for_scheduled_snapshot(user)
 
 
+@pytest.mark.suite("rebuild-resume")
 @pytest.mark.parametrize("lost", [["cp3"], ["cp2", "cp3"], ["cp1", "cp2", "cp3"]], ids=["minority", "majority", "all"])
 def test_resumes_after_being_killed_at_each_step(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(ProductionSite, 3)
@@ -159,6 +132,7 @@ def test_resumes_after_being_killed_at_each_step(make_site: Callable[..., Produc
     site.assert_same_cluster(SAME_NAMES)
 
 
+@pytest.mark.suite("rebuild-faults")
 def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 3)
     user = site.save_snapshot()
@@ -176,6 +150,7 @@ def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site:
     site.assert_same_cluster(SAME_NAMES)
 
 
+@pytest.mark.suite("rebuild-abort")
 @pytest.mark.parametrize("lost", [["cp3"], ["cp2", "cp3"], ["cp1", "cp2", "cp3"]], ids=["minority", "majority", "all"])
 def test_abort_makes_the_machines_blank_again(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(ProductionSite, 3)
@@ -223,6 +198,7 @@ def run_advice_on_worker(site: ProductionSite, user: User, marker: str) -> None:
         site.cluster.machines[WORKER].run("sh", "-c", command)
 
 
+@pytest.mark.suite("rebuild-endpoints")
 def test_changes_an_endpoint_that_was_the_address_of_the_lost_machine(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(SiteWithoutEndpoint, 1)
     user = site.save_snapshot()
@@ -244,6 +220,7 @@ class SiteWithFirstNodeAsEndpoint(ProductionSite):
     endpoint = "10.0.0.1:6443"
 
 
+@pytest.mark.suite("rebuild-endpoints")
 @pytest.mark.parametrize("lost", [["cp1"], ["cp1", "cp2"]], ids=["minority", "majority"])
 def test_changes_the_endpoint_on_surviving_nodes(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(SiteWithFirstNodeAsEndpoint, 3)
@@ -256,6 +233,7 @@ def test_changes_the_endpoint_on_surviving_nodes(make_site: Callable[..., Produc
     site.assert_same_cluster(SAME_NAMES)
 
 
+@pytest.mark.suite("rebuild-faults")
 def test_creates_new_keys_if_the_backup_has_none(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 1)
     user = site.save_snapshot(encrypts=False)  # An unencrypted snapshot has no keys.
@@ -297,6 +275,7 @@ def test_runs_on_the_new_machine_without_a_terminal(make_site: Callable[..., Pro
     site.assert_same_cluster({"cp1": "cp1"})
 
 
+@pytest.mark.suite("rebuild-faults")
 def test_relaxes_webhooks_only_with_consent_and_until_the_run_ends(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(HardenedSite, 1)
     user = site.save_snapshot()

@@ -1,4 +1,4 @@
-"""One command undoes a real `kubeadm upgrade`. CI runs a single control-plane node."""
+"""One command undoes a real `kubeadm upgrade`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from real.kubeadm.upgrades import UpgradeSite
 from real.kubeadm.user import User
 from tools.node_disk import REGISTRY
 
-pytestmark = pytest.mark.timeout(2300)
+pytestmark = [pytest.mark.suite("rollback"), pytest.mark.timeout(2300)]
 
 NEW_STEPS = ("stage-manifests", "switch-manifests", "verify-versions")
 ALL_NODES = ("cp1", "cp2", "cp3", WORKER)
@@ -73,7 +73,7 @@ def test_offers_to_undo_the_upgrade_of_a_single_node(make_site: Callable[..., Up
     assert read_json(user, "readiness")["rebuild"]["answer"] == "yes"
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("rollback-three-nodes")
 @pytest.mark.timeout(4800)
 def test_undoes_a_complete_and_a_partial_upgrade_of_three_nodes(
     make_site: Callable[..., UpgradeSite], stock_program: Callable[[str], Path]
@@ -113,7 +113,7 @@ def test_undoes_a_complete_and_a_partial_upgrade_of_three_nodes(
     site.assert_runs(site.old)
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("rollback-resume")
 @pytest.mark.timeout(4800)
 def test_rollback_that_is_killed_at_each_new_step_aborts_or_resumes(make_site: Callable[..., UpgradeSite]) -> None:
     site = make_site(UpgradeSite, 3)
@@ -142,7 +142,6 @@ def test_rollback_that_is_killed_at_each_new_step_aborts_or_resumes(make_site: C
     site.assert_runs(site.old)
 
 
-@pytest.mark.matrix
 def test_restores_only_the_data_and_later_undoes_a_broken_upgrade(make_site: Callable[..., UpgradeSite]) -> None:
     site = make_site(UpgradeSite, 1)
     [node] = site.machines

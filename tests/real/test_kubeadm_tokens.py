@@ -23,7 +23,7 @@ from tools.container_image import pack_programs
 from tools.kubeadm import KubeadmAssets
 from tools.node_disk import REGISTRY
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.suite("installation"), pytest.mark.timeout(1800)]
 
 _COMMAND = Path(sys.prefix) / "bin" / "etcd-dr"
 _IMAGE = f"{REGISTRY}/kubectl:test"

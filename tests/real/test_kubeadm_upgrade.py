@@ -15,7 +15,7 @@ from real.upgrade_cluster import require_etcd
 from tools.container_image import pack_programs
 from tools.node_disk import REGISTRY
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.suite("kubeadm-versions"), pytest.mark.timeout(1800)]
 
 
 def test_kubeadm_upgrade_matches_the_check_and_leaves_rollback_paths(

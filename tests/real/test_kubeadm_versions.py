@@ -31,10 +31,11 @@ from real.kubeadm.production import api_server_settings, control_plane_files
 from real.kubeadm.rebuilds import fail
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG, KubeadmSite
 from real.peers.local_cluster import EtcdBinaries
+from skips import skip_for_missing_program
 from tools import kubeadm_releases
 from tools.node_disk import PAUSE_IMAGE
 
-pytestmark = pytest.mark.timeout(1200)
+pytestmark = [pytest.mark.suite("kubeadm-versions"), pytest.mark.timeout(1200)]
 
 INSTALLED = kubeadm_releases.find(os.environ)
 STOPPED = "the test stops here"
@@ -90,7 +91,7 @@ def shared_site(open_site: Callable[..., AbstractContextManager[SharedSite]]) ->
 @pytest.fixture(params=sorted({*kubeadm_releases.CONDA_FORGE_MINORS, *INSTALLED}))
 def site(request: pytest.FixtureRequest, shared_site: SharedSite) -> SharedSite:
     if request.param not in INSTALLED:
-        pytest.skip("other kubeadm versions are missing: install micromamba, and run `make kubeadm`")
+        skip_for_missing_program("other kubeadm versions are missing: run `make tools SUITE=kubeadm-versions`")
     shared_site.switch_to(INSTALLED[request.param])
     return shared_site
 

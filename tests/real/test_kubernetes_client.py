@@ -19,6 +19,8 @@ from etcd_dr.errors import (
 )
 from real.peers.kube_apiserver import KubeApiserver
 
+pytestmark = pytest.mark.suite("kubernetes")
+
 
 @pytest.fixture
 def api(kube_apiserver: KubeApiserver, kube_namespace: str) -> Iterator[KubernetesApi]:

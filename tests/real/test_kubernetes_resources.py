@@ -14,6 +14,8 @@ from real.chart_namespace import ChartNamespace, apply_chart_resources
 from real.helm_chart import OPERATOR_PERMISSIONS
 from real.peers.kube_apiserver import KubeApiserver
 
+pytestmark = pytest.mark.suite("kubernetes")
+
 
 @pytest.fixture(scope="module")
 def chart(kube_apiserver: KubeApiserver, stock_program: Callable[[str], Path]) -> Iterator[ChartNamespace]:

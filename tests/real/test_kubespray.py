@@ -13,7 +13,7 @@ from real.kubeadm.rebuilds import succeed
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG
 from real.kubeadm.user import User
 
-pytestmark = pytest.mark.timeout(2400)
+pytestmark = [pytest.mark.suite("kubespray"), pytest.mark.timeout(2400)]
 
 REBUILD_FILES = {
     f"{CERTIFICATES}/ca.key",
@@ -64,7 +64,6 @@ def test_restores_and_rebuilds_a_cluster_that_was_installed_by_the_readme(
     assert_newest_snapshot_has_all_files(user, {path for path in REBUILD_FILES if "/kubernetes/kubelet" not in path})
 
 
-@pytest.mark.matrix
 def test_a_manual_snapshot_includes_the_files_on_a_node_and_over_ssh(make_site: Callable[..., KubespraySite]) -> None:
     site = make_site(KubespraySite, 3)
 

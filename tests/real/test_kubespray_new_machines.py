@@ -1,4 +1,4 @@
-"""Blank machines replace the nodes of a cluster with Kubespray's layout. test_kubespray.py has the case that CI runs."""
+"""Blank machines replace the nodes of a cluster with Kubespray's layout."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from real.kubeadm.kubespray import KubespraySite
 from real.kubeadm.rebuilds import KILLED, assert_blank, last_report, run_until_killed, succeed
 
-pytestmark = [pytest.mark.timeout(2400), pytest.mark.matrix]
+pytestmark = [pytest.mark.suite("kubespray-rebuild"), pytest.mark.timeout(2400)]
 
 
 def test_replaces_all_machines_and_then_some_of_them(make_site: Callable[..., KubespraySite]) -> None:

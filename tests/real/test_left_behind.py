@@ -6,6 +6,8 @@ import contextlib
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from etcd_dr.adapters.kubernetes.control_plane import open_api_server
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.ports.kubernetes import ApiAccess
@@ -13,6 +15,8 @@ from etcd_dr.workflows.snapshots.expectations import find_expectations
 from fakes.context import fake_context
 from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
+
+pytestmark = pytest.mark.suite("kubernetes")
 
 KIND = "ValidatingWebhookConfiguration"
 STALE_ADDRESS_KEY = b"/registry/masterleases/10.0.0.9"

@@ -13,6 +13,8 @@ from builders.command_line import CommandLine
 from real.peers.s3_server import ADMIN, S3Server
 from real.store_settings import key_files
 
+pytestmark = pytest.mark.suite("integration")
+
 TAG = {"Key": "team", "Value": "platform"}
 
 

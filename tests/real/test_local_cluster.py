@@ -16,6 +16,8 @@ from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
 from etcd_dr.errors import MemberUnreachable, TlsRefused
 from real.peers.local_cluster import EtcdBinaries, EtcdGateway, LocalCluster, to_base64
 
+pytestmark = pytest.mark.suite("integration")
+
 FreshCluster = Callable[..., LocalCluster]
 
 

@@ -2,9 +2,13 @@
 
 from pathlib import Path
 
+import pytest
+
 from real.peers.s3_server import S3Server
 from real.store_settings import s3_section
 from scenarios.copied_cluster import running_cluster
+
+pytestmark = pytest.mark.suite("stores")
 
 
 def test_locked_pin_can_be_removed_and_added_again(s3_server: S3Server, s3_bucket: str, tmp_path: Path) -> None:

@@ -47,7 +47,7 @@ from real.peers.local_cluster import EtcdBinaries, EtcdProcess, LocalCluster, fi
 from real.peers.page_server import PageServer, raw_response
 from real.snapshot_harness import compact_with_retries
 
-pytestmark = pytest.mark.every_etcd
+pytestmark = [pytest.mark.suite("integration"), pytest.mark.every_etcd]
 
 StartCluster = Callable[..., LocalCluster]
 PAGE_BYTES = 4096
@@ -134,6 +134,7 @@ def test_diagnoses_a_port_in_use_a_memory_limit_and_missing_permissions(start_cl
     assert_starts_cleanly(member)
 
 
+@pytest.mark.suite("monitoring")
 def test_diagnoses_a_read_only_or_full_disk(start_cluster: StartCluster) -> None:
     """etcd logs that it cannot read its WAL, but the data is intact. It starts again after disk space is freed."""
     [member] = start_cluster().members
@@ -159,6 +160,7 @@ def test_diagnoses_a_read_only_or_full_disk(start_cluster: StartCluster) -> None
         member.kill()
 
 
+@pytest.mark.suite("upgrades")
 def test_diagnoses_a_binary_that_is_older_than_the_data(
     start_cluster: StartCluster, etcd_binaries: EtcdBinaries
 ) -> None:
@@ -258,6 +260,7 @@ def respond_with_slow_clock(path: str) -> bytes:
     return raw_response(json.dumps(body), status=200 if path == "/raft/probing" else 404, headers="Connection: close")
 
 
+@pytest.mark.suite("monitoring")
 def test_diagnoses_clock_skew(start_cluster: StartCluster) -> None:
     """All local processes share one clock, so an HTTP server acts as the peer with the skewed clock."""
     [member] = start_cluster().members
@@ -290,6 +293,7 @@ def overwrite(file: Path, data: bytes, *offsets: int) -> None:
             os.pwrite(opened.fileno(), data, offset)
 
 
+@pytest.mark.suite("monitoring")
 def test_diagnoses_a_damaged_database_or_wal(start_cluster: StartCluster) -> None:
     """Each kind of damage is applied to a fresh copy of the same data directory."""
     [member] = start_cluster("--snapshot-count=10").members
@@ -362,6 +366,7 @@ def try_start(member: EtcdProcess) -> bool:
     return True
 
 
+@pytest.mark.suite("monitoring")
 def test_diagnoses_a_data_directory_that_was_replaced_with_an_older_copy(start_cluster: StartCluster) -> None:
     """A member crashes if it lacks entries that it has already acknowledged to the leader.
 

@@ -15,6 +15,8 @@ from real.etcd_command_line import command_line
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("quick")
+
 _DEFAULT_CLUSTER_ID = "cdf818194e3a8c32"
 """The ID of every cluster that etcdutl restores with its default flags."""
 
@@ -34,7 +36,6 @@ def put(cluster: LocalCluster, *keys: str) -> None:
             gateway.put_with_retries(key.encode(), f"value of {key}".encode())
 
 
-@pytest.mark.quick
 def test_recognizes_a_restored_cluster_but_not_another_with_the_same_id(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
@@ -73,6 +74,7 @@ def test_recognizes_a_restored_cluster_but_not_another_with_the_same_id(
     assert accepted.status == 0, accepted.err
 
 
+@pytest.mark.suite("integration")
 def test_ambiguous_revision_is_rejected_with_a_command_for_each_history(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
@@ -104,6 +106,7 @@ def test_ambiguous_revision_is_rejected_with_a_command_for_each_history(
     assert fetched_keys == [{b"/abandoned/0"}, {b"/since/0"}]
 
 
+@pytest.mark.suite("recovery")
 def test_printed_commands_restore_a_cluster_without_configured_nodes(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:

@@ -6,13 +6,21 @@ import shlex
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from builders.command_line import CommandLine
 from etcd_dr.hints import hint_commands
 from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster, to_base64
 from real.slow_machine import LONG_ETCD_TIMEOUTS, LONG_HEALTH_TIMEOUTS
 
+pytestmark = pytest.mark.suite("integration")
+
 ROUTES = {"key": to_base64(b"/apisix/routes/"), "range_end": to_base64(b"/apisix/routes0")}
+
+
+def has_pin_with_prefix(store: Path) -> bool:
+    return any(b"encrypted_names" in pin.read_bytes() for pin in store.rglob("pin.json"))
 
 
 def test_alert_command_restores_the_keys_after_compaction_and_retention(
@@ -36,7 +44,7 @@ def test_alert_command_restores_the_keys_after_compaction_and_retention(
             gateway.put(b"/apisix/routes/1", b"changed after the snapshot")
             gateway.put(b"/apisix/routes/new", b"created after the snapshot")
             deleted = gateway.call("/v3/kv/deleterange", {**ROUTES, "prev_kv": True})["prev_kvs"]
-            operator.wait_for_event("snapshot.pinned", times=2)  # The second pin has the prefix.
+            operator.wait_for(lambda: has_pin_with_prefix(tmp_path / "store"), "a pin with the prefix")
             assert operator.stop() == 0
         findings = command("health", "--identity", identity, "-o", "json").document["findings"]
         [alert] = [finding for finding in findings if finding["code"] == "data.mass_deletion"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from base64 import b64decode
 from contextlib import closing
 
+import pytest
 import yaml
 from kubernetes.client import CoreV1Api
 
@@ -12,6 +13,8 @@ from etcd_dr.domain.objects.pod_spec import with_stored_fields
 from etcd_dr.domain.objects.stored import SPEC, read_object
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.local_cluster import to_base64
+
+pytestmark = pytest.mark.suite("kubernetes")
 
 EDITED = """
 hostAliases: [{ip: 10.0.0.9, hostnames: [oidc.example]}]

@@ -15,6 +15,8 @@ from real.local_nodes import LocalNodes
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("recovery")
+
 FreshCluster = Callable[..., LocalCluster]
 
 

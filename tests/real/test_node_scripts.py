@@ -6,7 +6,11 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from etcd_dr.adapters.platforms.script_files import SCRIPTS_DIRECTORY
+
+pytestmark = pytest.mark.suite("integration")
 
 
 def test_shellcheck_finds_nothing(stock_program: Callable[[str], Path]) -> None:

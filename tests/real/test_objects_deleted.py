@@ -47,6 +47,8 @@ from real.peers.kube_webhook import admission_webhook
 from real.shop import add_node, delete_shop, fill_shop, settle, shop_objects, wait_while
 from real.shop_manifests import NEW_IMAGE, definition_manifest
 
+pytestmark = pytest.mark.suite("kubernetes")
+
 NOT_RESTORED = {
     "jobs.batch migrate",  # A finished Job would run again.
     "jobs.batch report-now",
@@ -66,11 +68,12 @@ def older_kube_cluster(fresh_kube_cluster: Callable[..., KubeApiserver], older_k
     return fresh_kube_cluster(older_kube_programs)
 
 
-@pytest.fixture(params=["kube_cluster", pytest.param("older_kube_cluster", marks=pytest.mark.matrix)])
+@pytest.fixture(params=["kube_cluster", pytest.param("older_kube_cluster", marks=pytest.mark.suite("kubernetes"))])
 def server(request: pytest.FixtureRequest) -> KubeApiserver:
     return request.getfixturevalue(request.param)
 
 
+@pytest.mark.suite("integration")
 def test_one_command_restores_a_deleted_namespace(
     server: KubeApiserver, stock_program: Callable[[str], Path], tmp_path: Path
 ) -> None:
@@ -119,16 +122,14 @@ def test_one_command_restores_a_deleted_namespace(
     assert replica_set_names(undone) == replica_set_names(before)
 
 
-@pytest.mark.matrix
 def test_restores_a_snapshot_of_an_older_release_into_a_newer_cluster(
     fresh_kube_cluster: Callable[..., KubeApiserver],
     older_kube_programs: Path,
-    newer_kube_programs: Path,
     tmp_path: Path,
 ) -> None:
     """The snapshot contains API versions that the newer cluster no longer serves."""
     older = fresh_kube_cluster(older_kube_programs)
-    newer = fresh_kube_cluster(newer_kube_programs)
+    newer = fresh_kube_cluster()
     fill_shop(older)
     before = shop_objects(older)
     file = tmp_path / "older.db"

@@ -32,6 +32,8 @@ from real.lost_objects import kube_command_line, open_admin_api, outcomes, run_r
 from real.peers.kube_apiserver import KubeApiserver
 from real.shop_manifests import NEW_IMAGE
 
+pytestmark = pytest.mark.suite("kubernetes")
+
 SECRET = "test-payment-key"
 NEW_SECRET = "test-other-key"
 IMAGE = "registry.shop.example/web:1"
@@ -304,7 +306,7 @@ CHARACTERS = " \t\n\r\x00\x1b\x7f\x85\xa0\u2028\u2029\ufeff☕😀ä\U0010ffffa'
 PIECES = [*KEYWORDS, *INTEGERS, *FLOATS, *TIMES, *SYNTAX, *CHARACTERS, "\n\n", "\r\n", "x" * 130]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_kubectl_reads_every_dumped_string_unchanged(stock_program: Callable[[str], Path]) -> None:
     """Unlike PyYAML, kubectl does not parse an unquoted `y`, `1e3` or `0o17` as a string."""
     generator = random.Random(7)
@@ -357,7 +359,6 @@ def encryption_config(tmp_path: Path) -> Path:
     return path
 
 
-@pytest.mark.matrix
 def test_restores_encrypted_objects_with_the_api_servers_keys(
     fresh_kube_apiserver: Callable[..., KubeApiserver], encryption_config: Path, shop: ShopNamespace, tmp_path: Path
 ) -> None:

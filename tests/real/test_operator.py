@@ -25,11 +25,13 @@ from real.operator_process import (
 from real.peers.local_cluster import LocalCluster, to_base64
 from real.peers.tcp_proxy import TcpProxy
 
+pytestmark = pytest.mark.suite("monitoring")
+
 MEMBERS = 1
 LABELS = '{cluster="prod",store="main"}'
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_takes_a_first_snapshot_reports_it_and_stops_cleanly(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     (tmp_path / "token").write_text(TOKEN)
     page = {"enabled": True, "listen": "127.0.0.1:0", "token_file": str(tmp_path / "token")}
@@ -97,7 +99,6 @@ shift; exec "$@"
 """
 
 
-@pytest.mark.matrix
 def test_retention_frees_space_in_a_full_store(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
     """Otherwise, a full store would stop all backups. The newest verified snapshot is kept until it has a successor."""
     unshare = ("unshare", "--map-root-user", "--mount")

@@ -17,6 +17,8 @@ from real.operator_process import DEADLINE_SECONDS, OperatorUnderTest, operator_
 from real.peers.local_cluster import LocalCluster
 from real.slow_machine import LONG_ETCD_TIMEOUTS, LONG_HEALTH_TIMEOUTS
 
+pytestmark = pytest.mark.suite("monitoring")
+
 MEMBERS = 1
 KILL_POINTS = ("during data", "before verification result", "before manifest.json", "after manifest.json")
 
@@ -31,7 +33,6 @@ def is_ready(operator: OperatorUnderTest) -> bool:
     return True
 
 
-@pytest.mark.matrix
 def test_copy_is_completed_after_sigkill_at_any_point(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     config = operator_settings(shared_cluster, tmp_path)
     config["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
@@ -60,6 +61,7 @@ def test_copy_is_completed_after_sigkill_at_any_point(shared_cluster: LocalClust
         shutil.rmtree(offsite)
 
 
+@pytest.mark.suite("integration")
 def test_hanging_and_misconfigured_copies_do_not_block_the_operator(
     shared_cluster: LocalCluster, tmp_path: Path
 ) -> None:

@@ -27,7 +27,7 @@ from real.peers.weed import WeedS3
 from real.store_settings import open_bucket, s3_section
 from scenarios.documented_json import differences, examples
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.suite("kubernetes"), pytest.mark.timeout(600)]
 SHORT_LEASES = {
     "duration": "15s",
     "renew_deadline": "8s",
@@ -124,7 +124,6 @@ def is_in_survival_mode(replica: OperatorUnderTest) -> bool:
     return False
 
 
-@pytest.mark.matrix
 def test_replicas_share_clusters_and_take_over_from_a_killed_replica(
     replicas: Replicas, s3_server: WeedS3, s3_bucket: str
 ) -> None:
@@ -144,7 +143,6 @@ def test_replicas_share_clusters_and_take_over_from_a_killed_replica(
     assert [len(replicas.stored("decision.json", name)) for name in both] == [1, 1]
 
 
-@pytest.mark.matrix
 def test_standby_reports_the_leaders_snapshot_before_its_next_catalog_refresh(replicas: Replicas) -> None:
     replicas.operator = {"listen": "127.0.0.1:0", "catalog_interval": "24h"}
     leader = replicas.start("a")
@@ -159,7 +157,6 @@ def test_standby_reports_the_leaders_snapshot_before_its_next_catalog_refresh(re
     assert count_led_clusters(standby) == 0
 
 
-@pytest.mark.matrix
 def test_leader_paused_during_an_upload_commits_no_second_snapshot(
     replicas: Replicas, s3_server: WeedS3, s3_bucket: str, tcp_proxy: Callable[[int], TcpProxy]
 ) -> None:
@@ -191,7 +188,6 @@ def test_leader_paused_during_an_upload_commits_no_second_snapshot(
     assert second.stop() == 0
 
 
-@pytest.mark.matrix
 def test_each_slot_gets_one_snapshot_while_the_api_server_hangs(
     isolated_replicas: Replicas, s3_server: WeedS3, s3_bucket: str
 ) -> None:
@@ -355,7 +351,6 @@ def check_handover_during_requests(replicas: Replicas, first: OperatorUnderTest)
     assert second.of("snapshot.committed")
 
 
-@pytest.mark.matrix
 def test_request_status_is_written_after_an_api_server_outage(
     isolated_replicas: Replicas, tcp_proxy: Callable[[int], TcpProxy]
 ) -> None:

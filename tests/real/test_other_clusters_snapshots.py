@@ -10,6 +10,8 @@ import pytest
 from real.local_nodes import LocalNodes
 from real.peers.local_cluster import LocalCluster, to_base64
 
+pytestmark = pytest.mark.suite("recovery")
+
 
 @pytest.fixture
 def make_nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Callable[[str], LocalNodes]:
@@ -47,7 +49,7 @@ def cluster_check(nodes: LocalNodes, *command: object) -> str | None:
     return next((check["result"] for check in checks if check["name"] == "cluster"), None)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_snapshots_of_a_cluster_on_other_machines_are_not_accepted(make_nodes: Callable[[str], LocalNodes]) -> None:
     other = make_nodes("other")
     other.fill_and_save()

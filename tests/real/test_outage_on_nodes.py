@@ -19,7 +19,7 @@ from real.kubeadm.sites import CREDENTIALS, STORE_FLAG, KubeadmSite
 from real.kubeadm.user import User
 from real.peers.chromium import Chromium, find_chromium
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.suite("tutorials"), pytest.mark.timeout(2400)]
 
 PAGE = "http://127.0.0.1:9380"
 OPERATOR_PODS = (

@@ -11,6 +11,8 @@ from builders.command_line import CommandLine
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("integration")
+
 EXTRA_BYTES = {
     "newline": (b"", b"\n"),
     "sector": (b"", bytes(512)),

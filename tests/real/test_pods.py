@@ -36,7 +36,7 @@ from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
 from real.store_settings import system_context
 from tools.image_archive import build_from_checkout
 
-pytestmark = pytest.mark.timeout(1800)
+pytestmark = [pytest.mark.suite("pods"), pytest.mark.timeout(1800)]
 
 ALREADY_BOOTSTRAPPED = "has already been bootstrapped"
 RAFT_LOG_LOST = "Was the raft log corrupted, truncated, or lost?"
@@ -227,7 +227,6 @@ class Scenario:
                 assert datetime.fromisoformat(pod["creationTimestamp"]) < datetime.fromisoformat(finished_at)
 
 
-@pytest.mark.matrix
 def test_reattaches_the_retained_volume_of_a_deleted_pvc(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Retain"))
     scenario.lose_follower_pvc("etcd-1")
@@ -238,7 +237,6 @@ def test_reattaches_the_retained_volume_of_a_deleted_pvc(pods_set: Callable[...,
     scenario.assert_recovered(outcome)
 
 
-@pytest.mark.matrix
 def test_replaces_a_member_whose_volume_was_deleted(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Delete"))
     scenario.lose_follower_pvc("etcd-1")
@@ -249,7 +247,6 @@ def test_replaces_a_member_whose_volume_was_deleted(pods_set: Callable[..., Etcd
     scenario.assert_recovered(outcome)
 
 
-@pytest.mark.matrix
 def test_empty_member_that_rejoined_with_its_old_id_has_all_data_after_a_restart(
     pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:
@@ -294,7 +291,6 @@ def test_rebuilds_from_the_survivor_after_two_pods_bootstrap_an_empty_cluster(
     scenario.assert_recovered(outcome)
 
 
-@pytest.mark.matrix
 def test_restores_the_snapshot_after_all_volumes_are_deleted(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Delete"))
     scenario.lose_all_pvcs()
@@ -306,7 +302,6 @@ def test_restores_the_snapshot_after_all_volumes_are_deleted(pods_set: Callable[
     scenario.assert_recovered(outcome)
 
 
-@pytest.mark.matrix
 def test_reattaches_the_retained_volumes_after_all_pvcs_are_deleted(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Retain"))
     scenario.lose_all_pvcs()
@@ -317,7 +312,6 @@ def test_reattaches_the_retained_volumes_after_all_pvcs_are_deleted(pods_set: Ca
     scenario.assert_recovered(outcome)
 
 
-@pytest.mark.matrix
 def test_replaces_a_removed_member_that_still_has_its_data(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set())
     scenario.remove_member("etcd-1")
@@ -329,7 +323,6 @@ def test_replaces_a_removed_member_that_still_has_its_data(pods_set: Callable[..
     scenario.assert_recovered(outcome)
 
 
-@pytest.mark.matrix
 def test_starts_a_statefulset_that_was_scaled_to_zero(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set())
     scenario.etcd.scale(0)
@@ -340,7 +333,6 @@ def test_starts_a_statefulset_that_was_scaled_to_zero(pods_set: Callable[..., Et
     scenario.assert_recovered(outcome)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("reclaim", "method"), [("Retain", RecoveryMethod.RESERVE), ("Delete", RecoveryMethod.REPLACE)]
 )
@@ -361,7 +353,6 @@ def test_recovers_an_empty_member_that_started_during_a_dns_outage(
     scenario.assert_recovered(outcome)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("command", ["restore", "recover run"])
 def test_restores_without_a_configuration_or_a_recipient(
     pods_set: Callable[..., EtcdStatefulSet], command: str
@@ -397,7 +388,6 @@ def test_restores_without_a_configuration_or_a_recipient(
     scenario.assert_recovered(json.loads(result.stdout))
 
 
-@pytest.mark.matrix
 def test_restore_without_permission_to_port_forward_fails_in_the_preflight(
     pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:
@@ -426,7 +416,6 @@ def test_restore_without_permission_to_port_forward_fails_in_the_preflight(
     scenario.assert_recovered(scenario.run_json("recover", "resume", plan["recovery_id"]))
 
 
-@pytest.mark.matrix
 def test_deleted_pods_need_no_recovery_and_an_aborted_restore_loses_no_data(
     pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:
@@ -444,7 +433,6 @@ def test_deleted_pods_need_no_recovery_and_an_aborted_restore_loses_no_data(
     scenario.assert_recovered(outcome)
 
 
-@pytest.mark.matrix
 def test_resumes_a_killed_restore_after_scaling_to_zero_deleted_the_pvcs(
     pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:
@@ -463,7 +451,6 @@ def test_resumes_a_killed_restore_after_scaling_to_zero_deleted_the_pvcs(
     scenario.assert_recovered(outcome)
 
 
-@pytest.mark.matrix
 def test_starts_pods_that_are_deadlocked_by_the_ordered_ready_policy(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     """Pod 0 is not ready without quorum, and pod 1 is not created until pod 0 is ready."""
     scenario = Scenario(pods_set(policy="OrderedReady"))
@@ -477,7 +464,6 @@ def test_starts_pods_that_are_deadlocked_by_the_ordered_ready_policy(pods_set: C
     scenario.assert_recovered(outcome)
 
 
-@pytest.mark.matrix
 def test_recovers_a_deleted_namespace_from_its_retained_volumes(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     """The volumes are reserved before etcd is reinstalled with a new CA, so that no empty cluster is bootstrapped."""
     etcd = pods_set()
@@ -568,7 +554,7 @@ def operator_for(
         cluster.kubectl("--namespace=kube-system", "delete", *remaining, "--ignore-not-found", seconds=300)
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("pods-contract")
 def test_operator_finishes_an_approved_restore_after_its_pod_is_deleted(
     pods_set: Callable[..., EtcdStatefulSet], stock_program: Callable[[str], Path]
 ) -> None:
@@ -618,7 +604,7 @@ def assert_restored_by_jobs(scenario: Scenario) -> None:
     assert [transfer["through"] for transfer in transfers] == ["job"] * 3, transfers
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("pods-contract")
 def test_etcdrecovery_restores_from_an_azure_copy_after_the_main_store_is_lost(
     pods_set: Callable[..., EtcdStatefulSet], stock_program: Callable[[str], Path]
 ) -> None:
@@ -650,7 +636,7 @@ def test_etcdrecovery_restores_from_an_azure_copy_after_the_main_store_is_lost(
             assert "may hold newer data" in json.dumps(proposal)
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("pods-contract")
 def test_jobs_fetch_from_a_gcs_copy_after_the_main_store_is_lost(
     pods_set: Callable[..., EtcdStatefulSet], stock_program: Callable[[str], Path]
 ) -> None:
@@ -672,7 +658,7 @@ def test_jobs_fetch_from_a_gcs_copy_after_the_main_store_is_lost(
         assert_restored_by_jobs(scenario)
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("pods-contract")
 def test_restores_from_the_url_of_a_copy_without_a_configuration(
     pods_set: Callable[..., EtcdStatefulSet], stock_program: Callable[[str], Path]
 ) -> None:
@@ -696,7 +682,6 @@ def test_restores_from_the_url_of_a_copy_without_a_configuration(
         scenario.assert_recovered()
 
 
-@pytest.mark.matrix
 def test_deleted_prefix_is_restored_and_the_printed_command_reverts_it(
     pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:

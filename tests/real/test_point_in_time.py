@@ -34,6 +34,8 @@ from real.peers.local_cluster import EtcdGateway, LocalCluster, to_base64
 from real.recording_harness import build_revision, make_snapshot_harness, restart_from_snapshot
 from real.snapshot_harness import LiveSnapshotHarness
 
+pytestmark = pytest.mark.suite("snapshots")
+
 FreshCluster = Callable[..., LocalCluster]
 Keys = dict[str, tuple[str, ...]]
 """Each key with create and mod revision, version, lease and value."""
@@ -183,7 +185,7 @@ class RecordedCluster:
         return folder / "then.db"
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.every_etcd
 def test_rebuilt_revisions_match_the_cluster_and_the_manual_procedure(
     fresh_cluster: FreshCluster, stock_program: Callable[[str], Path], tmp_path: Path

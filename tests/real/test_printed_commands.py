@@ -20,6 +20,8 @@ from etcd_dr.hints import hint_commands
 from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("monitoring")
+
 
 def paste(command: str, directory: Path, *, tools: Path) -> subprocess.CompletedProcess[str]:
     """Run a command in a shell that has no configuration file, and only the key in its working directory."""
@@ -49,7 +51,6 @@ def read_commands(operator: OperatorUnderTest) -> set[str]:
     return {command for command in commands if command.startswith("etcd-dr ")}
 
 
-@pytest.mark.matrix
 def test_printed_commands_find_the_store_the_cluster_and_the_key(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:

@@ -19,6 +19,8 @@ from real.etcd_command_line import command_line
 from real.peers.etcd_proxy import GrpcProxy, TcpGateway
 from real.peers.local_cluster import EtcdBinaries, LocalCluster
 
+pytestmark = pytest.mark.suite("integration")
+
 TIMEOUT_SECONDS = 120.0
 DEFRAGMENT = ("members", "defragment", "--yes", "-o", "json")
 
@@ -99,6 +101,7 @@ def test_pinned_snapshot_is_not_taken_from_another_member(shared_cluster: LocalC
     assert raised.value.context["reason"] == "wrong-member"
 
 
+@pytest.mark.suite("monitoring")
 @pytest.mark.every_etcd
 def test_commands_work_through_the_gateway(
     shared_cluster: LocalCluster, etcd_binaries: EtcdBinaries, tmp_path: Path
@@ -145,6 +148,7 @@ def test_member_list_of_a_grpc_proxy_is_ignored(
     assert defragmented.document["obstacle"]["reason"] == "endpoint"
 
 
+@pytest.mark.suite("monitoring")
 @pytest.mark.every_etcd
 def test_members_are_used_directly_if_the_grpc_proxy_forwards_their_list(
     shared_cluster: LocalCluster, etcd_binaries: EtcdBinaries, tmp_path: Path

@@ -18,6 +18,8 @@ from fakes.polling import poll_until
 from real.local_nodes import LocalNodes
 from real.peers.local_cluster import LocalCluster, to_base64
 
+pytestmark = pytest.mark.suite("monitoring")
+
 
 class Site:
     """A cluster with encrypted snapshots. The configuration has only the public key, as in the operator's pod."""
@@ -85,7 +87,7 @@ def site(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Site:
     return Site(fresh_cluster(size=1), tmp_path)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_dry_run_and_drill_lead_to_a_plain_yes_in_the_operators_pod(site: Site) -> None:
     warnings = site.warnings_without_node_access()
     assert warnings.keys() == {"nodes.not_checked", "key.never_tried", "drill.never"}
@@ -193,6 +195,7 @@ def delete_a_signed_snapshot(site: Site) -> None:
     shutil.rmtree(folder)
 
 
+@pytest.mark.suite("integration")
 @pytest.mark.parametrize(
     ("code", "cause"),
     [
@@ -234,6 +237,7 @@ def test_intentional_mass_deletion_can_be_acknowledged(site: Site) -> None:
     assert "data.mass_deletion" not in site.warnings()
 
 
+@pytest.mark.suite("integration")
 def test_intentional_reset_can_be_acknowledged(site: Site) -> None:
     site.nodes.wipe("m1")
     site.nodes.cluster.start()
@@ -244,6 +248,7 @@ def test_intentional_reset_can_be_acknowledged(site: Site) -> None:
     assert "cluster.began_anew" not in site.warnings()
 
 
+@pytest.mark.suite("integration")
 def test_deleting_an_invalid_marker_clears_its_warning(site: Site) -> None:
     marker = site.directory / "store/v1/prod/cluster.json"
     overwrite(marker, b"invalid")
@@ -269,6 +274,7 @@ def test_restore_succeeds_after_an_invalid_marker_is_deleted_in_an_outage(site: 
     assert "store.marker_damaged" not in site.warnings()
 
 
+@pytest.mark.suite("integration")
 def test_specifying_both_keys_clears_the_warnings_about_a_key_rotation(site: Site) -> None:
     new_key = site.directory / "new.key"
     site.config["encryption"] = {"recipients": [site.run("config", "keygen", "--to", new_key).out.strip()]}
@@ -278,6 +284,7 @@ def test_specifying_both_keys_clears_the_warnings_about_a_key_rotation(site: Sit
     assert site.warnings("--identity", site.key, "--identity", new_key).keys() == {"drill.never"}
 
 
+@pytest.mark.suite("integration")
 def test_trusting_the_old_signer_clears_the_warning_about_its_snapshots(site: Site) -> None:
     site.enable_signing("old.key")
     site.save()

@@ -35,7 +35,11 @@ from real.readme_sandbox import (
 from real.tutorials import KUBEADM, SYSTEMD, missing_lines
 from tools.release import Release, make_chart
 
-pytestmark = [pytest.mark.timeout(900), pytest.mark.skipif(bool(sandbox_skip_reason()), reason=sandbox_skip_reason())]
+pytestmark = [
+    pytest.mark.suite("chart"),
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(bool(sandbox_skip_reason()), reason=sandbox_skip_reason()),
+]
 
 _COMMAND = Path(sys.prefix) / "bin" / "etcd-dr"
 _RELEASE = Release(__version__, commit="", committed_at=0, registry="ghcr.io/etcd-dr")
@@ -66,6 +70,7 @@ _HELM_INSTALLATIONS = {
 }
 
 
+@pytest.mark.suite("integration")
 def test_make_targets_exist() -> None:
     """`make demo` has its own test, and `make test` runs this one."""
     targets = [line.split()[1] for line in TRY_IT.splitlines()]
@@ -75,6 +80,7 @@ def test_make_targets_exist() -> None:
         assert re.search(rf"^{target}:", Path(__file__).parents[2].joinpath("Makefile").read_text(), re.MULTILINE)
 
 
+@pytest.mark.suite("integration")
 def test_documented_output_is_compared_without_its_variable_parts() -> None:
     documented = "snapshot  20261223T001242Z-97c6fead8130 ... consistent\nsize 463 kB\n"
 

@@ -25,6 +25,8 @@ from real.recording_harness import LiveRecordingHarness, restart_from_snapshot
 from real.snapshot_harness import compact_with_retries
 from real.store_settings import s3_section
 
+pytestmark = pytest.mark.suite("snapshots")
+
 FreshCluster = Callable[..., LocalCluster]
 BUCKET_MOVE_GUIDE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "copy-to-a-second-store.md"
 
@@ -57,7 +59,6 @@ def test_recording_resumes_after_the_operator_and_a_member_are_killed(
     stop_and_assert_no_gap(harness, second)
 
 
-@pytest.mark.matrix
 def test_recording_continues_in_a_copied_bucket(
     fresh_cluster: FreshCluster, s3_server: WeedS3, s3_bucket: str, tmp_path: Path
 ) -> None:
@@ -146,7 +147,6 @@ def test_records_a_large_deletion_and_recovers_from_a_clock_jump(fresh_cluster: 
     assert corrected_at - timedelta(seconds=1) <= harness.log.newest.received_by(last) <= stored_at
 
 
-@pytest.mark.matrix
 def test_compaction_and_restore_each_start_a_new_recording(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     """A restore keeps the IDs and reuses revisions, so the two histories must not be mixed."""
     cluster = fresh_cluster(size=1)
@@ -182,7 +182,6 @@ def test_compaction_and_restore_each_start_a_new_recording(fresh_cluster: FreshC
     assert "restored" in str(third.of("recording.gap")[0]["reason"])
 
 
-@pytest.mark.matrix
 def test_concurrent_operators_and_an_election_cause_no_gap(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     """The operators write overlapping segments. Pausing etcd's leader forces the election."""
     cluster = fresh_cluster(size=3)
@@ -205,7 +204,6 @@ def test_concurrent_operators_and_an_election_cause_no_gap(fresh_cluster: FreshC
     stop_and_assert_no_gap(harness, second)
 
 
-@pytest.mark.matrix
 def test_only_the_leading_replica_records_and_its_successor_continues(
     fresh_cluster: FreshCluster, fresh_kube_apiserver: Callable[[], KubeApiserver], tmp_path: Path
 ) -> None:

@@ -27,6 +27,8 @@ from real.peers.minio import MinioS3
 from real.slow_machine import LONG_ETCD_TIMEOUTS
 from real.store_settings import s3_section
 
+pytestmark = pytest.mark.suite("snapshots")
+
 KEY = b"/registry/configmaps/shop/settings"
 DEADLINE_SECONDS = 180
 
@@ -62,7 +64,7 @@ def record_write(nodes: LocalNodes, operator: OperatorUnderTest, store: dict[str
     )
 
 
-@pytest.mark.parametrize("outage", ["stopped", pytest.param("hanging", marks=pytest.mark.matrix)])
+@pytest.mark.parametrize("outage", ["stopped", "hanging"])
 def test_copy_alone_restores_a_point_in_time_during_the_outage(
     fresh_cluster: Callable[..., LocalCluster], minio_server: MinioS3, tmp_path: Path, outage: str
 ) -> None:

@@ -29,6 +29,8 @@ from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.recovery_driver import RecoveryDriver
 
+pytestmark = pytest.mark.suite("recovery")
+
 MakeDriver = Callable[..., RecoveryDriver]
 
 # In these tests, a plan whose loss label has one of these prefixes must not lose any key.
@@ -106,7 +108,6 @@ def database_path(driver: RecoveryDriver, name: str) -> Path:
     return driver.data_dir(name) / "member" / "snap" / "db"
 
 
-@pytest.mark.matrix
 @pytest.mark.every_etcd
 def test_starts_a_stopped_cluster(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3)
@@ -137,6 +138,7 @@ def test_starts_a_member_after_the_printed_command_moves_its_data_back(make_driv
     assert_healthy(driver)
 
 
+@pytest.mark.suite("integration")
 @pytest.mark.every_etcd
 def test_starts_a_member_that_lost_its_database_but_has_a_complete_wal(make_driver: MakeDriver) -> None:
     driver = make_driver(size=1)
@@ -150,7 +152,6 @@ def test_starts_a_member_that_lost_its_database_but_has_a_complete_wal(make_driv
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 def test_starts_the_members_with_data_before_replacing_an_empty_member(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3)
     driver.fill(10)
@@ -173,8 +174,8 @@ def test_starts_the_members_with_data_before_replacing_an_empty_member(make_driv
     "pattern",
     [
         pytest.param("**/*", id="all files"),
-        pytest.param("member/wal/*", id="WAL", marks=pytest.mark.matrix),
-        pytest.param("member/snap/*", id="database", marks=pytest.mark.matrix),
+        pytest.param("member/wal/*", id="WAL"),
+        pytest.param("member/snap/*", id="database"),
     ],
 )
 def test_replaces_members_that_all_serve_from_deleted_files(make_driver: MakeDriver, pattern: str) -> None:
@@ -206,7 +207,6 @@ def test_replaces_a_lost_node_with_a_node_that_has_another_name_and_peer_url(mak
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 def test_replaces_a_wiped_member_while_the_other_two_have_the_same_name(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3)
     driver.fill(40)
@@ -224,7 +224,6 @@ def test_replaces_a_wiped_member_while_the_other_two_have_the_same_name(make_dri
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 def test_replaces_a_member_with_a_corrupt_database(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3)
     driver.fill(20)
@@ -240,7 +239,6 @@ def test_replaces_a_member_with_a_corrupt_database(make_driver: MakeDriver) -> N
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 def test_replaces_a_member_with_a_changed_value_that_etcd_does_not_detect(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3)
     driver.fill(20)
@@ -261,7 +259,6 @@ def test_replaces_a_member_with_a_changed_value_that_etcd_does_not_detect(make_d
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 def test_replaces_a_wiped_learner(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3)
     driver.fill(20)
@@ -275,7 +272,6 @@ def test_replaces_a_wiped_learner(make_driver: MakeDriver) -> None:
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 def test_replaces_two_of_five_members_one_at_a_time(make_driver: MakeDriver) -> None:
     driver = make_driver(size=5)
     driver.fill(40)
@@ -312,7 +308,6 @@ def test_rebuilds_on_request_after_the_first_member_bootstraps_an_empty_cluster(
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 @pytest.mark.every_etcd
 def test_rebuilds_from_a_stopped_survivor(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3)
@@ -341,7 +336,6 @@ def test_rebuilds_from_a_running_survivor_whose_files_were_deleted(make_driver: 
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 def test_rebuilds_from_a_running_survivor_whose_database_was_deleted(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3)
     driver.fill(40)
@@ -355,7 +349,6 @@ def test_rebuilds_from_a_running_survivor_whose_database_was_deleted(make_driver
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 def test_rebuilds_from_a_hung_survivor_whose_files_were_deleted(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3)
     write_keys_before_and_after_a_snapshot(driver)
@@ -374,7 +367,6 @@ def test_rebuilds_from_a_hung_survivor_whose_files_were_deleted(make_driver: Mak
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 def test_rebuilds_a_member_whose_newest_wal_segment_is_missing(make_driver: MakeDriver) -> None:
     driver = make_driver(size=1)
     driver.fill(30)
@@ -393,7 +385,6 @@ def test_rebuilds_a_member_whose_newest_wal_segment_is_missing(make_driver: Make
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 @pytest.mark.every_etcd
 def test_rebuilds_a_member_with_a_corrupt_wal(make_driver: MakeDriver) -> None:
     driver = make_driver(size=1)
@@ -411,7 +402,6 @@ def test_rebuilds_a_member_with_a_corrupt_wal(make_driver: MakeDriver) -> None:
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 @pytest.mark.every_etcd
 def test_rebuilds_from_a_removed_member_that_has_the_only_data(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3)
@@ -427,7 +417,6 @@ def test_rebuilds_from_a_removed_member_that_has_the_only_data(make_driver: Make
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 def test_rebuilds_after_three_of_five_members_are_wiped(make_driver: MakeDriver) -> None:
     driver = make_driver(size=5)
     write_keys_before_and_after_a_snapshot(driver)
@@ -477,7 +466,6 @@ def test_recommends_restoring_an_emptied_cluster_only_while_it_is_not_serving(ma
     assert_healthy(driver)
 
 
-@pytest.mark.matrix
 def test_restores_a_snapshot_that_is_newer_than_the_survivor(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3)
     driver.fill(10)
@@ -514,7 +502,6 @@ def test_member_is_not_started_until_force_new_cluster_is_removed(make_driver: M
     assert driver.cluster.member("m1").pid == original_pid
 
 
-@pytest.mark.matrix
 def test_nospace_is_repaired_without_losing_a_key(make_driver: MakeDriver) -> None:
     driver = make_driver(size=3, quota_bytes=16 << 20)
     driver.fill(20)
@@ -530,7 +517,6 @@ def test_nospace_is_repaired_without_losing_a_key(make_driver: MakeDriver) -> No
     assert driver.fill(1) > 0
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(("method", "expected_loss"), [(RecoveryMethod.REPLACE, 30), (RecoveryMethod.REBUILD, 5)])
 def test_user_chooses_the_method_if_a_snapshot_was_restored_on_only_one_node(
     make_driver: MakeDriver, method: RecoveryMethod, expected_loss: int

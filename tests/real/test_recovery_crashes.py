@@ -1,6 +1,6 @@
 """Kills the CLI after a journal entry, and then resumes or aborts the recovery with only the store.
 
-CI uses one journal entry, and `make test-all` uses every entry. tests/scenarios/test_recovery_killed.py does the same
+CI uses one journal entry, and the `crashes` suite uses all. tests/scenarios/test_recovery_killed.py does the same
 with fakes.
 """
 
@@ -26,11 +26,13 @@ from real.peers.local_cluster import LocalCluster
 from real.recovery_driver import RecoveryDriver
 from real.recovery_parts import CRASHING_CLI
 
+pytestmark = pytest.mark.suite("crashes")
+
 once_or_after_every_entry = pytest.mark.parametrize(
     "every_entry",
     [
         pytest.param(False, id="once"),
-        pytest.param(True, id="every entry", marks=[pytest.mark.matrix, pytest.mark.timeout(3600)]),
+        pytest.param(True, id="every entry", marks=[pytest.mark.suite("crashes"), pytest.mark.timeout(3600)]),
     ],
 )
 
@@ -112,6 +114,7 @@ def file_digests(directory: Path) -> dict[Path, bytes]:
     return {path.relative_to(directory): hashlib.sha256(path.read_bytes()).digest() for path in files}
 
 
+@pytest.mark.suite("integration")
 @once_or_after_every_entry
 def test_killed_recovery_is_resumed(driver: RecoveryDriver, every_entry: bool) -> None:
     for plan in killed_recoveries(driver, every_entry=every_entry, include_finished=True):
@@ -133,7 +136,6 @@ def test_killed_recovery_is_aborted(driver: RecoveryDriver, every_entry: bool) -
         assert_aborted_with_original_data(driver, plan)
 
 
-@pytest.mark.matrix
 @pytest.mark.timeout(3600)
 def test_killed_abort_is_finished_by_a_second_abort(driver: RecoveryDriver) -> None:
     run_entry = expected_entry_count(reset_and_plan(driver)) * 3 // 4

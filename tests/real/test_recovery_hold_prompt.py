@@ -13,17 +13,17 @@ from etcd_dr.workflows.recovery import restore
 from fakes.statefulset import StatefulSetDocuments
 from real.peers.kube_apiserver import KubeApiserver
 
+pytestmark = pytest.mark.suite("kubernetes")
 
-@pytest.mark.matrix
+
 @pytest.mark.parametrize("is_blocked", [True, False])
 def test_prompt_appears_only_if_scheduling_is_not_already_blocked(
     fresh_kube_cluster: Callable[..., KubeApiserver],
-    newer_kube_programs: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     is_blocked: bool,
 ) -> None:
-    server = fresh_kube_cluster(newer_kube_programs)  # Kubernetes 1.20 has no scheduling gates
+    server = fresh_kube_cluster()
     namespace = server.make_namespace("shop")
     documents = StatefulSetDocuments(namespace)
     if is_blocked:

@@ -15,6 +15,8 @@ from fakes.polling import eventually
 from real.local_nodes import LocalNodes
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("recovery")
+
 
 @pytest.fixture(autouse=True)
 def exact_node_clock(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ from etcd_dr.errors import StepFailed
 from real.peers.control_planes import RunningControlPlane
 from real.recovery_driver import RecoveryDriver, expecting_another_cluster
 
-pytestmark = pytest.mark.matrix
+pytestmark = pytest.mark.suite("recovery")
 
 
 @pytest.fixture(params=["static-pod", "systemd"])

@@ -19,6 +19,8 @@ from real.peers.local_cluster import LocalCluster
 from real.recording_harness import restart_from_snapshot
 from real.recovery_driver import RecoveryDriver
 
+pytestmark = pytest.mark.suite("recovery")
+
 _PREFIX = "/registry/configmaps/shop/"
 
 
@@ -72,7 +74,7 @@ def read_value(driver: RecoveryDriver, name: str) -> str:
     return tools.etcdctl(driver.cluster, "get", _PREFIX + name, "--print-value-only").strip()
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_change_log_recovers_the_latest_writes_and_then_reverts_a_mistake(
     driver: RecoveryDriver, recorder: OperatorUnderTest
 ) -> None:
@@ -147,7 +149,6 @@ def assert_commands_warn(driver: RecoveryDriver, flags: list[str], warning: str,
         assert warning in str(result.document["selection_warnings"]), command
 
 
-@pytest.mark.matrix
 def test_quiet_commands_warn_about_an_abandoned_history(
     driver: RecoveryDriver, recorder: OperatorUnderTest, tmp_path: Path
 ) -> None:
@@ -168,7 +169,6 @@ def test_quiet_commands_warn_about_an_abandoned_history(
     assert_commands_warn(driver, by_revision + by_time, "abandoned history", directory=tmp_path)
 
 
-@pytest.mark.matrix
 def test_quiet_commands_warn_about_a_revision_in_a_gap(
     driver: RecoveryDriver, recorder: OperatorUnderTest, tmp_path: Path
 ) -> None:

@@ -19,6 +19,8 @@ from real.chart_namespace import ChartNamespace, apply_chart_resources
 from real.peers.kube_apiserver import KubeApiserver
 from scenarios.recovery_controller import ControllerDriver, spec_patches
 
+pytestmark = pytest.mark.suite("integration")
+
 PODS = 'config.clusters[0].control_plane={"platform": "pods", "pods": {"statefulset": "etcd"}}'
 
 
@@ -88,6 +90,7 @@ def test_user_corrects_approves_and_retries_a_recovery_with_kubectl(
     assert {"AwaitingApproval", "StepFailed", "Completed"} <= set(site.kubectl("get", "events").split())
 
 
+@pytest.mark.suite("kubernetes")
 def test_permission_error_explains_how_to_bind_the_recovery_role(site: ChartNamespace) -> None:
     with pytest.raises(ApiDenied) as denied:
         require_recovery_permissions(StatefulSetApi(site.account, "etcd"))

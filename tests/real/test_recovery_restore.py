@@ -19,6 +19,8 @@ from etcd_dr.errors import EtcdError, StepFailed
 from real.peers.local_cluster import EtcdProcess, LocalCluster
 from real.recovery_driver import RecoveryDriver, expecting_another_cluster
 
+pytestmark = pytest.mark.suite("recovery")
+
 
 @pytest.fixture
 def driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryDriver]:
@@ -69,6 +71,7 @@ def test_restore_bumps_the_revision_and_saves_a_snapshot_for_the_next_restore(
     assert (second_plan.source.revision or 0) > 1_000_000
 
 
+@pytest.mark.suite("integration")
 @pytest.mark.every_etcd
 def test_restore_without_a_revision_bump_keeps_the_snapshot_hash(single_node: RecoveryDriver) -> None:
     revision = single_node.fill(20)
@@ -156,7 +159,7 @@ def applied_revision(member: EtcdProcess) -> int:
     return 0
 
 
-@pytest.mark.parametrize("has_caught_up", [False, pytest.param(True, marks=pytest.mark.matrix)])
+@pytest.mark.parametrize("has_caught_up", [False, True])
 def test_wiped_member_is_replaced_while_the_others_serve(
     driver: RecoveryDriver, tmp_path: Path, has_caught_up: bool
 ) -> None:

@@ -24,6 +24,8 @@ from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("kubernetes")
+
 
 class NodeWithTokens:
     """An API server on a local node, and a token that it issued. Snapshots include the signing key."""
@@ -83,7 +85,6 @@ def node(fresh_kube_apiserver: Callable[..., KubeApiserver], tmp_path: Path) -> 
     node.close()
 
 
-@pytest.mark.matrix
 def test_old_token_is_accepted_only_if_the_signing_key_is_restored(node: NodeWithTokens) -> None:
     """The second recovery specifies the snapshot, because the first recovery saves a snapshot with the new key."""
     assert node.token_status() == 403

@@ -11,7 +11,7 @@ from real.helm_chart import CHART
 from real.kubeadm.machines import CommandFailed, wait_for
 from real.kubeadm.protected import ProtectedCluster
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.suite("installation"), pytest.mark.timeout(3600)]
 
 INVALID = "--set=config.clusters[0].schedule.time_zone=Europe/Berlni"
 ERROR = "config.clusters[0].schedule.time_zone: unknown time zone 'Europe/Berlni'"

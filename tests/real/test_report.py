@@ -13,7 +13,7 @@ import pytest
 from builders.command_line import CommandLine
 from fakes.etcd_database import EtcdDatabase
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.suite("quick")
 
 
 def command_on_page(page: Path, name: str) -> str:

@@ -14,6 +14,8 @@ from fakes.catalog import snapshot
 from real.chart_namespace import ChartNamespace, apply_chart_resources
 from real.peers.kube_apiserver import KubeApiserver
 
+pytestmark = pytest.mark.suite("kubernetes")
+
 
 @pytest.fixture
 def chart(

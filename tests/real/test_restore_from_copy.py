@@ -30,6 +30,8 @@ from real.quiet_cron import cron_of_half_a_day_ago
 from real.slow_machine import LONG_ETCD_TIMEOUTS
 from real.store_settings import s3_section
 
+pytestmark = pytest.mark.suite("stores")
+
 
 def read_all_keys(cluster: LocalCluster) -> list[dict[str, str]]:
     """Return each key under /registry with its value and revisions."""
@@ -136,6 +138,7 @@ def test_rolls_back_with_a_safety_snapshot_in_the_copy_if_the_main_store_lacks_c
     assert len(list(tmp_path.glob("offsite/copies/v1/prod/snapshots/*/manifest.json"))) == 3
 
 
+@pytest.mark.suite("integration")
 def test_restore_from_a_selected_copy_is_journaled_in_both_stores(nodes: LocalNodes, tmp_path: Path) -> None:
     expected = read_all_keys(nodes.cluster)
     with nodes.cluster.gateway() as gateway:
@@ -153,6 +156,7 @@ def test_restore_from_a_selected_copy_is_journaled_in_both_stores(nodes: LocalNo
         assert [recovery["state"] for recovery in status.document["recoveries"]] == ["finished"]
 
 
+@pytest.mark.suite("integration")
 def test_lock_in_a_copy_blocks_restores_and_defragmentation(nodes: LocalNodes, tmp_path: Path) -> None:
     lock = RecoveryLock(recovery_id="other", by="bob@office", place="/state", since=datetime.now(UTC))
     recoveries = tmp_path / "offsite/copies/v1/prod/recoveries"

@@ -1,7 +1,4 @@
-"""The README and the tutorials on real machines: install, lose etcd's data, and restore with one command.
-
-CI runs only the systemd tutorial, because test_kubespray.py also installs by the README and restores in place.
-"""
+"""The README and the tutorials on real machines: install, lose etcd's data, and restore with one command."""
 
 from __future__ import annotations
 
@@ -22,7 +19,7 @@ from real.kubeadm.user import User
 from real.readme_sandbox import RESTORE, TEST_RECOVERY
 from real.tutorials import KUBEADM, SYSTEMD
 
-pytestmark = pytest.mark.timeout(1800)
+pytestmark = [pytest.mark.suite("systemd"), pytest.mark.timeout(1800)]
 
 
 def restoring_user(site: Site, *, on_node: bool) -> tuple[User, str]:
@@ -55,7 +52,7 @@ def run_restricted_test_pod(site: KubeadmSite) -> str:
     return phases().pop()
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("restore")
 @pytest.mark.parametrize("on_node", [True, False], ids=["node", "workstation"])
 @pytest.mark.parametrize("size", [1, 3])
 def test_kubeadm_cluster_is_restored_with_one_command(
@@ -86,7 +83,7 @@ def test_kubeadm_cluster_is_restored_with_one_command(
     assert run_restricted_test_pod(site) == "Succeeded"
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("restore")
 def test_workstation_restores_three_nodes_whose_certificates_have_expired(
     make_site: Callable[..., KubeadmSite],
 ) -> None:
@@ -108,7 +105,7 @@ def test_workstation_restores_three_nodes_whose_certificates_have_expired(
     site.cluster.wait_until_pods_run()
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("restore")
 def test_recovery_resumes_after_the_kubelet_has_rejected_the_test_pod(make_site: Callable[..., KubeadmSite]) -> None:
     site = make_site(KubeadmSite, 1)
     root = site.install_and_save_snapshot()
@@ -130,7 +127,7 @@ def test_recovery_resumes_after_the_kubelet_has_rejected_the_test_pod(make_site:
     assert "a test pod ran on" in resumed.output
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("tutorials")
 def test_kubeadm_tutorial(make_site: Callable[..., KubeadmSite], stock_program: Callable[[str], Path]) -> None:
     site = make_site(KubeadmSite, 3)
     site.cluster.kubectl("create", "configmap", "kept", "--from-literal=word=before")
@@ -155,6 +152,7 @@ def test_kubeadm_tutorial(make_site: Callable[..., KubeadmSite], stock_program: 
     assert site.cluster.get_json("configmap", "survived")["data"] == {"word": "last"}
 
 
+@pytest.mark.suite("tutorials")
 def test_systemd_tutorial_with_real_systemd(make_site: Callable[..., KubeadmSite]) -> None:
     """test_readme.py runs the same tutorial with a fake systemctl, which does not apply the unit's sandbox."""
     site = make_site(KubeadmSite, 1)
@@ -169,7 +167,7 @@ def test_systemd_tutorial_with_real_systemd(make_site: Callable[..., KubeadmSite
     root.succeed("systemctl is-active etcd-dr")
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("restore")
 def test_commands_on_a_kubeadm_node_need_no_flags(
     make_site: Callable[..., KubeadmSite], stock_program: Callable[[str], Path]
 ) -> None:
@@ -211,7 +209,6 @@ def value_on_each_member(site: SystemdSite, key: str) -> list[str]:
 
 
 @pytest.mark.parametrize("on_node", [pytest.param(True, id="node"), pytest.param(False, id="workstation")])
-@pytest.mark.matrix
 def test_systemd_cluster_is_restored_with_one_command(systemd_site: SystemdSite, on_node: bool) -> None:
     user, restore = restoring_user(systemd_site, on_node=on_node)
     systemd_site.destroy_etcd_data()
@@ -224,7 +221,6 @@ def test_systemd_cluster_is_restored_with_one_command(systemd_site: SystemdSite,
     assert value_on_each_member(systemd_site, "/kept") == ["before"] * 3
 
 
-@pytest.mark.matrix
 def test_restore_needs_only_ssh_access(systemd_site: SystemdSite) -> None:
     user, restore = restoring_user(systemd_site, on_node=False)
     for machine in systemd_site.machines:
@@ -241,7 +237,6 @@ def test_restore_needs_only_ssh_access(systemd_site: SystemdSite) -> None:
     assert user.run("grep -rl 'PRIVATE KEY' /tmp .local").stdout == ""
 
 
-@pytest.mark.matrix
 def test_restore_does_not_start_if_it_could_not_verify_the_members(systemd_site: SystemdSite) -> None:
     user, restore = restoring_user(systemd_site, on_node=False)
     for machine in systemd_site.machines:
@@ -255,7 +250,6 @@ def test_restore_does_not_start_if_it_could_not_verify_the_members(systemd_site:
     assert "either directly or through ssh port forwarding" in " ".join(result.output.split())
 
 
-@pytest.mark.matrix
 def test_restore_does_not_start_while_an_inaccessible_member_is_running(systemd_site: SystemdSite) -> None:
     user, restore = restoring_user(systemd_site, on_node=False)
     systemd_site.machines[0].run("systemctl", "stop", "ssh")
@@ -267,7 +261,6 @@ def test_restore_does_not_start_while_an_inaccessible_member_is_running(systemd_
     assert "cannot stop etcd on nodes that are not accessible (etcd1: " in result.output
 
 
-@pytest.mark.matrix
 def test_surviving_member_is_offered_before_the_snapshot(systemd_site: SystemdSite) -> None:
     user, restore = restoring_user(systemd_site, on_node=True)
     systemd_site.etcdctl("put /kept after-the-snapshot")
@@ -281,7 +274,6 @@ def test_surviving_member_is_offered_before_the_snapshot(systemd_site: SystemdSi
     assert value_on_each_member(systemd_site, "/kept") == ["after-the-snapshot"] * 3
 
 
-@pytest.mark.matrix
 def test_failed_restore_is_resumed_from_another_machine(systemd_site: SystemdSite) -> None:
     node_user, _ = restoring_user(systemd_site, on_node=True)
     workstation_user = systemd_site.workstation_user()

@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -16,6 +18,8 @@ from fakes.catalog import snapshot, utc_time
 from fakes.context import fake_context
 from real.peers.weed import WeedS3
 from real.store_settings import open_bucket, s3_section
+
+pytestmark = pytest.mark.suite("stores")
 
 LAYOUT = ClusterLayout(prefix="", cluster="prod")
 BODY = b"x" * 1000

@@ -11,6 +11,8 @@ from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from real.peers.local_cluster import LocalCluster
 from real.recovery_driver import RecoveryDriver
 
+pytestmark = pytest.mark.suite("recovery")
+
 
 @pytest.fixture
 def emptied(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryDriver]:

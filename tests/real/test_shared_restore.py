@@ -16,7 +16,7 @@ from etcd_dr.ports.programs import MemberRestoreRequest
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
-pytestmark = pytest.mark.every_etcd
+pytestmark = [pytest.mark.suite("recovery"), pytest.mark.every_etcd]
 DATABASE = Path("member", "snap", "db")
 
 

@@ -7,7 +7,11 @@ import subprocess
 import sys
 import threading
 
+import pytest
+
 from real.peers.unresponsive_server import unresponsive_port
+
+pytestmark = pytest.mark.suite("integration")
 
 WAITS_FOR_A_LOCK = """
 import signal, subprocess, threading

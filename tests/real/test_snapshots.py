@@ -43,12 +43,14 @@ from real.peers.weed import READER, WeedS3
 from real.snapshot_harness import LiveSnapshotHarness, TriggeredProgress, fill, open_directory, wait_until_applied
 from real.store_settings import open_bucket, s3_section
 
+pytestmark = pytest.mark.suite("snapshots")
+
 PASSED = dict.fromkeys(
     (VerificationLevel.STORED, VerificationLevel.INTACT, VerificationLevel.CONSISTENT), VerificationResult.PASSED
 )
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 @pytest.mark.every_etcd
 def test_snapshot_is_verified_and_readable_with_standard_tools(
     shared_cluster: LocalCluster,
@@ -101,6 +103,7 @@ def test_snapshot_that_races_compactions_is_still_consistent(
     assert [(check.result, check.detail) for check in verifications if not check.passed] == []
 
 
+@pytest.mark.suite("integration")
 def test_snapshot_of_a_learner_is_checked_against_the_voter(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
@@ -180,6 +183,7 @@ def test_cleans_up_after_a_stall_a_cancellation_and_a_member_crash(harness: Live
     harness.assert_no_leftovers()
 
 
+@pytest.mark.suite("integration")
 @pytest.mark.every_etcd
 def test_fails_if_the_member_cannot_read_its_database(
     fresh_cluster: Callable[..., LocalCluster], etcd_binaries: EtcdBinaries, tmp_path: Path

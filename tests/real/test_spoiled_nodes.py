@@ -19,7 +19,7 @@ from real.kubeadm.machines import CommandFailed, wait_for
 from real.kubeadm.sites import CREDENTIALS, KubeadmSite
 from real.kubeadm.spoilers import FUNCTIONS, SPOILERS, Spoiler
 
-pytestmark = pytest.mark.timeout(1800)
+pytestmark = [pytest.mark.suite("spoiled-nodes"), pytest.mark.timeout(1800)]
 
 _FLAGS = "--store s3://company-backups?region=eu-central-1 --cluster prod"
 _SAVE_SETUP = "rm -f /root/manual.db; tar -C / -cf /root/setup.tar etc/kubernetes var/lib/kubelet/pki"
@@ -132,10 +132,7 @@ def failed_checks(dry_run) -> list[dict[str, str]]:
     return [check for check in json.loads(dry_run.stdout)["checks"] if check["result"] == "failed"]
 
 
-@pytest.mark.parametrize(
-    "spoiler",
-    [pytest.param(s, id=s.name, marks=() if s.runs_in_ci else pytest.mark.matrix) for s in SPOILERS],
-)
+@pytest.mark.parametrize("spoiler", SPOILERS, ids=lambda spoiler: spoiler.name)
 def test_dry_run_and_restore_agree(node: Node, spoiler: Spoiler) -> None:
     word = node.save_snapshot()
     if spoiler.expires:
@@ -168,7 +165,6 @@ def test_dry_run_and_restore_agree(node: Node, spoiler: Spoiler) -> None:
     node.undo(spoiler)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("is_etcd_running", [True, False])
 def test_abort_reverts_the_fixes(node: Node, is_etcd_running: bool) -> None:
     node.save_snapshot()

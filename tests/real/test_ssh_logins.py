@@ -17,6 +17,8 @@ from etcd_dr.config.connections import SshSection
 from etcd_dr.errors import Cancelled, NodeDenied, NodeFault, NodeUnreachable, ToolMissing
 from real.peers.sshd import Sshd, SshdProgram, make_key
 
+pytestmark = pytest.mark.suite("integration")
+
 TIMEOUT_SECONDS = 60.0
 Login = Callable[..., SshShell]
 

@@ -26,18 +26,16 @@ from fakes.page_client import TOKEN, PageClient, serve_status_page
 from fakes.page_situations import quorum_lost
 from fakes.status_board import NOW, example_catalog, recent_health_report
 from real.peers.chromium import Chromium, Tab, find_chromium
+from skips import skip_for_missing_program
 from tools.page_pictures import MAX_BYTES, SCREENSHOTS, take_screenshots
 
-PROGRAM = find_chromium()
-pytestmark = pytest.mark.skipif(
-    PROGRAM is None, reason="no chromium on PATH or in .tools: run `make tools-all`, or install it"
-)
+pytestmark = pytest.mark.suite("monitoring")
 
 
 @pytest.fixture(scope="module")
 def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Chromium]:
-    assert PROGRAM is not None
-    with Chromium(PROGRAM, tmp_path_factory.mktemp("browser")) as browser:
+    program = find_chromium() or skip_for_missing_program("Chromium is missing: run `make tools SUITE=monitoring`")
+    with Chromium(program, tmp_path_factory.mktemp("browser")) as browser:
         yield browser
 
 

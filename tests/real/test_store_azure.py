@@ -28,6 +28,8 @@ from real.peers.azurite import ACCOUNT, ACCOUNT_KEY, Azurite
 from real.slow_machine import LONG_STORE_TIMEOUTS
 from real.store_settings import MIB, upload
 
+pytestmark = pytest.mark.suite("stores")
+
 BLOCK_BYTES = 512 * 1024
 BODY = random.Random(0).randbytes(3 * BLOCK_BYTES + 1)
 

@@ -28,6 +28,8 @@ from fakes.loopback import Http
 from real.peers.gcs_server import GcsServer
 from real.slow_machine import LONG_STORE_TIMEOUTS
 
+pytestmark = pytest.mark.suite("stores")
+
 PART_BYTES = 1 << 20
 BODY = random.Random(1).randbytes(2 * PART_BYTES + 100)
 

@@ -34,6 +34,8 @@ from real.peers.tcp_proxy import TcpProxy
 from real.peers.weed import READER, WRITER, WRITER_BUCKET, WeedS3
 from real.store_settings import MIB, PART_BYTES, every_operation, key_files, s3_section, upload
 
+pytestmark = pytest.mark.suite("integration")
+
 OpenS3 = Callable[..., S3ObjectStore]
 TWO_PARTS = os.urandom(PART_BYTES + 77)
 LARGER_THAN_BUFFERS = 48 * MIB
@@ -80,8 +82,8 @@ def test_wrong_credentials_get_a_hint_that_does_not_reveal_the_secret(open_s3: O
     assert not any("not-the-secret" in f"{error} {error.next_step} {dict(error.context)}" for error in wrong.values())
 
 
-def test_missing_bucket_or_server_is_never_an_empty_store(open_s3: OpenS3) -> None:
-    no_bucket = errors_by_operation(open_s3("never-made"), StoreMisconfigured)
+def test_missing_bucket_or_server_is_never_an_empty_store(open_s3: OpenS3, minio_server: S3Server) -> None:
+    no_bucket = errors_by_operation(open_s3("never-made", minio_server), StoreMisconfigured)
     with closed_port() as port:
         no_server = errors_by_operation(open_s3(endpoint=f"http://127.0.0.1:{port}", attempts=1), StoreUnreachable)
 
@@ -135,7 +137,7 @@ def test_reloads_rotated_key_files_even_during_an_upload(open_s3: OpenS3, tmp_pa
 
 
 @pytest.mark.parametrize("checksums", ["crc32c", "md5", "none"])
-def test_applies_tags_encryption_storage_class_and_checksums(
+def test_applies_tags_encryption_and_storage_class(
     open_s3: OpenS3, s3_server: WeedS3, s3_bucket: str, checksums: str
 ) -> None:
     tags = {"team": "platform & co", "kind": "etcd"}
@@ -146,11 +148,20 @@ def test_applies_tags_encryption_storage_class_and_checksums(
     store.put("v1/manifest.json", b"{}", if_absent=True)
 
     for key in ("v1/data", "v1/manifest.json"):
-        head = client.head_object(Bucket=s3_bucket, Key=key, ChecksumMode="ENABLED")
+        head = client.head_object(Bucket=s3_bucket, Key=key)
         tagged = client.get_object_tagging(Bucket=s3_bucket, Key=key)["TagSet"]
         assert {tag["Key"]: tag["Value"] for tag in tagged} == tags
         assert head["ServerSideEncryption"] == "AES256"
         assert head["StorageClass"] == "STANDARD_IA"
+
+
+@pytest.mark.parametrize("checksums", ["crc32c", "md5", "none"])
+def test_stores_a_crc32c_only_if_it_is_configured(open_s3: OpenS3, minio_server: S3Server, checksums: str) -> None:
+    bucket = minio_server.make_bucket(f"checksums-{checksums}")
+
+    open_s3(bucket, minio_server, checksums=checksums).put("v1/manifest.json", b"{}", if_absent=True)
+
+    head = minio_server.client().head_object(Bucket=bucket, Key="v1/manifest.json", ChecksumMode="ENABLED")
     assert ("ChecksumCRC32C" in head) is (checksums == "crc32c")
 
 
@@ -293,7 +304,7 @@ def test_killed_process_leaves_nothing_visible(s3_server: WeedS3, s3_bucket: str
     assert [path.name for path in tmp_path.iterdir()] == [".keys"]
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("stores")
 @pytest.mark.parametrize("megabytes", [100, 300])
 def test_memory_of_an_upload_does_not_grow(s3_server: WeedS3, s3_bucket: str, tmp_path: Path, megabytes: int) -> None:
     bucket = s3_section(s3_server, s3_bucket, tmp_path, part_size_bytes=8 * MIB).model_dump(exclude_unset=True)
@@ -304,6 +315,7 @@ def test_memory_of_an_upload_does_not_grow(s3_server: WeedS3, s3_bucket: str, tm
     assert measured["peak"] < 150 * MIB
 
 
+@pytest.mark.suite("stores")
 def test_server_crash_during_an_upload_is_reported_and_leaves_no_object(open_s3: OpenS3, tls_server: WeedS3) -> None:
     store = open_s3(tls_server.make_bucket("victim"), tls_server, attempts=2)
     store.guarantees()
@@ -321,7 +333,9 @@ def test_server_crash_during_an_upload_is_reported_and_leaves_no_object(open_s3:
     assert_only_an_unfinished_upload_is_left(store)
 
 
-@pytest.mark.parametrize("server_fixture", ["s3_server", "rclone_server"])
+@pytest.mark.parametrize(
+    "server_fixture", ["s3_server", pytest.param("rclone_server", marks=pytest.mark.suite("stores"))]
+)
 def test_resumes_an_interrupted_download(
     request: pytest.FixtureRequest, open_s3: OpenS3, tcp_proxy: Callable[[int], TcpProxy], server_fixture: str
 ) -> None:
@@ -395,6 +409,7 @@ def test_upload_survives_a_lost_response(open_s3: OpenS3, operation: str) -> Non
     assert store.get("v1/data", limit_bytes=len(body)) == body
 
 
+@pytest.mark.suite("stores")
 def test_lost_response_does_not_hide_a_conflict_with_an_existing_object(open_s3: OpenS3) -> None:
     """The conflict is detected even if both writes have the same content."""
     store = open_s3()

@@ -10,16 +10,16 @@ import pytest
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG, SystemdSite
 from real.local_nodes import TerminalSession
 
-pytestmark = pytest.mark.timeout(1800)
+pytestmark = [pytest.mark.suite("systemd"), pytest.mark.timeout(1800)]
 
 
 @pytest.mark.parametrize(
     ("lost", "new", "word"),
     [
         pytest.param(["etcd1", "etcd2", "etcd3"], {"etcd1": 7, "etcd2": 2, "new3": 9}, "saved", id="all"),
-        pytest.param(["etcd2", "etcd3"], {"etcd2": 8, "etcd3": 9}, "last", id="majority", marks=pytest.mark.matrix),
-        pytest.param(["etcd3"], {"etcd3": 9}, "last", id="minority", marks=pytest.mark.matrix),
-        pytest.param(["etcd3"], {"etcd3": 3}, "last", id="old-address", marks=pytest.mark.matrix),
+        pytest.param(["etcd2", "etcd3"], {"etcd2": 8, "etcd3": 9}, "last", id="majority"),
+        pytest.param(["etcd3"], {"etcd3": 9}, "last", id="minority"),
+        pytest.param(["etcd3"], {"etcd3": 3}, "last", id="old-address"),
     ],
 )
 def test_replaces_lost_machines(
@@ -44,7 +44,6 @@ def test_replaces_lost_machines(
         assert site.etcdctl("get word --print-value-only", on=index).stdout.strip() == word
 
 
-@pytest.mark.matrix
 def test_member_that_returns_during_the_confirmation_stops_the_recovery(make_site: Callable[..., SystemdSite]) -> None:
     site = make_site(SystemdSite, 1)
     site.install_and_save_snapshot()

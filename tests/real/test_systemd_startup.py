@@ -18,6 +18,8 @@ from real.peers import systemctl
 from real.peers.control_planes import RunningControlPlane
 from real.peers.local_cluster import to_base64
 
+pytestmark = pytest.mark.suite("recovery")
+
 
 class Machine:
     """One member under a fake systemd. The unit's variables point to `decoy`, which etcd does not use."""
@@ -72,7 +74,7 @@ def machine(systemd_control_plane: Callable[..., RunningControlPlane], tmp_path:
     return Machine(systemd_control_plane(size=1), tmp_path)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_restores_into_the_directory_that_a_shell_passes_to_etcd(machine: Machine) -> None:
     machine.lose_data()
     machine.write_unit(f'/bin/sh -c "unset ETCD_DATA_DIR; GOMAXPROCS=$(nproc) exec {shlex.join(machine.words)}"')
@@ -163,7 +165,6 @@ def test_stopped_unit_with_another_name_is_preferred_to_an_unused_etcd_service(m
     assert "detected etcd as systemd unit etcd@main.service" in result.err
 
 
-@pytest.mark.matrix
 def test_unit_with_another_name_can_be_configured_for_one_node(machine: Machine) -> None:
     machine.lose_data()
     (machine.units / "etcd.service").rename(machine.units / "etcd3.service")
@@ -181,7 +182,6 @@ def test_unit_with_another_name_can_be_configured_for_one_node(machine: Machine)
     assert machine.has_snapshot_data()
 
 
-@pytest.mark.matrix
 def test_member_behind_a_shell_is_replaced(
     systemd_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:

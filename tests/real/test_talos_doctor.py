@@ -15,6 +15,8 @@ from real.peers.talos.roles import ADMIN, ETCD_BACKUP, READER
 from real.talos_harness import LONG_TIMEOUT_FLAG, StartSimulator, TalosHarness
 from scenarios.documented_json import differences, examples
 
+pytestmark = pytest.mark.suite("talos")
+
 CONTROLLER_ERRORS = {
     "kubernetes.foreign_endpoint": (
         "k8s.NodeStatusController",
@@ -27,6 +29,7 @@ CONTROLLER_ERRORS = {
 """Maps a finding code to the Talos controller and the log message that cause it."""
 
 
+@pytest.mark.suite("integration")
 def test_healthy_control_plane_has_no_false_findings_with_any_role(
     shared_talos: TalosSimulator, tmp_path: Path
 ) -> None:
@@ -144,7 +147,6 @@ def test_reports_machine_types_and_closed_ports(talos_simulator: StartSimulator,
     assert worker.address in findings["node.worker_silent"]["member"]
 
 
-@pytest.mark.matrix
 def test_reports_kubernetes_problems_while_the_services_are_healthy(
     talos_simulator: StartSimulator, tmp_path: Path
 ) -> None:

@@ -50,6 +50,8 @@ from real.programs import run_checked
 from real.talos_harness import StartSimulator, TalosHarness
 from tools.node_disk import PAUSE_IMAGE
 
+pytestmark = pytest.mark.suite("talos")
+
 SERVING_SIGNER = "kubernetes.io/kubelet-serving"
 CLIENT_SIGNER = "kubernetes.io/kube-apiserver-client-kubelet"
 TIME_OFFSET = timedelta(minutes=10)
@@ -247,7 +249,7 @@ def serve_static_pods(node: KubeletNode, pods: dict[str, dict[str, Any]]) -> Ite
         server.wait()
 
 
-@pytest.mark.matrix
+@pytest.mark.suite("installation")
 @pytest.mark.timeout(900)
 def test_hints_resolve_findings_from_a_real_kubelet(kubeadm_cluster: Callable[[int], KubeadmCluster]) -> None:
     """Covers pending CSRs, a deleted node, invalid pods, a missing pod network and another cluster's CA."""

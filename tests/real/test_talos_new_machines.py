@@ -22,6 +22,8 @@ from real.peers.talos.maintenance import BlankMachine
 from real.talos_harness import StartSimulator, step_kinds, verification
 from real.talos_site import Site, new_node
 
+pytestmark = pytest.mark.suite("talos")
+
 StartSite = Callable[..., Site]
 
 
@@ -39,6 +41,7 @@ def stall_in_installation(site: Site, blank: BlankMachine, *, replaces: str, nod
     blank.may_install = True
 
 
+@pytest.mark.suite("integration")
 def test_restores_all_machines_at_new_addresses(start_site: StartSite) -> None:
     site = start_site()
     site.back_up()
@@ -102,7 +105,7 @@ def test_rebuilds_from_the_survivor_with_a_talosconfig(start_site: StartSite) ->
     site.assert_serves(b"/newer", members=3)
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_machine_at_an_old_address_is_recognized_but_must_be_confirmed(start_site: StartSite) -> None:
     site = start_site(nodes=1)
     site.back_up()
@@ -151,7 +154,6 @@ def test_configuration_is_sent_to_another_certificate_only_after_confirmation(st
     assert confirmed.status == 0, confirmed.err
 
 
-@pytest.mark.matrix
 def test_rejected_configuration_stops_the_recovery_before_any_change(start_site: StartSite) -> None:
     """Talos quotes the part that it does not know, which is a secret here."""
     site = start_site()
@@ -210,7 +212,6 @@ def start_with_static_addresses(start_site: StartSite, *, nodes: int) -> Site:
     return site
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(("nodes", "lost", "method"), [(2, 2, "restore"), (3, 1, "replace")])
 def test_machines_boot_with_dhcp_and_take_their_static_addresses(start_site: StartSite, nodes, lost, method) -> None:
     site = start_with_static_addresses(start_site, nodes=nodes)
@@ -247,7 +248,6 @@ def etcd_firewall(*addresses: str) -> dict[str, Any]:
     return document("NetworkRuleConfig", name="etcd-ingress", portSelector=ports, ingress=sources)
 
 
-@pytest.mark.matrix
 def test_survivor_is_wiped_only_after_the_installer_and_the_firewall_are_corrected(start_site: StartSite) -> None:
     """The user follows the advice of each error."""
     site = start_site(nodes=2, patches=[{"machine": {"install": {"image": installer_image("1.12.6")}}}])
@@ -394,7 +394,6 @@ def test_resumes_after_being_killed_in_every_step(start_site: StartSite, monkeyp
     site.assert_serves(b"/kept", members=1)
 
 
-@pytest.mark.matrix
 def test_failed_installation_leaves_the_survivor_intact_and_can_be_resumed(start_site: StartSite) -> None:
     site = start_site(nodes=2)
     site.back_up()

@@ -23,6 +23,8 @@ from real.peers.talos.pki import Authority
 from real.peers.talos.roles import ADMIN, READER
 from real.peers.talos.talosconfig import write_talosconfig
 
+pytestmark = pytest.mark.suite("integration")
+
 StartSimulator = Callable[..., TalosSimulator]
 TIMEOUT_SECONDS = 30.0
 

@@ -24,6 +24,8 @@ from real.peers.talos import Machine
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, OPERATOR, READER
 from real.talos_harness import SAVED_VALUE, StartSimulator, TalosHarness, step_kinds, verification
 
+pytestmark = pytest.mark.suite("talos")
+
 MIN_REVISION_BUMP = 1_000_000
 
 
@@ -38,7 +40,7 @@ def step_values(plan: dict[str, Any], kind: str, field: str) -> list[Any]:
     return [step[field] for step in plan["steps"] if step["kind"] == kind]
 
 
-@pytest.mark.quick
+@pytest.mark.suite("quick")
 def test_restores_a_single_node_from_a_snapshot(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     harness = TalosHarness(talos_simulator(nodes=1), tmp_path)
     harness.save_snapshot()
@@ -55,6 +57,7 @@ def test_restores_a_single_node_from_a_snapshot(talos_simulator: StartSimulator,
     assert verified["current_revision"] > MIN_REVISION_BUMP
 
 
+@pytest.mark.suite("integration")
 def test_restores_three_nodes_from_a_snapshot(
     talos_simulator: StartSimulator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -89,7 +92,6 @@ def test_restores_three_nodes_from_a_snapshot(
     assert verification(result)["is_as_predicted"] is True
 
 
-@pytest.mark.matrix
 def test_restores_to_a_point_in_time_with_direct_etcd_access(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """Direct access enables the change log, revision prediction, and a test write and read after the restore.
 
@@ -180,7 +182,6 @@ def test_restore_rejects_a_healthy_cluster_and_can_continue_after_failures(
     assert harness.is_recovered()
 
 
-@pytest.mark.matrix
 def test_rebuilds_from_a_copy_of_the_surviving_member(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """Writes after the last snapshot are kept. Since Talos 1.14, etcd can have its own partition, which is also wiped.
 
@@ -219,7 +220,6 @@ def test_rebuilds_from_a_copy_of_the_surviving_member(talos_simulator: StartSimu
     assert second < 3 * first
 
 
-@pytest.mark.matrix
 def test_rebuilds_from_a_survivor_whose_etcd_is_down(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """etcd-dr downloads the database file, verifies every page, and appends the checksum that Talos requires."""
     simulator = talos_simulator()
@@ -251,7 +251,6 @@ def _wait_for_step(harness: TalosHarness, kind: str) -> None:
     harness.simulator.wait_until(lambda: harness.has_started_step(kind), deadline_seconds=180)
 
 
-@pytest.mark.matrix
 def test_replaces_a_lost_member_while_the_cluster_has_quorum(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """The old member ID is removed through another node. The wiped node then joins automatically."""
     simulator = talos_simulator()
@@ -280,7 +279,6 @@ def test_replaces_a_lost_member_while_the_cluster_has_quorum(talos_simulator: St
     assert new_ids[lost.hostname] != old_ids[lost.hostname]
 
 
-@pytest.mark.matrix
 def test_replaces_a_stuck_learner_on_request(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """The Talos API cannot promote a learner, so the recovery removes it, wipes its node and lets it rejoin."""
     simulator = talos_simulator()
@@ -301,7 +299,6 @@ def test_replaces_a_stuck_learner_on_request(talos_simulator: StartSimulator, tm
     assert harness.is_recovered()
 
 
-@pytest.mark.matrix
 def test_reboots_a_node_whose_etcd_hangs(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """The Talos API cannot restart etcd. A reboot restarts it without changing the data."""
     simulator = talos_simulator(nodes=1)
@@ -333,6 +330,7 @@ def test_suggests_docker_restart_in_container_mode(talos_simulator: StartSimulat
     assert "--assume-lost" not in rejected.err
 
 
+@pytest.mark.suite("integration")
 def test_force_new_cluster_and_a_worker_node_block_a_recovery(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """If an earlier recovery left the flag in the machine configuration, the next boot would remove all other
     members.
@@ -350,7 +348,6 @@ def test_force_new_cluster_and_a_worker_node_block_a_recovery(talos_simulator: S
     assert f"{simulator.addresses[1]} is a worker" in candidates(harness)["restore"]["obstacle"]
 
 
-@pytest.mark.matrix
 def test_nospace_repair_requires_the_operator_role_and_etcd_access(
     talos_simulator: StartSimulator, tmp_path: Path
 ) -> None:
@@ -390,7 +387,6 @@ async def _write_history(machine: Machine) -> None:
             await client.put(b"/again", b"x" * 1_900)
 
 
-@pytest.mark.matrix  # CI covers killed recoveries on plain etcd.
 @pytest.mark.parametrize(
     "kind",
     [
@@ -442,7 +438,6 @@ def _run_and_kill_at(kind: str, harness: TalosHarness) -> None:
 
 
 @pytest.mark.every_etcd
-@pytest.mark.matrix
 def test_restores_with_every_etcd_version(
     talos_simulator: StartSimulator, etcd_binaries: EtcdBinaries, tmp_path: Path
 ) -> None:

@@ -10,6 +10,8 @@ from real.peers.talos.talosctl_program import run_talosctl
 from real.talos_harness import SAVED_VALUE
 from real.talos_site import Site
 
+pytestmark = pytest.mark.suite("talos")
+
 
 def test_rolls_back_a_running_cluster_and_keeps_a_snapshot_of_the_discarded_data(talos_simulator, tmp_path):
     site = Site(talos_simulator(), tmp_path)
@@ -30,6 +32,7 @@ def test_rolls_back_a_running_cluster_and_keeps_a_snapshot_of_the_discarded_data
     assert b"a mistake" in (tmp_path / "safety.db").read_bytes()
 
 
+@pytest.mark.suite("integration")
 def test_refuses_data_from_a_much_older_kubernetes_and_gives_the_talos_procedure(talos_simulator, tmp_path):
     site = Site(talos_simulator(nodes=1), tmp_path)
     write_kubernetes_data(site.simulator)
@@ -82,7 +85,6 @@ def test_restores_over_an_empty_cluster_that_automation_has_bootstrapped(talos_s
     assert site("status", *access).status < 2
 
 
-@pytest.mark.matrix
 def test_node_that_rejoins_the_old_cluster_after_a_failed_wipe_is_wiped_again(talos_simulator, tmp_path):
     site = Site(talos_simulator(), tmp_path)
     simulator = site.simulator

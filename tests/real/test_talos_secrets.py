@@ -10,6 +10,8 @@ import pytest
 from real.peers.talos.kubernetes_data import write_kubernetes_data
 from real.talos_site import Site, new_node
 
+pytestmark = pytest.mark.suite("talos")
+
 
 @pytest.fixture
 def site(talos_simulator, tmp_path):
@@ -64,6 +66,7 @@ def test_wrong_encryption_key_is_found_by_a_drill_and_before_the_wipe(talos_simu
     assert machine.boot_id == boot_id
 
 
+@pytest.mark.suite("integration")
 def test_objects_are_decrypted_with_a_machine_configuration_or_a_secrets_bundle(site):
     config = site.write_file("controlplane.yaml", site.simulator.machines[0].node.machine_config)
     show = ("objects", "show", "secret/db", "-n", "shop", "--from", "latest", "--show-secrets", "--encryption-config")
@@ -92,6 +95,7 @@ def test_unusable_talosconfig_is_replaced_with_the_stored_ca(site):
     assert result.status == 0, result.err
 
 
+@pytest.mark.suite("integration")
 def test_expired_talosconfig_fails_at_once_without_a_stored_ca(talos_simulator, tmp_path):
     site = Site(talos_simulator(nodes=1), tmp_path)
     site.back_up(role="os:etcd:backup")

@@ -24,6 +24,8 @@ from real.quiet_cron import cron_of_half_a_day_ago
 from real.slow_machine import LONG_HEALTH_TIMEOUTS
 from real.talos_harness import LONG_TIMEOUT_FLAG, StartSimulator, TalosHarness
 
+pytestmark = pytest.mark.suite("integration")
+
 
 def run_with_store(harness: TalosHarness, *arguments: object, **talosconfig_options: Any) -> CommandResult:
     """Run a command that connects to the nodes and uses the store, without a configuration file."""
@@ -78,6 +80,7 @@ def test_backup_role_saves_a_snapshot_although_two_nodes_truncate_it(
     stock_tools.etcdutl("snapshot", "restore", file, "--data-dir", harness.directory / "restored")
 
 
+@pytest.mark.suite("talos")
 def test_saves_a_snapshot_if_the_backup_role_cannot_read_the_status(
     harness: TalosHarness, talos_simulator: StartSimulator
 ) -> None:
@@ -244,6 +247,7 @@ def test_disaster_copy_is_restorable_if_etcd_does_not_respond(harness: TalosHarn
     stock_tools.etcdutl("snapshot", "restore", file, "--data-dir", harness.directory / "restored")
 
 
+@pytest.mark.suite("talos")
 def test_operator_saves_a_snapshot_at_startup_with_the_backup_role(harness: TalosHarness) -> None:
     """As in a pod, the talosconfig has only one endpoint. Health checks must still see all members."""
     harness.use_roles(ETCD_BACKUP, endpoints=harness.simulator.endpoints[:1])
@@ -342,6 +346,7 @@ def test_admin_role_saves_the_machine_configurations(harness: TalosHarness) -> N
     assert not (harness.directory / "other").exists(), "nothing may be written if the target file exists"
 
 
+@pytest.mark.suite("talos")
 def test_backup_role_skips_the_machine_configurations_without_a_warning(harness: TalosHarness) -> None:
     recipient = pyrage.x25519.Identity.generate().to_public()
     config = harness.cluster["talos"]["config_file"]

@@ -21,6 +21,8 @@ from real.peers.talos.settings import Patch
 from real.peers.talos.talosctl_program import TalosctlError, run_talosctl
 from real.talos_harness import StartSimulator
 
+pytestmark = pytest.mark.suite("talos")
+
 MAC_ADDRESS = "52:54:00:aa:bb:cc"
 RESET = "reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL"
 API_ACCESS_PATCH = Path(__file__).parents[2] / "deploy" / "talos" / "kubernetes-access-before-1.14.yaml"

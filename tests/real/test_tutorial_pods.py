@@ -19,7 +19,7 @@ from real.workstation import IMAGE, Workstation
 from tools.image_archive import build_from_checkout
 from tools.kubeadm import KubeadmAssets
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.suite("tutorials"), pytest.mark.timeout(1800)]
 
 # This fails at collection if the page has a block that is not named here, even if the test itself is skipped.
 TUTORIAL = Tutorial(

@@ -31,6 +31,8 @@ from real.talos_harness import StartSimulator
 from real.tutorials import Tutorial
 from real.workstation import IMAGE, STORE_FLAG, Workstation
 
+pytestmark = pytest.mark.suite("talos")
+
 # This fails at collection if the page has a block that is not named here.
 TUTORIAL = Tutorial(
     "talos.md",

@@ -6,11 +6,15 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import pytest
+
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.errors import TlsRefused
 from fakes.etcd_section import create_authority
 from real.etcd_command_line import command_line
 from real.peers.local_cluster import LocalCluster
+
+pytestmark = pytest.mark.suite("integration")
 
 SKIP_VERIFY = "--insecure-skip-tls-verify"
 NOTE = "note: TLS certificate verification is disabled"

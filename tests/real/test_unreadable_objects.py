@@ -15,6 +15,8 @@ from real.local_nodes import LocalNodes
 from real.peers.local_cluster import LocalCluster, to_base64
 from real.slow_machine import LONG_STORE_TIMEOUTS
 
+pytestmark = pytest.mark.suite("kubernetes")
+
 LAST_KEY = b"/registry/last"
 Fault = Callable[[ObjectVersion], None]
 
@@ -99,7 +101,6 @@ def find_needed(nodes: LocalNodes, cloud: SimulatedAzure, fault: Fault, keys: li
     return find_needed(nodes, cloud, fault, keys[::2]) + find_needed(nodes, cloud, fault, keys[1::2])
 
 
-@pytest.mark.matrix
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("fault", [archive, corrupt])
 def test_restore_succeeds_unless_a_problem_was_reported(nodes: LocalNodes, cloud: SimulatedAzure, fault: Fault) -> None:

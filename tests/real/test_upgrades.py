@@ -35,10 +35,11 @@ from real.upgrade_cluster import UpgradeCluster, UpgradeFinding, require_etcd, u
 from scenarios.documented_json import differences, examples
 from scenarios.file_state import read_file_state
 
+pytestmark = pytest.mark.suite("upgrades")
+
 StartCluster = Callable[..., UpgradeCluster]
 STALE_MEMBER = UpgradeFinding("members.removed_in_database", "critical", ("m1",))
 V2_REQUESTS = UpgradeFinding("upgrade.v2_requests", "critical", ("m1",))
-MATRIX = pytest.mark.matrix
 needs_namespaces = pytest.mark.skipif(
     all(
         subprocess.run(["unshare", *arguments, "--net", "true"], capture_output=True, check=False).returncode
@@ -72,7 +73,6 @@ def start_with_stale_member(tmp_path: Path, start_cluster: StartCluster) -> Star
     return start
 
 
-@pytest.mark.quick
 def test_check_reports_stale_members_until_a_newer_3_5_removes_them(start_with_stale_member: StartCluster) -> None:
     """etcd 3.5 omits stale members from its member list, although they are in its database."""
     upgrade = start_with_stale_member()
@@ -101,7 +101,7 @@ def test_snapshot_save_and_health_report_stale_members(start_with_stale_member: 
     assert STALE_MEMBER.code not in {finding["code"] for finding in findings}
 
 
-@pytest.mark.parametrize("size", [1, pytest.param(3, marks=MATRIX)])
+@pytest.mark.parametrize("size", [1, 3])
 def test_removing_a_stale_member_on_3_6_crashes_the_cluster(start_with_stale_member: StartCluster, size: int) -> None:
     """The members crash again at each start, but a newer 3.5 can run on the same data directories.
 
@@ -126,7 +126,7 @@ def test_removing_a_stale_member_on_3_6_crashes_the_cluster(start_with_stale_mem
     assert upgrade.member_ids() == members
 
 
-@pytest.mark.parametrize(("removal_version", "size"), [("3.5", 1), ("3.6", 1), pytest.param("3.6", 3, marks=MATRIX)])
+@pytest.mark.parametrize(("removal_version", "size"), [("3.5", 1), ("3.6", 1), ("3.6", 3)])
 def test_stale_member_can_be_removed_after_3_6_writes_a_raft_snapshot(
     start_with_stale_member: StartCluster, removal_version: str, size: int
 ) -> None:
@@ -169,7 +169,6 @@ def test_stale_member_with_a_reused_address_prevents_a_rollback_to_3_5(start_clu
     upgrade.assert_fails_to_start(require_etcd("3.5", since=26), "invalid downgrade")
 
 
-@pytest.mark.matrix
 def test_3_7_can_remove_a_stale_member_if_the_cluster_has_quorum(start_with_stale_member: StartCluster) -> None:
     upgrade = start_with_stale_member(size=3)
     members = upgrade.member_ids()
@@ -205,7 +204,6 @@ def test_stale_members_count_as_voters_on_3_7(start_with_stale_member: StartClus
     assert len(upgrade.member_ids()) == 1
 
 
-@pytest.mark.matrix
 def test_promoted_members_revert_to_learners_on_3_6(start_cluster: StartCluster) -> None:
     """A member's record in the databases is only fixed when that member starts, so one rolling restart is not
     enough.
@@ -266,7 +264,6 @@ def test_3_6_does_not_start_with_3_4_health_probes_in_the_wal(start_cluster: Sta
     upgrade.assert_upgrades(new)
 
 
-@pytest.mark.matrix
 def test_early_3_7_does_not_start_with_3_5_entries_in_the_wal(start_cluster: StartCluster) -> None:
     """Two upgrades within 10,000 writes trigger this. etcd 3.7.4 skips the entries, but kubeadm 1.37 installs 3.7.0."""
     upgrade = start_cluster(require_etcd("3.5", since=26))
@@ -388,7 +385,7 @@ def test_can_roll_back_to_the_old_binary_while_one_member_still_runs_it(start_cl
     ("old", "new", "error_message"),
     [
         pytest.param("3.5", "3.6", "invalid downgrade", id="from 3.6"),
-        pytest.param("3.6", "3.7", 'version \\"3.7.0\\" is not supported', marks=MATRIX, id="from 3.7"),
+        pytest.param("3.6", "3.7", 'version \\"3.7.0\\" is not supported', id="from 3.7"),
     ],
 )
 def test_rollback_requires_a_downgrade_after_all_members_are_upgraded(
@@ -491,6 +488,7 @@ def test_rehearsal_reports_an_unusable_namespace_as_a_tool_failure(start_cluster
 ALL_SOURCES = [DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS]
 
 
+@pytest.mark.suite("integration")
 def test_checks_static_pods_for_a_kubernetes_release(
     static_pod_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:
@@ -512,7 +510,6 @@ def test_checks_static_pods_for_a_kubernetes_release(
     )
 
 
-@pytest.mark.matrix
 def test_checks_and_rehearses_a_systemd_member_with_a_separate_wal_directory(
     systemd_control_plane: Callable[..., RunningControlPlane], tmp_path: Path
 ) -> None:
@@ -541,7 +538,6 @@ def test_checks_and_rehearses_a_systemd_member_with_a_separate_wal_directory(
     assert rehearsed["source"] == "member m1"
 
 
-@pytest.mark.matrix
 def test_check_on_talos_inspects_the_sources_that_the_role_can_read(
     talos_simulator: Callable[..., TalosSimulator], tmp_path: Path
 ) -> None:

@@ -24,6 +24,8 @@ from real.peers.talos import TalosSimulator
 from real.talos_harness import TalosHarness
 from scenarios.documented_json import differences, examples
 
+pytestmark = pytest.mark.suite("monitoring")
+
 FreshCluster = Callable[..., LocalCluster]
 MakeSimulator = Callable[..., TalosSimulator]
 DEFRAGMENT = ("members", "defragment", "-o", "json")
@@ -48,7 +50,6 @@ def write(cluster: LocalCluster, stop: Event) -> int:
     return written
 
 
-@pytest.mark.matrix
 @pytest.mark.every_etcd
 def test_defragmentation_interrupts_neither_a_snapshot_nor_a_writer(
     fresh_cluster: FreshCluster, tmp_path: Path
@@ -92,6 +93,7 @@ def test_defragmentation_interrupts_neither_a_snapshot_nor_a_writer(
     assert cli("health").out.count("MB freed") == 3
 
 
+@pytest.mark.suite("integration")
 @pytest.mark.every_etcd
 def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     cluster = fresh_cluster(quota_bytes=16 << 20)
@@ -125,7 +127,6 @@ def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FreshClus
     assert disarmed.document["alarm"] is None
 
 
-@pytest.mark.matrix
 def test_talos_nodes_are_defragmented_through_the_machine_api(talos_simulator: MakeSimulator, tmp_path: Path) -> None:
     site = TalosHarness(talos_simulator(nodes=3), tmp_path)
 
@@ -136,7 +137,6 @@ def test_talos_nodes_are_defragmented_through_the_machine_api(talos_simulator: M
     assert "cannot check the free disk space" not in result.err
 
 
-@pytest.mark.matrix  # The operator checks only once a minute.
 @pytest.mark.timeout(900)
 def test_operator_defragments_when_needed(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     cluster = fresh_cluster()

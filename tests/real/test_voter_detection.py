@@ -10,6 +10,8 @@ import pytest
 from real.local_nodes import LocalNodes
 from real.peers.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.suite("monitoring")
+
 FreshCluster = Callable[..., LocalCluster]
 
 

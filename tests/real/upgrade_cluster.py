@@ -18,8 +18,6 @@ from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import pytest
-
 from etcd_dr.adapters.local_cluster.cluster import LocalMemberSettings
 from etcd_dr.domain.etcd_version import without_etcd_variables
 from etcd_dr.domain.nodes.etcd import parse_flags
@@ -31,6 +29,7 @@ from real.member_log import FAST_ELECTION, REQUEST_SECONDS, wait_until_exited
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, EtcdProcess, LocalCluster, find_etcd_binaries
 from real.slow_machine import LONG_ETCD_TIMEOUTS
+from skips import skip_for_missing_program
 
 _IGNORED_CODES = frozenset({"upgrade.cluster_unwell", "upgrade.no_way_back", "upgrade.patch"})
 """Findings that apply to any small cluster on an old release."""
@@ -53,7 +52,7 @@ def require_etcd(minor: str, *, since: int = 0, before: int = 1000) -> EtcdBinar
             required += f" (patch {since} or later)"
         if before < 1000:
             required += f" (before patch {before})"
-        pytest.skip(f"requires {required}: run `make tools-all`, or add its directory to ETCD_DR_TEST_ETCD_DIRS")
+        skip_for_missing_program(f"requires {required}: run `make tools SUITE=upgrades`")
     return matches[-1]
 
 

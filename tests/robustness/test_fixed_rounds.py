@@ -1,4 +1,4 @@
-"""The rounds of the robustness test that CI runs."""
+"""Rounds of the robustness test that were chosen for their faults."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_a_fixed_round_has_the_faults_for_which_it_was_chosen(number: int, expec
     assert expected <= faults
 
 
-@pytest.mark.slow
+@pytest.mark.suite("crashes")
 @pytest.mark.timeout(1800)
 def test_recovers_from_the_disasters_of_the_fixed_rounds(etcd_binaries: EtcdBinaries) -> None:
     tests = Path(__file__).parents[1]

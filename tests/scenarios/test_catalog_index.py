@@ -260,7 +260,7 @@ def test_entry_is_used_only_if_the_reader_trusts_all_its_signers(
     assert_catalog_matches_records(env)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_blocks_from_another_signer_are_rebuilt_before_they_are_signed(
     env: FakeEnvironment, alice: SigningUser, eve: SigningUser
 ) -> None:

@@ -198,8 +198,12 @@ def test_reports_members_that_refuse_connections(cli: CommandLine) -> None:
     [
         pytest.param("good.yaml", "--config good.yaml snapshot list", 78, id="the configuration"),
         pytest.param("etcd.db", "snapshot status etcd.db", 66, id="a snapshot"),
-        pytest.param("key", "snapshot status etcd.db --identity key", 66, marks=pytest.mark.slow, id="a key"),
-        pytest.param("store", "snapshot list --store store", 77, marks=pytest.mark.slow, id="the store"),
+        pytest.param(
+            "key", "snapshot status etcd.db --identity key", 66, marks=pytest.mark.suite("integration"), id="a key"
+        ),
+        pytest.param(
+            "store", "snapshot list --store store", 77, marks=pytest.mark.suite("integration"), id="the store"
+        ),
         pytest.param("store", "upgrade check --to 3.6 --from store/member/snap/db", 3, id="a data directory"),
     ],
 )

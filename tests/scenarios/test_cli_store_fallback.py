@@ -266,7 +266,7 @@ def test_writes_only_verified_data_to_standard_output(cli: CommandLine) -> None:
     assert all_damaged.stdout == b""
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_a_hung_directory_costs_one_wait_and_does_not_block_the_exit(
     cli: CommandLine, recorded: RecordedCluster
 ) -> None:

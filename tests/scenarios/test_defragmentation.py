@@ -471,7 +471,7 @@ def test_snapshot_waits_for_a_defragmentation_by_another_process(
     assert len(pauses) == expected_pauses
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_recovery_waits_for_the_member_that_is_being_defragmented(recovery: RecoveryHarness) -> None:
     plan = recovery.restore_plan()
     start_defragmentation_elsewhere(recovery, seconds=20)

@@ -262,7 +262,7 @@ RANDOM_STEP = st.tuples(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 @settings(max_examples=settings.default.max_examples // 2)
 @given(st.lists(RANDOM_STEP, max_size=25))
 def test_random_faults_never_cause_two_leaders_or_a_lasting_imbalance(

@@ -19,7 +19,7 @@ from etcd_dr.workflows.snapshots.slots import CLAIM_RETENTION
 from fakes.object_store import FakeObjectStore
 from scenarios.replicas import CLAIM_LIFETIME, Replica, ReplicaGroup
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.suite("integration")
 
 
 class TakenBy(NamedTuple):

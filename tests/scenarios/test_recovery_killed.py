@@ -1,6 +1,6 @@
 """After a process is killed at any journal entry, another user can resume or abort with only the store.
 
-By default, the tests use a seeded sample of entries. `make test-all` tests every entry.
+By default, the tests use a seeded sample of entries. The `crashes` suite tests every entry.
 tests/real/test_recovery_crashes.py uses real members and a real SIGKILL.
 """
 
@@ -18,7 +18,9 @@ from etcd_dr.domain.recovery.journal import JournalEntry, JournalProgress, Recov
 from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
 
 
-@pytest.fixture(params=[pytest.param(3, id="sample"), pytest.param(None, id="all entries", marks=pytest.mark.matrix)])
+@pytest.fixture(
+    params=[pytest.param(3, id="sample"), pytest.param(None, id="all entries", marks=pytest.mark.suite("crashes"))]
+)
 def sample_size(request: pytest.FixtureRequest) -> int | None:
     """The number of journal entries at which to kill the process, or None for all entries."""
     return request.param  # type: ignore[no-any-return]
@@ -76,7 +78,7 @@ def assert_another_machine_can_abort(recovery: RecoveryHarness, before: list[obj
     assert not recovery.is_locked, recovery.directory.name
 
 
-@pytest.mark.parametrize("has_data", [pytest.param(False, marks=pytest.mark.slow), True])
+@pytest.mark.parametrize("has_data", [False, True])
 def test_recovery_killed_after_any_entry_is_resumed(tmp_path: Path, has_data: bool, sample_size: int | None) -> None:
     last = expected_entry_count(make_recovery(tmp_path / "counted", has_data=has_data).plan)
     for number in sample_entries(range(1, last + 1), sample_size):

@@ -109,7 +109,7 @@ def test_ignores_a_correct_approval_that_precedes_the_plan(
     assert "ApprovedBeforePlan" in [condition.reason for condition in api.statuses[NAME].conditions]
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_ignores_the_approval_of_another_digest(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -124,7 +124,7 @@ def test_ignores_the_approval_of_another_digest(
     assert "OtherDigest" in event_reasons(api)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_plan_is_stale_after_the_cluster_changes(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -140,7 +140,7 @@ def test_plan_is_stale_after_the_cluster_changes(
     assert "PlanStale" in event_reasons(api)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_plan_expires_after_an_hour(recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver) -> None:
     create_request(api)
     driver.reconcile()
@@ -154,7 +154,7 @@ def test_plan_expires_after_an_hour(recovery: RecoveryHarness, api: FakeRequestA
     assert "PlanStale" in event_reasons(api)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_approved_plan_expires_while_the_operator_is_down(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -171,7 +171,7 @@ def test_approved_plan_expires_while_the_operator_is_down(
     assert "PlanStale" in event_reasons(api)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_plan_is_stale_after_the_state_volume_is_replaced(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -187,7 +187,7 @@ def test_plan_is_stale_after_the_state_volume_is_replaced(
     assert "PlanStale" in event_reasons(api)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_does_not_choose_between_conflicting_histories(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -201,7 +201,7 @@ def test_does_not_choose_between_conflicting_histories(
     assert "Blocked" in event_reasons(api)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_does_not_restore_a_cluster_that_has_quorum(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -214,7 +214,7 @@ def test_does_not_restore_a_cluster_that_has_quorum(
     assert_not_started(recovery)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_does_not_assume_that_unreachable_members_are_lost(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -227,7 +227,7 @@ def test_does_not_assume_that_unreachable_members_are_lost(
     assert_not_started(recovery)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_contradictory_declarations_block_the_request(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -239,7 +239,7 @@ def test_contradictory_declarations_block_the_request(
     assert_not_started(recovery)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_missing_decryption_key_blocks_the_request(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -252,7 +252,7 @@ def test_missing_decryption_key_blocks_the_request(
     assert_not_started(recovery)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_abort_before_approval_changes_nothing(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -267,7 +267,7 @@ def test_abort_before_approval_changes_nothing(
     assert "Aborted" in event_reasons(api)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 @pytest.mark.parametrize(
     "cluster",
     [
@@ -287,7 +287,7 @@ def test_rejects_a_cluster_that_it_cannot_recover(
     assert "Refused" in event_reasons(api)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_suggested_command_selects_an_option_that_still_needs_approval(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -306,7 +306,7 @@ def test_suggested_command_selects_an_option_that_still_needs_approval(
     assert_not_started(recovery)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_hold_precedes_the_assessment_and_stays_while_a_pod_would_start_empty(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -343,7 +343,7 @@ def assert_next_pod_completes(recovery: RecoveryHarness, driver: ControllerDrive
     assert recovery.is_recovered()
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_resumes_after_the_pod_terminates_during_the_staleness_check(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -356,7 +356,7 @@ def test_resumes_after_the_pod_terminates_during_the_staleness_check(
     assert_next_pod_completes(recovery, driver)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_resumes_after_the_pod_terminates_during_a_step(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -369,7 +369,7 @@ def test_resumes_after_the_pod_terminates_during_a_step(
     assert_next_pod_completes(recovery, driver)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_resumes_after_the_pod_and_its_state_volume_are_lost(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -383,7 +383,7 @@ def test_resumes_after_the_pod_and_its_state_volume_are_lost(
     assert_next_pod_completes(recovery, driver)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 @pytest.mark.parametrize(
     ("command_index", "final_phase", "is_recovered"),
     [
@@ -423,7 +423,7 @@ def test_failed_recovery_keeps_the_hold_until_a_new_retry_or_abort(
     assert not recovery.is_locked
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_failed_verification_keeps_the_hold(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -439,7 +439,7 @@ def test_failed_verification_keeps_the_hold(
     assert "verify-cluster" in driver.request.failure.message
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_abort_stops_and_reverts_a_running_recovery(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
@@ -459,7 +459,7 @@ def test_abort_stops_and_reverts_a_running_recovery(
     assert not recovery.is_locked
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_does_not_interfere_with_a_recovery_started_from_the_cli(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:

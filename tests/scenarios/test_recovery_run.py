@@ -136,7 +136,7 @@ def test_finished_recovery_counts_as_a_drill_and_cannot_be_rerun_or_aborted(reco
     assert not recovery.is_locked
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_report_asks_to_sign_the_new_snapshot_if_the_signing_key_is_missing(recovery: RecoveryHarness) -> None:
     """Otherwise, the next recovery would skip the unsigned snapshot and restore older data."""
     plan = recovery.restore_plan()
@@ -271,7 +271,7 @@ def test_steps_can_be_repeated_after_a_lost_response(recovery: RecoveryHarness) 
     assert recovery.is_recovered()
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_failed_restore_is_reported_once_and_retried_on_resume(recovery: RecoveryHarness) -> None:
     """The steps that wait for the restored database must not hang or repeat the error."""
     recovery.restorer.failures.append(ToolFailed("snapshot restore was ended by signal 9"))
@@ -286,7 +286,7 @@ def test_failed_restore_is_reported_once_and_retried_on_resume(recovery: Recover
     assert len(recovery.restorer.requests) == len(NODES)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_resume_downloads_the_snapshot_again_if_the_local_file_changed(recovery: RecoveryHarness) -> None:
     recovery.run_until_node_fails("stop_etcd")
     source = local_directory(recovery) / "work" / "source" / "snapshot.db"
@@ -358,7 +358,7 @@ def test_resumes_after_ctrl_c_while_waiting_for_a_member(recovery: RecoveryHarne
     assert_stopped_and_resumable(recovery, raised.value)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_manual_step_pauses_the_run_and_resume_continues_after_it(recovery: RecoveryHarness) -> None:
     manual_step = ManualStep(
         id="00-by-hand", phase=-1, title="manual step", why="a reason", check="a check", instruction="plug it in"
@@ -466,7 +466,7 @@ def test_resume_rejects_a_plan_that_was_modified_after_confirmation(recovery: Re
         recovery.take_over()
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_survivor_that_was_set_aside_is_read_again_on_another_machine(recovery: RecoveryHarness) -> None:
     """The data directory is moved back only to be read. Without a NOSPACE alarm, defragmentation is skipped."""
     recovery.plan = recovery.rebuild_plan()

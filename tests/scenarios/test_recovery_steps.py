@@ -101,7 +101,7 @@ def test_rebuild_rejects_a_damaged_survivor(recovery: RecoveryHarness) -> None:
     assert recovery.restorer.requests == []
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_restarted_etcd_is_stopped_again_before_its_data_is_moved(recovery: RecoveryHarness) -> None:
     """The old process would keep writing to the moved directory and block the new member's port."""
     node = recovery.control_plane.node("cp2")
@@ -115,7 +115,7 @@ def test_restarted_etcd_is_stopped_again_before_its_data_is_moved(recovery: Reco
     assert [calls[calls.index(moved) - 1] for moved in ("set_data_aside", "place_data")] == ["stop_etcd"] * 2
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_etcd_crash_at_startup_fails_fast_and_resume_starts_etcd_again(recovery: RecoveryHarness) -> None:
     """The error includes etcd's log. After the user fixes the cause, nothing else would restart etcd."""
     node = recovery.control_plane.node("cp2")
@@ -159,7 +159,7 @@ def test_second_added_member_is_started_only_once_the_first_has_joined(recovery:
     assert second.is_running
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_diverged_member_fails_the_verification(recovery: RecoveryHarness) -> None:
     recovery.cluster["m3"].diverge()
 
@@ -170,7 +170,7 @@ def test_diverged_member_fails_the_verification(recovery: RecoveryHarness) -> No
     assert recovery.is_locked
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_alarm_in_the_restored_data_fails_the_verification(recovery: RecoveryHarness) -> None:
     recovery.cluster.raised_alarms.append(Alarm(1, "NOSPACE"))
     assert "NOSPACE" in str(recovery.run_expecting_failure())
@@ -180,7 +180,7 @@ def test_alarm_in_the_restored_data_fails_the_verification(recovery: RecoveryHar
     assert recovery.is_recovered()
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_full_database_is_compacted_and_defragmented_before_the_test_write(recovery: RecoveryHarness) -> None:
     """Each member must finish compacting first, or defragmentation would not reclaim the space."""
     plan = recovery.rebuild_plan()
@@ -204,7 +204,7 @@ def test_full_database_is_compacted_and_defragmented_before_the_test_write(recov
 
 
 @pytest.mark.parametrize("name", ["m1", "m2"])
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_quota_error_explains_how_to_increase_the_quota(recovery: RecoveryHarness, name: str) -> None:
     """Each member has its own quota and database."""
     error = EtcdError("mvcc: database space exceeded", subject=name, context={"reason": "no-space"})

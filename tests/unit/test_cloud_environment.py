@@ -37,6 +37,6 @@ def test_cloud_variables_of_the_user_are_removed(monkeypatch):
     assert os.environ == {"HOME": "value", **NO_CLOUD_ACCESS}
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_child_process_finds_no_default_credentials_and_opens_no_connection():
     assert run_checked(sys.executable, "-c", FIND_DEFAULT_CREDENTIALS) == ""

@@ -12,5 +12,5 @@ load_balancer.py  a load balancer for the API servers
 user.py        a person who runs the README's commands on a machine
 pods.py        etcd as a StatefulSet on one node (pods.yaml), and a client that writes to it
 disasters.py   fault injection for control-plane nodes
-fixtures.py    pytest fixtures, which skip the test if this computer cannot run nodes
+fixtures.py    pytest fixtures
 """

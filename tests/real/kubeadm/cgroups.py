@@ -20,10 +20,6 @@ from tools.kubeadm import CGROUP_ROOT, CGROUP_V2_CONTROLLERS, is_cgroup_v2
 _PREFIX = "etcd-dr-test-"
 _BUSY_TIMEOUT_SECONDS = 10
 _RETRY_INTERVAL_SECONDS = 0.2
-# A cluster of any size gets twice the default weight. Linux gives all pytest workers together the default weight,
-# because they share an autogroup or a cgroup, so a third of the CPU time is always left for the other tests.
-_V1_CPU_SHARES = 2048
-_V2_CPU_WEIGHT = 200
 
 
 def new_group_name() -> str:
@@ -73,7 +69,6 @@ def _create_v1(root: Path, group: str, machine: str) -> list[Path]:
     for cpuset in (root / "cpuset" / group, root / "cpuset" / group / machine):
         for name in ("cpuset.cpus", "cpuset.mems"):
             (cpuset / name).write_text((cpuset.parent / name).read_text())
-    (root / "cpu" / group / "cpu.shares").write_text(str(_V1_CPU_SHARES))
     return directories
 
 
@@ -83,7 +78,6 @@ def _create_v2(root: Path, group: str, machine: str) -> Path:
     directory.mkdir(parents=True, exist_ok=True)
     # While the group uses the controllers, the kernel prevents the host's systemd from disabling them in the root.
     _enable_controllers(root / group)
-    (root / group / "cpu.weight").write_text(str(_V2_CPU_WEIGHT))
     return directory
 
 

@@ -17,7 +17,8 @@ import json
 import re
 import secrets
 import shutil
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -115,6 +116,11 @@ class KubeadmCluster:
         """Import an image archive into a machine's containerd."""
         with image.open("rb") as archive:
             self.machine(name).run("ctr", "-n", "k8s.io", "images", "import", "--digests=false", "-", stdin=archive)
+
+    def distribute_image(self, names: Iterable[str], image: Path) -> None:
+        """Import an image archive on several running machines at the same time."""
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(partial(self.import_image, image=image), names))
 
     def init(self, name: str) -> None:
         """Run `kubeadm init` on this machine."""

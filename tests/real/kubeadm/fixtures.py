@@ -1,7 +1,4 @@
-"""Fixtures for real kubeadm nodes.
-
-If this computer cannot run nodes, tests are skipped with the reason. With `ETCD_DR_TEST_REQUIRE_NODES=1`, they fail.
-"""
+"""Fixtures for real kubeadm nodes."""
 
 from __future__ import annotations
 
@@ -21,6 +18,7 @@ from real.kubeadm.protected import ProtectedCluster
 from real.kubeadm.sites import KubeadmSite, Site, SystemdSite
 from real.kubeadm.store import ExternalS3Server
 from real.peers.local_cluster import EtcdBinaries
+from skips import skip_for_missing_program
 from tools import kubeadm
 from tools.image_archive import build_archive_from_checkout
 
@@ -30,25 +28,16 @@ def kubeadm_skip_reason() -> str:
     if reason := kubeadm.missing_requirement(os.environ):
         return reason
     if kubeadm.find(os.environ) is None:
-        return "the kubeadm node image is missing: run `make kubeadm` (once for all clones)"
+        return "the kubeadm node image is missing: run `make tools SUITE=cluster` (once for all clones)"
     return ""
-
-
-def require_kubeadm_assets() -> kubeadm.KubeadmAssets:
-    """Return the files for the nodes. If nodes cannot be started, skip the test, or fail it if they are required."""
-    reason = kubeadm_skip_reason()
-    kit = kubeadm.find(os.environ)
-    if reason or kit is None:
-        if kubeadm.are_nodes_required(os.environ):
-            pytest.fail(f"{kubeadm.REQUIRE_NODES_VARIABLE}=1 is set, but {reason}", pytrace=False)
-        pytest.skip(reason)
-    return kit
 
 
 @pytest.fixture(scope="session")
 def kubeadm_assets() -> kubeadm.KubeadmAssets:
     """The Kubernetes programs and the node image."""
-    return require_kubeadm_assets()
+    if reason := kubeadm_skip_reason():
+        skip_for_missing_program(reason)
+    return kubeadm.find(os.environ)
 
 
 @contextlib.contextmanager

@@ -31,7 +31,6 @@ from tools.node_disk import PAUSE_IMAGE
 WORKER = "worker"
 ENCRYPTION_CONFIG = "/etc/kubernetes/enc/enc.yaml"
 AUDIT_POLICY = "/etc/kubernetes/audit/policy.yaml"
-_ADMIN_CONF = "/etc/kubernetes/admin.conf"
 _WORKER_NUMBER = 4
 _SECRET_VALUE = "open sesame"
 _AUDIT_ARGUMENTS = [{"name": "audit-policy-file", "value": AUDIT_POLICY}, {"name": "audit-log-path", "value": "-"}]
@@ -153,16 +152,9 @@ class ProductionSite(KubeadmSite):
         return self.cluster.get_json(*args, node=self.machines[0].name)
 
     def install_with_frequent_backups(self, helm: Path) -> User:
-        """Follow the README, then shorten only the schedule. Return a user on a workstation who has only the key."""
-        self.install_by_the_readme(helm)
-        root = self.user(self.machines[0], "root")
-        root.succeed(
-            "sed -i 's/@hourly/* * * * */' values.yaml\n"
-            f"helm upgrade etcd-dr {RELEASE.name}.tgz -n kube-system -f values.yaml --wait --kubeconfig {_ADMIN_CONF}"
-        )
-        user = self.move_to_workstation()
-        self.wait_for_scheduled_snapshot(user)
-        return user
+        """Follow the README, but with a snapshot every minute. Return a user on a workstation who has only the key."""
+        self.install_by_the_readme(helm, cron="* * * * *")
+        return self.move_to_workstation()
 
     def save_snapshot(self, *, encrypts: bool = True) -> User:
         """Save a snapshot without an operator, and return a user on a workstation who has only the key."""
@@ -175,15 +167,15 @@ class ProductionSite(KubeadmSite):
     def replace_machines(self, lost: Sequence[str], new: Mapping[str, int]) -> str:
         """Destroy machines, and boot blank ones at the addresses with these numbers. Return the flags that name them."""
         self.cluster.destroy(*lost)
-        return " ".join(f"--new-node {name}={self._boot_blank(name, number).address}" for name, number in new.items())
+        machines = [self._boot_blank(name, number) for name, number in new.items()]
+        operator_image = self.network.directory / f"{RELEASE.name}-image-amd64.tar"
+        if operator_image.exists():  # In production, a registry would supply it.
+            self.cluster.distribute_image(new, operator_image)
+        return " ".join(f"--new-node {machine.name}={machine.address}" for machine in machines)
 
     def _boot_blank(self, name: str, number: int) -> Machine:
-        """Boot a machine that has only what a registry would supply: the images."""
         machine = self._boot(name, number)
         self.cluster.point_api_name(machine, at=machine)
-        operator_image = self.network.directory / f"{RELEASE.name}-image-amd64.tar"
-        if operator_image.exists():
-            self.cluster.import_image(name, operator_image)
         return machine
 
     def with_old_credentials(self, *args: str, uses_token: bool = False) -> subprocess.CompletedProcess[str]:
@@ -250,14 +242,14 @@ class ProductionSite(KubeadmSite):
         names = [machine.name for machine in self.machines if machine.is_on]
         addons.fetch_page_from_new_pods(self.cluster, {WORKER: names[0]} | {name: name for name in names})
 
-    def wait_for_scheduled_snapshot(self, user: User) -> None:
+    def wait_for_scheduled_snapshot(self, user: User, *, min_revision: int = 0) -> None:
         """Wait for a new verified snapshot of the operator, and assert that it is sufficient for a rebuild."""
 
         def run_json(command: str) -> dict[str, Any]:
             return json.loads(user.run(f"{CREDENTIALS}\netcd-dr {command} {STORE_FLAG} -o json").stdout)
 
         def verified() -> set[str]:
-            snapshots = run_json("snapshot list")["snapshots"]
+            snapshots = [s for s in run_json("snapshot list")["snapshots"] if s["revision"] >= min_revision]
             return {s["id"] for s in snapshots if s["reason"] == "scheduled" and s["level"] == "consistent"}
 
         known = verified()

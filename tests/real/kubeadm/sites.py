@@ -118,10 +118,10 @@ class KubeadmSite(Site):
             self.cluster.join(f"cp{number}")
         self.machines = list(self.cluster.machines.values())
 
-    def install_by_the_readme(self, helm: Path):
-        """Run the README's commands as they are written, and wait for the first snapshot."""
+    def install_by_the_readme(self, helm: Path, *, cron: str = "@hourly"):
+        """Run the README's commands with this schedule, and wait for the first snapshot."""
         root = self._prepare_helm_installation(helm)
-        root.succeed(INSTALL + PROTECT_WITH_HELM + CHECK_INSTALLATION)
+        root.succeed(INSTALL + PROTECT_WITH_HELM.replace("@hourly", cron) + CHECK_INSTALLATION)
         _wait_for_snapshot(root)
 
     def follow_kubeadm_tutorial(self, helm: Path) -> User:
@@ -147,8 +147,7 @@ class KubeadmSite(Site):
         directory = self.network.directory
         image = directory / f"{RELEASE.name}-image-amd64.tar"
         build_from_checkout(image, name=RELEASE.image, environ=os.environ)
-        for machine in self.machines[1:]:
-            self.cluster.import_image(machine.name, image)
+        self.cluster.distribute_image([machine.name for machine in self.machines[1:]], image)
         # The README's bucket is at AWS, so the operator's pod needs the test server's address.
         wrapper = directory / "helm"
         flag = f"--set env.AWS_ENDPOINT_URL={self.store.endpoint}"

@@ -56,7 +56,6 @@ class Spoiler:
     flags: str = ""
     is_cured_by_advice: bool = False
     source: str = ""
-    runs_in_ci: bool = False
 
 
 SPOILERS = (
@@ -65,20 +64,17 @@ SPOILERS = (
         "mount --bind /dev/null /usr/bin/tar",
         refusal="missing or cannot run: tar",
         undo="umount /usr/bin/tar",
-        runs_in_ci=True,
     ),
     Spoiler(
         "manifests directory is read-only",
         f"mount --bind -o ro {_MANIFESTS} {_MANIFESTS}",
         refusal=f"cannot write to {_MANIFESTS}",
         undo=f"umount {_MANIFESTS}",
-        runs_in_ci=True,
     ),
     Spoiler(
         "a year has passed and somebody has tried a repair",
         f"cp {_ETCD} {_ETCD}.bak; systemctl stop kubelet; crictl stop $(etcd_container); rm -r /var/lib/etcd/member",
         expires=ALL_CERTIFICATES,
-        runs_in_ci=True,
     ),
     Spoiler("copy of the etcd manifest", "copy etcd"),
     Spoiler("peer certificate has expired", expires=("etc/kubernetes/pki/etcd/peer.crt",)),

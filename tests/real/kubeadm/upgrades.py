@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 
-import pytest
 import yaml
 
 from real.kubeadm.cluster import IGNORED_PREFLIGHT_ERRORS, PATCHES
@@ -13,6 +12,7 @@ from real.kubeadm.machines import Machine, run_checked, wait_for
 from real.kubeadm.production import ProductionSite
 from real.peers.local_cluster import EtcdBinaries
 from real.upgrade_cluster import require_etcd
+from skips import skip_for_missing_program
 from tools.container_image import pack_programs
 from tools.kubeadm import KubeadmAssets
 from tools.node_disk import COREDNS_TAG, REGISTRY
@@ -35,7 +35,7 @@ class UpgradeSite(ProductionSite):
         self.new = self._kit
         self.old = self._kit = self.new.previous
         if self.old is None:
-            pytest.skip("the nodes have the previous Kubernetes version only if they were built with micromamba")
+            skip_for_missing_program("only the default node image has the previous Kubernetes version")
         self._images = {release: _default_images(release) for release in (self.old, self.new)}
         self._new_etcd = require_etcd("3.6")
         self._etcd_archive = pack_programs(

@@ -45,7 +45,7 @@ _NAVIGATION_ERRORS = ("Cannot find context", "context was destroyed", "navigated
 
 
 def find_chromium() -> Path | None:
-    """Return the browser from PATH or from `make tools-all`, or None if neither is installed."""
+    """Return the browser from PATH or from the tools directory, or None if neither is installed."""
     tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
     names = ("chromium", "chromium-browser", "google-chrome")
     search_path = f"{os.environ.get('PATH', '')}:{tools / 'bin'}"

@@ -1,6 +1,6 @@
 """Fixtures for the emulators of Azure Blob Storage and Google Cloud Storage.
 
-Tests that use them must be in tests/real or be marked `slow`, because `make test` does not install the emulators.
+Tests that use them belong to the `stores` suite, which installs the emulators.
 """
 
 from __future__ import annotations

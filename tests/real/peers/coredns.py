@@ -1,4 +1,4 @@
-"""CoreDNS with its etcd plug-in. `make tools-all` installs it."""
+"""CoreDNS with its etcd plug-in."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Fixtures for real servers and programs. They are available to all tests, and start only on request.
 
 - `etcd_binaries` selects the etcd version for clusters and tools. The default is the newest 3.5. A test marked
-  `every_etcd` runs once per installed version. `make test` uses only the default, and CI adds the oldest and newest.
+  `every_etcd` runs once per installed version. The other versions belong to the `etcd-*` suites.
 - Each worker has its own shared servers, and all tests in a file run on one worker (see the Makefile). A test that
   damages a server starts its own with `fresh_cluster` or `fresh_s3`.
 - A shared cluster stops after its test file. Starting a cluster takes a second, which is less CPU time than an idle
@@ -14,10 +14,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
-import shutil
 import tempfile
 import uuid
-import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -41,9 +39,8 @@ from real.peers.sshd import SshdProgram, find_sshd
 from real.peers.sshd import sshd_skip_reason as why_no_sshd
 from real.peers.tcp_proxy import TcpProxy
 from real.peers.weed import WeedS3
+from real.programs import require_program
 from skips import skip_for_missing_program
-from tools.conda_forge import is_micromamba_installed
-from tools.requirements import CONDA_FORGE_ONLY
 
 _NO_ETCD = "etcd is not installed: run `make tools`, or list its directories in ETCD_DR_TEST_ETCD_DIRS"
 
@@ -61,15 +58,10 @@ def _preferred_version() -> str | None:
         return None
 
 
-def _marks_for_version(version: str, *, test: str) -> list[pytest.MarkDecorator]:
-    """Return the marks that select the suite in which a test runs against this etcd version.
-
-    The default version always runs. CI also runs half of the tests on the oldest version and half on the newest.
-    """
+def _marks_for_version(version: str) -> list[pytest.MarkDecorator]:
     if version == _preferred_version():
         return []
-    runs_in_ci = version == list(_installed_etcd())[-(zlib.crc32(test.encode()) % 2)]
-    return [pytest.mark.slow if runs_in_ci else pytest.mark.matrix]
+    return [pytest.mark.suite("etcd-old" if _installed_etcd()[version].release < (3, 6) else "etcd-new")]
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -78,6 +70,7 @@ def pytest_configure(config: pytest.Config) -> None:
     )
 
 
+@pytest.hookimpl(trylast=True)  # The suite of the version overrides the suites of other parameters.
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "etcd_binaries" not in metafunc.fixturenames:
         return
@@ -88,8 +81,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         before = marker.kwargs.get("before", (99,))
         versions = [version for version, binaries in _installed_etcd().items() if binaries.release < before]
     params: list[Any] = [
-        pytest.param(version, id=f"etcd-{version}", marks=_marks_for_version(version, test=metafunc.definition.name))
-        for version in versions
+        pytest.param(version, id=f"etcd-{version}", marks=_marks_for_version(version)) for version in versions
     ]
     absent = pytest.param(None, id="no-etcd", marks=pytest.mark.skip(reason=_NO_ETCD))
     metafunc.parametrize("etcd_binaries", params or [absent], indirect=True, scope="session")
@@ -110,17 +102,7 @@ def stock_tools(etcd_binaries: EtcdBinaries) -> StockTools:
 @pytest.fixture(scope="session")
 def stock_program() -> Callable[[str], Path]:
     """Find a third-party program in the tools directory or on PATH, for example `stock_program("age")`."""
-
-    def find(name: str) -> Path:
-        tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
-        path = shutil.which(name, path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
-        if path is None:
-            if name in CONDA_FORGE_ONLY and not is_micromamba_installed():
-                pytest.skip(f"{name} is not installed: add it to PATH, or install micromamba")
-            skip_for_missing_program(f"{name} is not installed: add it to PATH, or run `make tools-all`")
-        return Path(path)
-
-    return find
+    return require_program
 
 
 @pytest.fixture(scope="module")
@@ -221,7 +203,7 @@ def sshd_program() -> SshdProgram:
     program = find_sshd(os.environ)
     skip_reason = why_no_sshd(os.environ)
     if program is None or skip_reason:
-        pytest.skip(skip_reason)
+        skip_for_missing_program(skip_reason)
     return program
 
 

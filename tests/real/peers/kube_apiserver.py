@@ -10,7 +10,6 @@
 from __future__ import annotations
 
 import functools
-import os
 import re
 import signal
 import subprocess
@@ -27,17 +26,11 @@ from fakes.etcd_section import create_authority
 from fakes.loopback import client_tls
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, suspend_process
 from real.peers.server import Server
-from tools import envtest
 
 _ISSUER = "https://kubernetes.default.svc"
 
 
 @functools.cache
-def find_kube_apiserver() -> Path | None:
-    """Return the path of kube-apiserver, or None. See tools/envtest.py for the search order."""
-    return envtest.find(os.environ)
-
-
 @functools.cache
 def release_of(program: Path) -> tuple[int, int]:
     """Return the major and minor version of a Kubernetes program, such as (1, 20)."""

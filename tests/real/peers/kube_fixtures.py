@@ -16,21 +16,16 @@ from typing import Any
 import pytest
 
 from etcd_dr.errors import ToolMissing
-from real.peers.kube_apiserver import KubeApiserver, find_kube_apiserver, release_of
+from real.peers.kube_apiserver import KubeApiserver
 from real.peers.kube_controllers import KubeControllers
 from real.peers.local_cluster import EtcdBinaries, find_etcd_binaries, preferred_etcd_binaries
 from skips import skip_for_missing_program
 from tools import envtest, kubeadm
 
-_NOT_INSTALLED = "Kubernetes is not installed. Run `make envtest`, or set KUBEBUILDER_ASSETS"
-_NO_NEW_RELEASE = "requires a Kubernetes release after 1.20. Run `make envtest`"
-_NO_OLD_RELEASE = "requires Kubernetes 1.20. Set ETCD_DR_TEST_ENVTEST_DIR (see tools/envtest.py)"
-_OLD_RELEASE = (1, 20)
-
 
 @pytest.fixture(scope="session")
-def kube_apiserver_program() -> Path:
-    return find_kube_apiserver() or skip_for_missing_program(_NOT_INSTALLED)
+def kube_apiserver_program(kube_programs: Path) -> Path:
+    return kube_programs / envtest.API_SERVER
 
 
 @pytest.fixture(scope="session")
@@ -47,9 +42,9 @@ def kube_etcd() -> EtcdBinaries:
         pytest.skip(f"{error.message}: {error.next_step}")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def kube_apiserver(kube_apiserver_program: Path, kube_etcd: EtcdBinaries) -> Iterator[KubeApiserver]:
-    """An API server that tests share. Use a separate namespace (`kube_namespace`), and do not stop the server."""
+    """An API server that the tests of a file share. Use a separate namespace (`kube_namespace`), and do not stop it."""
     with _run_server(kube_apiserver_program, kube_etcd) as server:
         yield server
 
@@ -75,22 +70,16 @@ def kube_namespace(kube_apiserver: KubeApiserver) -> str:
 @pytest.fixture(scope="session")
 def kube_programs() -> Path:
     """A directory with a kube-apiserver and its kube-controller-manager."""
-    return next(envtest.find_control_plane_dirs(os.environ), None) or skip_for_missing_program(_NOT_INSTALLED)
-
-
-@pytest.fixture(scope="session")
-def newer_kube_programs() -> Path:
-    """Like `kube_programs`, for a release after 1.20. Skips the test if no such release is installed."""
-    return _find_programs(lambda release: release > _OLD_RELEASE, skip_reason=_NO_NEW_RELEASE)
+    return _find_programs(envtest.MINOR)
 
 
 @pytest.fixture(scope="session")
 def older_kube_programs() -> Path:
-    """Like `kube_programs`, for release 1.20. Skips the test if that release is not installed."""
-    return _find_programs(lambda release: release == _OLD_RELEASE, skip_reason=_NO_OLD_RELEASE)
+    """Like `kube_programs`, for the oldest release."""
+    return _find_programs(envtest.OLDEST_MINOR)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def kube_cluster(kube_programs: Path, kube_etcd: EtcdBinaries) -> Iterator[KubeApiserver]:
     """A shared API server with controllers. Use a separate namespace, and do not stop the server."""
     with _run_cluster(kube_programs, kube_etcd) as server:
@@ -98,23 +87,15 @@ def kube_cluster(kube_programs: Path, kube_etcd: EtcdBinaries) -> Iterator[KubeA
 
 
 @pytest.fixture
-def fresh_kube_cluster(
-    request: pytest.FixtureRequest, kube_etcd: EtcdBinaries
-) -> Iterator[Callable[..., KubeApiserver]]:
-    """A factory for private API servers with controllers. It accepts a directory such as `newer_kube_programs`."""
+def fresh_kube_cluster(kube_programs: Path, kube_etcd: EtcdBinaries) -> Iterator[Callable[..., KubeApiserver]]:
+    """A factory for private API servers with controllers. It accepts a directory such as `older_kube_programs`."""
     with contextlib.ExitStack() as stack:
-
-        def start(programs: Path | None = None) -> KubeApiserver:
-            return stack.enter_context(_run_cluster(programs or request.getfixturevalue("kube_programs"), kube_etcd))
-
-        yield start
+        yield lambda programs=kube_programs: stack.enter_context(_run_cluster(programs, kube_etcd))
 
 
-def _find_programs(matches: Callable[[tuple[int, int]], bool], *, skip_reason: str) -> Path:
-    for directory in envtest.find_control_plane_dirs(os.environ):
-        if matches(release_of(directory / envtest.API_SERVER)):
-            return directory
-    pytest.skip(skip_reason)
+def _find_programs(minor: str) -> Path:
+    reason = f"kube-apiserver {minor} is not installed: run `make tools SUITE=kubernetes`"
+    return envtest.find(os.environ, minor) or skip_for_missing_program(reason)
 
 
 @contextlib.contextmanager

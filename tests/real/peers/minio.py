@@ -1,4 +1,4 @@
-"""MinIO, an S3 server with object versions, Object Lock and lifecycle rules. `make tools-all` installs it."""
+"""MinIO, an S3 server with object versions, Object Lock and lifecycle rules."""
 
 from __future__ import annotations
 

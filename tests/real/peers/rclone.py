@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from real.peers.s3_server import ADMIN, S3Server, venv_program
+from real.peers.s3_server import ADMIN, S3Server
+from real.programs import require_program
 
 
 class RcloneS3(S3Server):
@@ -16,7 +17,7 @@ class RcloneS3(S3Server):
         objects = self.directory / "objects"
         objects.mkdir(exist_ok=True)
         return [
-            venv_program("rclone"),
+            require_program("rclone"),
             "serve",
             "s3",
             "--config=/dev/null",

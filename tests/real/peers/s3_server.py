@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import sys
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import boto3
@@ -83,8 +81,3 @@ def _new_client(endpoint: str, credentials: S3Credentials, **options: Any) -> An
 
 
 _client = functools.cache(_new_client)
-
-
-def venv_program(name: str) -> Path:
-    """Return the path of a program that is installed in the virtual environment, such as weed or rclone."""
-    return Path(sys.prefix) / "bin" / name

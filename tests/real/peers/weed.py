@@ -2,18 +2,23 @@
 
 `weed mini` is a single process with a dozen listeners. This module binds them to loopback, specifies all their ports,
 and disables the telemetry, which is enabled by default.
+
+Unlike on AWS, an administrator's write creates a missing bucket. To test that error, use MinIO.
 """
 
 from __future__ import annotations
 
+import functools
 import json
 import os
+import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.programs import free_ports
-from real.peers.s3_server import ADMIN, S3Credentials, S3Server, venv_program
+from real.peers.s3_server import ADMIN, S3Credentials, S3Server
+from real.programs import require_program
 
 WRITER_BUCKET = "writer-only"
 WRITER = S3Credentials("writer-access", "writer-secret-0123456789")
@@ -35,6 +40,7 @@ class WeedS3(S3Server):
         super().__init__(directory)
         self.tls = tls
         self._ports: dict[str, int] = {}
+        (directory / "data").mkdir(exist_ok=True)
         self._identities = directory / "s3.json"
         self._identities.write_text(json.dumps({"identities": _identities()}))
 
@@ -52,6 +58,9 @@ class WeedS3(S3Server):
 
     def command_line(self) -> list[str | Path]:
         ports = [f"-{name}={port}" for name, port in self._ports.items() if name != "s3.https"]
+        program = require_program("weed")
+        if _has_lance_listener(program):
+            ports.append("-s3.port.lance=0")
         if self.tls is not None:
             ports += [
                 f"-s3.port.https={self._ports['s3.https']}",
@@ -59,7 +68,7 @@ class WeedS3(S3Server):
                 f"-s3.key.file={self.tls.key}",
             ]
         return [
-            venv_program("weed"),
+            program,
             "-logtostderr=true",
             "mini",
             f"-dir={self.directory / 'data'}",
@@ -72,8 +81,6 @@ class WeedS3(S3Server):
             "-webdav=false",
             "-admin.ui=false",
             "-s3.port.iceberg=0",
-            "-s3.port.lance=0",
-            "-s3.autoCreateBucket=false",  # as on AWS, a missing bucket is an error even for an administrator
             f"-s3.config={self._identities}",
             *ports,
         ]
@@ -88,6 +95,13 @@ class WeedS3(S3Server):
     def environ(self) -> Mapping[str, str]:
         # SeaweedFS would turn the developer's AWS credentials into an identity.
         return {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
+
+
+@functools.cache
+def _has_lance_listener(program: Path) -> bool:
+    """The official release has this listener, and conda-forge's older version rejects its flag."""
+    result = subprocess.run([program, "mini", "-h"], capture_output=True, text=True, check=False)
+    return "-s3.port.lance" in result.stdout + result.stderr
 
 
 def _identities() -> list[dict[str, object]]:

@@ -445,7 +445,7 @@ def test_abandons_volumes_that_have_less_data_than_the_store(
     assert "is marked as abandoned" in planning.assess().candidate(RecoveryMethod.RESERVE).obstacle
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 @pytest.mark.parametrize("failing_write", range(1, 7))
 def test_resume_reattaches_the_volume_after_an_api_failure(
     planning: PlanningHarness, volumes: FakeVolumeApi, ports: RecoveryPorts, failing_write: int
@@ -468,7 +468,7 @@ def test_resume_reattaches_the_volume_after_an_api_failure(
     assert not result.recommended.target
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 @pytest.mark.parametrize("failing_write", range(1, 7))
 def test_abort_reverts_the_binding_after_an_api_failure(
     planning: PlanningHarness, volumes: FakeVolumeApi, ports: RecoveryPorts, failing_write: int

@@ -126,7 +126,7 @@ def test_limits_the_number_of_findings_and_counts_the_rest() -> None:
     assert not examination.is_intact
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_limits_the_number_of_removed_members() -> None:
     removed = {b"%x" % number: b"removed" for number in range(1, 11_000)}
 

@@ -129,7 +129,7 @@ def test_rejects_an_invalid_or_unused_database(raw: bytes, error_type: type[Exce
     assert type(raised.value) is error_type
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_corrupt_byte_raises_only_peek_failed() -> None:
     snapshot = database(30, DEEP_TREE, term=(5).to_bytes(8)).snapshot_bytes()
     for offset in range(0, len(snapshot), 13):

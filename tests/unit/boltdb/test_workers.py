@@ -199,8 +199,13 @@ print(json.dumps({
     [
         pytest.param([], "forked", id="single thread"),
         pytest.param(["--as-cli"], "forked", id="the CLI's signal thread"),
-        pytest.param(["--as-cli", "--other-thread"], "spawned", marks=pytest.mark.slow, id="another running thread"),
-        pytest.param(["--with-threads"], "spawned", marks=pytest.mark.slow, id="multiple threads"),
+        pytest.param(
+            ["--as-cli", "--other-thread"],
+            "spawned",
+            marks=pytest.mark.suite("integration"),
+            id="another running thread",
+        ),
+        pytest.param(["--with-threads"], "spawned", marks=pytest.mark.suite("integration"), id="multiple threads"),
         pytest.param(["--with-grpc"], "spawned", id="grpc is imported"),
     ],
 )

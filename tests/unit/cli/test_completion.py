@@ -111,7 +111,9 @@ def test_script_is_printed_for_the_specified_or_current_shell(tmp_path: Path, ca
     "script",
     [
         pytest.param("source <(etcd-dr completion bash)", id="current"),
-        pytest.param(LEGACY_BASH_SCRIPT, id="legacy", marks=pytest.mark.slow),  # Each tab starts etcd-dr.
+        pytest.param(
+            LEGACY_BASH_SCRIPT, id="legacy", marks=pytest.mark.suite("integration")
+        ),  # Each tab starts etcd-dr.
     ],
 )
 def test_tab_completes_commands_options_values_and_files_in_bash(tmp_path: Path, script: str) -> None:

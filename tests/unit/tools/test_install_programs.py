@@ -21,9 +21,10 @@ from pathlib import Path
 import pytest
 
 from tools import requirements, upstream_releases
-from tools.__main__ import install_all
+from tools.__main__ import install_all, requirements_of
 from tools.install_directory import ETCD_PROGRAMS, InstallDirectory
 from tools.process import ToolError
+from tools.suites import parse_suite
 from tools.upstream_releases import Release
 
 PROJECT = Path(__file__).resolve().parents[3]
@@ -33,7 +34,16 @@ LAYOUTS = {
     "ETCD": [f"etcd-v3.5.33-linux-{{architecture}}/{name}" for name in (*ETCD_PROGRAMS, "README.md")],
     "HELM": ["linux-{architecture}/helm", "linux-{architecture}/LICENSE"],
     "KUBECTL": None,
+    "SEAWEEDFS": ["weed"],
 }
+
+
+def for_demo():
+    return requirements_of([])
+
+
+def for_quick_tests():
+    return requirements_of([parse_suite("quick")])
 
 
 def script(output: str) -> bytes:
@@ -123,10 +133,15 @@ def test_installs_the_official_releases(machine: Machine, monkeypatch: pytest.Mo
     for name in LAYOUTS:
         machine.publish(name)
 
-    assert machine.install(requirements.for_quick_tests)
+    assert machine.install(for_quick_tests)
 
     etcd = f"etcd-{upstream_releases.ETCD.version}"
-    assert machine.installed_files() == {"bin/helm", "bin/kubectl", *(f"{etcd}/{name}" for name in ETCD_PROGRAMS)}
+    assert machine.installed_files() == {
+        "bin/helm",
+        "bin/kubectl",
+        "bin/weed",
+        *(f"{etcd}/{name}" for name in ETCD_PROGRAMS),
+    }
     for file in machine.installed_files():
         assert subprocess.check_output([machine.tools.root / file], text=True).split()[-1] == architecture
 
@@ -138,7 +153,7 @@ def test_rejects_a_download_with_another_checksum(
     for file in machine.publish("ETCD"):
         file.write_bytes(change(file.read_bytes()))
 
-    assert not machine.install(requirements.for_demo)
+    assert not machine.install(for_demo)
 
     assert "SHA-256" in capsys.readouterr().err
     assert machine.installed_files() == set()
@@ -169,7 +184,7 @@ def test_uses_an_installed_etcd_only_if_it_is_suitable(
     for name in programs:
         machine.add_program(name, f"etcd Version: {version}")
 
-    assert machine.install(requirements.for_demo)
+    assert machine.install(for_demo)
 
     assert (machine.installed_files() == set()) is is_used
 
@@ -180,7 +195,7 @@ def test_tries_the_next_source_after_a_failure_or_an_unsuitable_version(machine:
             (tmp_path / name).write_bytes(script(f"etcd Version: {version}"))
         tools.put_etcd(version, tmp_path)
 
-    [etcd] = requirements.for_demo()
+    [etcd] = for_demo()
     sources = {**etcd.sources, **{version: partial(provide, version) for version in ("3.5.1", "3.5.16", "3.6.5")}}
 
     assert machine.install(lambda: [replace(etcd, sources=sources)])
@@ -189,11 +204,11 @@ def test_tries_the_next_source_after_a_failure_or_an_unsuitable_version(machine:
 
 
 def test_prints_one_message_if_no_source_has_etcd(machine: Machine, capsys: pytest.CaptureFixture[str]) -> None:
-    assert not machine.install(requirements.for_quick_tests)
+    assert not machine.install(for_quick_tests)
 
     first, *causes, remedy = capsys.readouterr().err.splitlines()
     assert first == "tools: cannot install etcd"
-    assert [cause.partition(":")[0].strip() for cause in causes] == list(requirements.for_demo()[0].sources)
+    assert [cause.partition(":")[0].strip() for cause in causes] == list(for_demo()[0].sources)
     assert "etcd, etcdctl and etcdutl to PATH" in remedy
 
 
@@ -203,7 +218,7 @@ def test_only_ci_requires_the_other_programs(
 ) -> None:
     machine.publish("ETCD")
 
-    assert machine.install(requirements.for_quick_tests, require_all=require_all) is not require_all
+    assert machine.install(for_quick_tests, require_all=require_all) is not require_all
 
     assert "cannot install helm" in capsys.readouterr().err
 

@@ -20,7 +20,7 @@ from real.peers import mock_s3
 from real.peers.mock_s3 import Quirk, rejects_requests, reports_versioning
 from real.store_settings import PART_BYTES, ServedBucket, save_snapshot, upload
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.suite("integration")
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,7 @@ def seconds_until_failure(bucket: ServedBucket, operation: Any, *, match: str | 
     return bucket.clock.monotonic() - started_at
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_snapshot_upload_survives_a_30_second_outage(bucket: ServedBucket) -> None:
     """The outage starts at each request in turn, including the requests of the probe."""
     store = bucket.open()
@@ -59,7 +59,9 @@ def test_snapshot_upload_survives_a_30_second_outage(bucket: ServedBucket) -> No
         assert bucket.objects.keys() >= {"v1/data", "v1/manifest.json"}
 
 
-@pytest.mark.parametrize(("attempt_seconds", "object_count"), [(600, 1), pytest.param(0, 12, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    ("attempt_seconds", "object_count"), [(600, 1), pytest.param(0, 12, marks=pytest.mark.suite("integration"))]
+)
 def test_every_write_gets_all_attempts(bucket: ServedBucket, attempt_seconds: float, object_count: int) -> None:
     """Neither slow attempts nor earlier failures reduce the number of attempts.
 

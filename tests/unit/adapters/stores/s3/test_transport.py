@@ -65,7 +65,7 @@ def tls_endpoint(bucket: ServedBucket, monkeypatch: pytest.MonkeyPatch, tmp_path
         yield f"https://127.0.0.1:{port}"
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_bypasses_the_proxy_for_a_network_in_no_proxy(
     bucket: ServedBucket, proxy: MockS3, environment: pytest.MonkeyPatch
 ) -> None:
@@ -94,13 +94,13 @@ def reject_before_body(status: bytes) -> Serve:
     return lambda connection: connection.recv(4096) and connection.sendall(response)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_reports_a_rejection_that_arrives_during_the_upload(bucket: ServedBucket) -> None:
     with listening(reject_before_body(b"413 Too Large")) as port, pytest.raises(StoreMisconfigured, match="413"):
         bucket.open(endpoint=f"http://127.0.0.1:{port}").put("v1/a", bytes(3 * PART_BYTES), if_absent=False)
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_reports_that_the_proxy_requires_authentication(bucket: ServedBucket, environment: pytest.MonkeyPatch) -> None:
     with listening(reject_before_body(b"407 Proxy Authentication Required")) as port:
         environment.setenv("https_proxy", f"http://127.0.0.1:{port}")
@@ -110,7 +110,7 @@ def test_reports_that_the_proxy_requires_authentication(bucket: ServedBucket, en
     assert "HTTPS_PROXY" in raised.value.next_step
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_trusts_a_private_ca_once_it_is_in_the_system_trust_store(
     bucket: ServedBucket, tmp_path: Path, environment: pytest.MonkeyPatch
 ) -> None:
@@ -202,7 +202,7 @@ def test_stalled_upload_times_out(bucket: ServedBucket, peer_reads_bytes: int) -
     assert READ_TIMEOUT_SECONDS in slow_socket.timeouts
 
 
-@pytest.mark.slow
+@pytest.mark.suite("integration")
 def test_store_that_reads_nothing_is_unreachable(bucket: ServedBucket) -> None:
     """Data that stays in the socket buffers does not count as progress."""
     with unresponsive_port() as port:

@@ -1,0 +1,86 @@
+"""The README's path on a production cluster with three control-plane nodes and a worker.
+
+The steps form one test, because each depends on the state that the previous step has left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from builders.restore_output import visible_text
+from real.kubeadm.disasters import ALL_CERTIFICATES, expire_files
+from real.kubeadm.operator_replicas import assert_replicas_are_spread
+from real.kubeadm.production import ProductionSite
+from real.kubeadm.rebuilds import last_report, recovery_files
+from real.kubeadm.sites import CREDENTIALS
+from real.kubeadm.user import User
+from real.readme_sandbox import REPLACE_MACHINES, RESTORE, TEST_RECOVERY
+
+pytestmark = [pytest.mark.suite("cluster"), pytest.mark.timeout(2700)]
+
+ETCD_MANIFEST = "/etc/kubernetes/manifests/etcd.yaml"
+
+
+def test_backs_up_restores_and_rebuilds_the_cluster(
+    make_site: Callable[..., ProductionSite], stock_program: Callable[[str], Path]
+) -> None:
+    site = make_site(ProductionSite, 3)
+    user = site.install_with_frequent_backups(stock_program("helm"))
+    rehearse_the_recovery(user)
+
+    spoil_a_node(site)
+    site.destroy_etcd_data()
+    restore_in_place(site, user)
+
+    # The rebuild must select a snapshot from after the restore.
+    revision = site.kubectl("create", "configmap", "after-the-restore", "-o", "jsonpath={.metadata.resourceVersion}")
+    site.wait_for_scheduled_snapshot(user, min_revision=int(revision))
+
+    site.replace_machines(["cp1", "cp2", "cp3"], {"new1": 7, "new2": 8, "new3": 9})
+    rebuild_on_blank_machines(site, user)
+
+    assert site.get_json("configmap", "after-the-restore")
+    assert_replicas_are_spread(site)
+    site.wait_for_scheduled_snapshot(user)
+
+
+def rehearse_the_recovery(user: User) -> None:
+    result = user.run_in_terminal(TEST_RECOVERY)
+
+    assert result.status == 0, result.output
+    assert "recoverable now: yes\n" in result.output
+    assert result.output.count("survives the loss of all machines: yes") == 3  # the drill, the dry run and readiness
+
+
+def spoil_a_node(site: ProductionSite) -> None:
+    """Leave a node with expired certificates, a stopped kubelet and a second etcd manifest, as a failed repair does."""
+    node = site.cluster.machines["cp2"]
+    node.run("systemctl", "stop", "kubelet")
+    node.run("cp", ETCD_MANIFEST, f"{ETCD_MANIFEST}.bak")
+    expire_files(node, *ALL_CERTIFICATES)
+
+
+def restore_in_place(site: ProductionSite, user: User) -> None:
+    result = user.run_in_terminal(RESTORE)
+
+    assert result.status == 0, result.output
+    assert last_report(user)["way"] == "restore"
+    assert "etcd.yaml.bak" not in site.cluster.machines["cp2"].run("ls", "/etc/kubernetes/manifests")
+    site.assert_same_cluster({"cp1": "cp1", "cp2": "cp2", "cp3": "cp3"})
+
+
+def rebuild_on_blank_machines(site: ProductionSite, user: User) -> None:
+    result = user.run_in_terminal(f"{CREDENTIALS}\n{REPLACE_MACHINES.replace('--new-node cp', '--new-node new')}")
+
+    assert result.status == 0, result.output
+    assert result.prompts == ["addresses", "lost", "lost", "lost", "condition", "plan"]
+    assert "pods.policy.example.com (pods in pod-network)" in " ".join(visible_text(result.output).split())
+    assert last_report(user)["kubernetes"]["pod_ran_on"] == "new1"
+    site.assert_same_cluster({"new1": "cp1", "new2": "cp2", "new3": "cp3"})
+    key = (site.machines[0].disk / "etc/kubernetes/pki/ca.key").read_bytes().splitlines()[1]
+    for text in (result.output.encode(), *(path.read_bytes() for path in recovery_files(user))):
+        assert key not in text
+        assert b"PRIVATE KEY" not in text
