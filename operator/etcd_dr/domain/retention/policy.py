@@ -8,6 +8,7 @@ These snapshots are kept regardless of the policy:
   Their records are the only evidence that a recovery works.
 - The snapshots with the newest control-plane files that a rebuild needs (`domain/snapshots/file_sources.py`).
 - The last verified snapshot before each change of the Kubernetes version, for `UPGRADE_PROTECTION`.
+- The safety snapshot of each rollback, for `SAFETY_SNAPSHOT_PROTECTION`.
 - Pinned snapshots, and snapshots whose manifest belongs to a different cluster.
 - The snapshot with the history of a mass deletion, while the pin of that deletion exists.
 - Future-dated snapshots, and imported snapshots with an incorrect date. They do not count toward any limit.
@@ -42,7 +43,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta, tzinfo
 from enum import StrEnum
-from itertools import groupby, islice
+from itertools import groupby, islice, takewhile
 
 from etcd_dr.domain.changes.change_log import is_usable_base
 from etcd_dr.domain.changes.retention import RetainedLog, bases_to_keep
@@ -62,6 +63,7 @@ MAX_UNSIGNED_PROTECTION = timedelta(days=400)
 The snapshot's age is measured relative to the newest verified snapshot.
 """
 UPGRADE_PROTECTION = timedelta(days=30)
+SAFETY_SNAPSHOT_PROTECTION = timedelta(days=30)
 _DAY = timedelta(days=1)
 _HORIZON_DAYS = 3700
 
@@ -77,6 +79,7 @@ class RetentionReasonCode(StrEnum):
     EVIDENCE = "safety.evidence"
     REBUILD_FILES = "safety.rebuild_files"
     BEFORE_UPGRADE = "safety.before_upgrade"
+    ROLLBACK = "safety.rollback"
     PINNED = "safety.pinned"
     OTHER_CLUSTER = "safety.other_cluster"
     FUTURE = "safety.future"
@@ -403,7 +406,23 @@ def _safety_rules(eligible: Sequence[Snapshot], policy: RetentionPolicy) -> Iter
             f"possible clock error: has a higher revision ({summary.revision}) than the newest verified snapshot",
         )
 
-    yield from (restore_point, newer_than_verified, slow_clock, _evidence_rule(eligible), _upgrade_rule(verified))
+    yield from (restore_point, newer_than_verified, slow_clock)
+    yield from (_evidence_rule(eligible), _upgrade_rule(verified), _rollback_rule(eligible, newest))
+
+
+def _rollback_rule(eligible: Sequence[Snapshot], newest: Snapshot) -> _Rule:
+    """Also keep the next snapshot whose data the user chose. Without it, the rollback could appear unfinished."""
+    reasons = {}
+    chosen = None
+    for snapshot in takewhile(lambda s: newest.taken_at - s.taken_at <= SAFETY_SNAPSHOT_PROTECTION, eligible):
+        if snapshot.summary.is_safety_snapshot:
+            detail = f"safety snapshot of a rollback, kept for {SAFETY_SNAPSHOT_PROTECTION.days} days"
+            reasons[snapshot.summary.id] = RetentionReason(RetentionReasonCode.ROLLBACK, detail)
+            if chosen is not None:
+                reasons[chosen.summary.id] = RetentionReason(RetentionReasonCode.ROLLBACK, "shows how a rollback ended")
+        elif snapshot.summary.is_confirmed:
+            chosen = snapshot
+    return lambda snapshot: reasons.get(snapshot.summary.id)
 
 
 def _upgrade_rule(verified: Sequence[Snapshot]) -> _Rule:

@@ -230,7 +230,7 @@ def test_an_aborted_rollback_protects_its_restore_point_for_seven_days(hours: in
 
     plan = decide_retention(catalog, RetentionPolicy(keep_last=1), now=LOST_AT + hours * HOUR)
 
-    assert len(plan.kept) == (3 if is_open else 1)
+    assert len(plan.kept) == (3 if is_open else 2)
 
 
 def test_keeps_the_snapshot_that_accepted_a_history_while_earlier_snapshots_exist() -> None:
@@ -306,3 +306,26 @@ def test_finding_leads_with_the_data_loss() -> None:
         f"etcd-dr restore {LAST_GOOD.id} --allow-data-loss",
         f"etcd-dr snapshot pin {first.id}",
     ]
+
+
+@pytest.mark.parametrize(("days", "is_kept"), [(30, True), (31, False)])
+def test_keeps_the_safety_snapshot_of_a_finished_rollback_for_30_days(days: int, is_kept: bool) -> None:
+    discarded = safety(continued(1))
+    restored = [continued(hours, revision=10**9 + hours, entries=hours) for hours in (2, 1 + 24 * days)]
+    snapshots = [LAST_GOOD, discarded, *restored]
+
+    for _ in range(2):  # The result must not depend on the snapshots that the first run removes.
+        plan = decide_retention(catalog_of(*snapshots), RetentionPolicy(keep_last=1), now=restored[-1].taken_at)
+        snapshots = [decision.snapshot for decision in plan.kept]
+
+        assert snapshots == [discarded] * is_kept + restored[-1:]
+        assert open_causes(*snapshots) == []
+
+
+def test_retention_does_not_reopen_a_rollback_that_the_user_has_given_up() -> None:
+    accepted = with_manifest(continued(2), is_confirmed=True)
+    catalog = catalog_of(pinned(LAST_GOOD), safety(continued(1)), accepted, continued(3))
+
+    plan = decide_retention(catalog, RetentionPolicy(keep_last=1), now=LOST_AT + 3 * HOUR)
+
+    assert open_causes(*(decision.snapshot for decision in plan.kept)) == []
