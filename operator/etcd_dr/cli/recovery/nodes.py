@@ -15,8 +15,9 @@ from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.cli.recovery.talos_nodes import find_talos_nodes, with_default_talosconfig
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.config.target import Target
-from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of, is_pod_hostname
+from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, hosts_of, is_pod_hostname
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
+from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage, has_etcd_service
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.errors import EtcdDrError, NodeDenied, NothingPossible, StoreError
@@ -38,14 +39,14 @@ def find_nodes(
     *,
     is_required: bool,
     lost: Collection[str] = (),
-    finds_api_servers: bool = True,
+    plan: Plan | None = None,
     is_unattended: bool = False,
 ) -> tuple[Target, EtcdDrError | None]:
     """Discover the cluster's nodes. Return a target that includes them, and the error of any unusable nodes.
 
     A node is unusable if it rejects the SSH login or its etcd setup is uncertain. Such a node is still running and may
     have newer data than the snapshot, so it must not be ignored. If `is_required` is set, its error or that of an
-    unreadable store is raised.
+    unreadable store is raised. `plan` is set if the command runs, resumes or aborts an existing plan.
     """
     if target.server is not None:
         raise managed_cluster_error(target.server)
@@ -68,12 +69,12 @@ def find_nodes(
 
     def confirm(nodes: Sequence[DiscoveredNode], from_store: Sequence[DiscoveredNode]) -> None:
         notices.pause()
-        servers = separate_api_servers(nodes, manifest) if finds_api_servers else []
+        servers = separate_api_servers(nodes, manifest) if plan is None else []
         _confirm_addresses(invocation, context, manifest, nodes, from_store, api_servers=servers)
         confirmed_servers.extend(servers)
         notices.reset()
 
-    stored = manifest.topology if manifest is not None else ()
+    stored = _stored_members(manifest, plan) if manifest is not None else ()
     stored_urls = cache(partial(_stored_urls, archive))
     with notices.running():
         target, discovery = detect_for_recovery(
@@ -84,7 +85,7 @@ def find_nodes(
     if blocking and is_required:
         raise combine_errors(blocking)
     api_servers: dict[str, str] = {}
-    if finds_api_servers and not target.ssh_nodes:
+    if plan is None and not target.ssh_nodes:
         api_servers = discover_api_servers(
             invocation, target, manifest, context, confirmed=confirmed_servers, may_prompt=not is_unattended
         )
@@ -94,6 +95,14 @@ def find_nodes(
         old_nodes = [node.flag_value for node in discovery.nodes if not node.is_new]
         invocation.add_to_hints([*old_nodes, *(f"{name}={address}" for name, address in api_servers.items())])
     return target, combine_errors(blocking) if blocking else None
+
+
+def _stored_members(manifest: Manifest, plan: Plan | None) -> list[MemberListEntry]:
+    """Include the plan's members that joined after the snapshot, which no running member may be left to list."""
+    planned = plan.expected.members if plan is not None and plan.expected is not None else ()
+    names = {member.name for member in manifest.topology}
+    hosts = {host for member in manifest.topology for host in hosts_of(member)}
+    return [*manifest.topology, *(m for m in planned if m.name not in names and hosts.isdisjoint(hosts_of(m)))]
 
 
 def _with_stored_platform(target: Target, nodes: Sequence[DiscoveredNode], archive: Archive | None) -> Target:
@@ -169,10 +178,12 @@ def _confirm_addresses(
         )
     nodes = [*nodes, *api_servers]
     addresses = {node.address for node in (*from_store, *api_servers)}
+    topology = manifest.topology if manifest is not None else ()
     rows = []
     for node in nodes:
         if node.address in addresses:
-            source = f"snapshot {manifest.id}" if manifest is not None else "the store"
+            is_listed = node in api_servers or any(node.address in hosts_of(member) for member in topology)
+            source = f"snapshot {manifest.id}" if manifest is not None and is_listed else "the store"
         else:
             source = "this host" if node.is_local else "etcd"
         rows.append((node.name, node.address, source))

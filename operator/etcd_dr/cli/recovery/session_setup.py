@@ -145,7 +145,7 @@ def open_session(
                 context,
                 nodes,
                 lost=lost,
-                finds_api_servers=plan is None,
+                plan=plan,
                 is_unattended=is_unattended,
             )
             if changes_cluster:
@@ -186,7 +186,7 @@ def _discover_nodes(
     search: NodeSearch,
     *,
     lost: Collection[str],
-    finds_api_servers: bool,
+    plan: Plan | None,
     is_unattended: bool,
 ) -> tuple[Target, EtcdDrError | None]:
     from etcd_dr.cli.recovery.nodes import find_nodes  # Loads cryptography, ssl and yaml.
@@ -200,7 +200,7 @@ def _discover_nodes(
             context,
             is_required=is_required,
             lost=lost,
-            finds_api_servers=finds_api_servers,
+            plan=plan,
             is_unattended=is_unattended,
         )
     except (NodeError, ConfigError, NothingPossible, UsageError) as error:
