@@ -21,7 +21,7 @@ _MACHINE_LABELS = (
 )
 # Cloud providers and CSI drivers set these, for example topology.kubernetes.io/zone and topology.ebs.csi.aws.com/zone.
 _LOCATION_LABELS = ("topology.", "failure-domain.")
-_CONDITION_TAINTS = ("node.kubernetes.io/", "node.cloudprovider.kubernetes.io/")
+CONDITION_TAINTS = ("node.kubernetes.io/", "node.cloudprovider.kubernetes.io/")
 
 
 class MachineName(BaseModel):
@@ -81,7 +81,7 @@ class NodeMarks(BaseModel):
             taints=tuple(
                 {name: taint[name] for name in ("key", "value", "effect") if name in taint}
                 for taint in node.taints
-                if not taint["key"].startswith(_CONDITION_TAINTS)
+                if not taint["key"].startswith(CONDITION_TAINTS)
             ),
         )
 

@@ -75,6 +75,9 @@ class ObjectBody:
         integers = (value for value in _values_at(self.content, path) if isinstance(value, int))
         return tuple(integers if self.is_json else map(to_int64, integers))
 
+    def number(self, *path: ObjectField) -> int:
+        return next(iter(self.numbers(*path)), 0)
+
     def is_true(self, *path: ObjectField) -> bool:
         return 1 in self.numbers(*path)
 
@@ -138,6 +141,21 @@ class ObjectBody:
         return ObjectBody(
             _update_at(remaining, path[:-1], lambda inner: inner + encoded if isinstance(inner, bytes) else inner)
         )
+
+    def empty(self) -> ObjectBody:
+        """Return a message without fields, in the same encoding."""
+        return ObjectBody({} if self.is_json else b"")
+
+    def with_empty(self, *path: ObjectField) -> ObjectBody:
+        return self.with_value(*path, value=self.empty().content)
+
+    def with_entries(self, *path: ObjectField, entries: Mapping[str, str]) -> ObjectBody:
+        encoded = [encode_field(1, name) + encode_field(2, value) for name, value in entries.items()]
+        return self.with_value(*path, value=dict(entries) if self.is_json else encoded)
+
+    def with_timestamp(self, *path: ObjectField, at: datetime) -> ObjectBody:
+        encoded = encode_field(1, int(at.timestamp())) + encode_field(2, 0)
+        return self.with_value(*path, value=f"{at.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}" if self.is_json else encoded)
 
 
 def _encode_message(value: Any, field_numbers: Mapping[str, int]) -> Any:

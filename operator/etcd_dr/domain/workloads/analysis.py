@@ -1,0 +1,144 @@
+"""Runs the rules for each Kubernetes cluster in the data, and ranks their results."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+
+from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.nodes.node_objects import MachineName
+from etcd_dr.domain.object_keys import (
+    KUBE_SYSTEM_SUFFIX,
+    ClusterKeys,
+    partition_keyspace,
+)
+from etcd_dr.domain.objects.stored import is_cluster_marker, read_object
+from etcd_dr.domain.workloads.deletions import PendingDeletions, check_deletions
+from etcd_dr.domain.workloads.impact import AffectedObject, EffectCode, EffectGroup, WorkloadImpact
+from etcd_dr.domain.workloads.jobs import check_cron_jobs, check_jobs
+from etcd_dr.domain.workloads.nodes import add_control_plane_nodes, check_nodes
+from etcd_dr.domain.workloads.pods import PodChanges
+from etcd_dr.domain.workloads.reverted import ROUTINE_RESOURCES, check_other_objects, check_stateful_workloads
+from etcd_dr.domain.workloads.states import ClusterStates, ComparedRecords, Edit, Effect, ObjectName, RuleResults
+from etcd_dr.domain.workloads.volumes import check_volumes
+
+_NEEDED_FOLDER = re.compile(rb"/(?:cronjobs|jobs|minions|namespaces|persistentvolume(?:claim)?s|statefulsets)/")
+_PROTOBUF_DELETION = b"\x4a\x08\x08"  # Field 9 of the metadata, with 8 bytes that start with the seconds.
+_METADATA_BYTES = 1024
+"""In protobuf, only the type, the names and a few short fields precede the deletion timestamp."""
+
+
+@dataclass(slots=True)
+class RecordSelector:
+    """Selects the records of the restore point that the rules need even if they have not changed.
+
+    It sees every record, so it searches the raw bytes instead of decoding them.
+    """
+
+    may_be_terminating: list[bytes] = field(default_factory=list)
+
+    def __call__(self, key: bytes, record: memoryview) -> bool:
+        head = bytes(record[len(key) : len(key) + _METADATA_BYTES])
+        is_protobuf = b"k8s\0" in head
+        if _PROTOBUF_DELETION in head if is_protobuf else b"deletionTimestamp" in bytes(record):
+            self.may_be_terminating.append(key)
+            return True
+        return _NEEDED_FOLDER.search(key) is not None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AnalysisOptions:
+    now: datetime
+    is_exact: bool = False
+    control_plane: Sequence[MachineName] = ()
+    deleted_nodes: Collection[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Analysis:
+    """`writes` has the new value of each edited key, or None if the key is deleted."""
+
+    impact: WorkloadImpact
+    writes: Mapping[bytes, bytes | None]
+
+
+def find_clusters(restored: Mapping[bytes, KeyVersion]) -> tuple[ClusterKeys, ...]:
+    markers = (key for key in restored if key.endswith(KUBE_SYSTEM_SUFFIX))
+    prefixes = (
+        key.removesuffix(KUBE_SYSTEM_SUFFIX) for key in markers if is_cluster_marker(key, restored[key].value or b"")
+    )
+    return partition_keyspace(sorted(prefix.decode(errors="replace") for prefix in prefixes))
+
+
+def is_same_cluster(records: ComparedRecords, keys: ClusterKeys) -> bool:
+    """Compare the kube-system namespace, which an API server creates anew if it finds an empty database."""
+    key = f"{keys.prefix}".encode() + KUBE_SYSTEM_SUFFIX
+    if key not in records.changed:
+        return True
+    if records.newer is None or key not in records.newer:
+        return False
+    old, new = records.restored[key], records.newer[key]
+    before, after = (read_object(key, version.value or b"", keys=keys) for version in (old, new))
+    if before is not None and after is not None and before.uid and after.uid:
+        return before.uid == after.uid
+    return old.create_revision == new.create_revision and old.version < new.version
+
+
+def analyze(records: ComparedRecords, selector: RecordSelector, options: AnalysisOptions) -> Analysis:
+    clusters = find_clusters(records.restored)
+    groups: dict[tuple[EffectCode, bool], list[AffectedObject]] = defaultdict(list)
+    edits = []
+    writes: dict[bytes, bytes | None] = {}
+    other_changes = Counter[str]()
+    for keys in clusters:
+        own_records = records if is_same_cluster(records, keys) else ComparedRecords(records.restored)
+        states = ClusterStates(own_records, keys, now=options.now)
+        terminating = filter(None, (ObjectName.of_key(key, keys) for key in selector.may_be_terminating))
+        results = sorted(_run_rules(states, terminating, options), key=_by_namespace)
+        edited = {result.subject for result in results if isinstance(result, Edit) and not options.is_exact}
+        prefix = f"{keys.prefix}" if len(clusters) > 1 else ""
+        for result in results:
+            if isinstance(result, Effect):
+                if result.code is not EffectCode.FINALIZER_FORGOTTEN or result.subject not in edited:
+                    group = groups[result.code, result.is_prevented and not options.is_exact]
+                    group.append(_describe(result.subject, result.detail, prefix))
+            elif not options.is_exact:
+                writes[states.key_of(result.subject)] = result.result.encoded() if result.result else None
+                edits.append(_describe(result.subject, result.description, prefix))
+        named = {result.subject for result in results}
+        for resource in sorted(set(states.resources) - ROUTINE_RESOURCES):
+            other_changes.update(resource for name in states.changed_names(resource) if name not in named)
+
+    effects = tuple(
+        EffectGroup(code=code.value, is_prevented=is_prevented, count=len(objects), objects=tuple(objects))
+        for code in EffectCode
+        for is_prevented in (False, True)
+        if (objects := groups[code, is_prevented])
+    )
+    return Analysis(WorkloadImpact(effects=effects, edits=tuple(edits), other_changes=other_changes), writes)
+
+
+def _run_rules(states: ClusterStates, terminating: Iterable[ObjectName], options: AnalysisOptions) -> RuleResults:
+    deletions = PendingDeletions(states, terminating)
+    pods = PodChanges(states)
+    yield from check_volumes(states, deletions)
+    yield from check_deletions(states, deletions)
+    yield from check_jobs(states, pods)
+    yield from check_cron_jobs(states)
+    yield from check_stateful_workloads(states, pods)
+    yield from check_nodes(states, pods, deleted_nodes=options.deleted_nodes)
+    yield from add_control_plane_nodes(states, options.control_plane)
+    yield from check_other_objects(states)
+    yield from (Effect(EffectCode.UNREADABLE, name) for name in states.unreadable)
+
+
+def _by_namespace(result: Effect | Edit) -> tuple[str, ObjectName]:
+    """Cluster-scoped objects come first, because a volume must be restored before its claim."""
+    return result.subject.namespace, result.subject
+
+
+def _describe(name: ObjectName, detail: str, prefix: str) -> AffectedObject:
+    return AffectedObject(**name._asdict(), detail=detail, etcd_prefix=prefix)

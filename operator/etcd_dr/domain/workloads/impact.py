@@ -1,0 +1,87 @@
+"""The consequences of a restore for workloads, as they are stored in plans, journals and reports."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Self
+
+from pydantic import BaseModel, ConfigDict, Field
+
+DATA_DESTRUCTION_CHECK = "workloads.data"
+
+
+class EffectCode(StrEnum):
+    """The kinds of consequences, starting with the most harmful."""
+
+    VOLUME_DELETED = "volume.deleted"
+    RESOURCE_DELETED = "resource.deleted"
+    VOLUME_UNPROTECTED = "volume.unprotected"
+    DELETION_RESUMES = "deletion.resumes"
+    UNREADABLE = "object.unreadable"
+    WORK_REPEATS = "work.repeats"
+    WORK_MAY_REPEAT = "work.may_repeat"
+    DOWNGRADED = "workload.downgraded"
+    SCALED_DOWN = "workload.scaled_down"
+    POD_OVERLAPS = "pod.overlaps"
+    NODE_FORGOTTEN = "node.forgotten"
+    NODE_LOSES_ROLE = "node.loses_role"
+    NODE_RETURNS = "node.returns"
+    VOLUME_FORGOTTEN = "volume.forgotten"
+    VOLUME_RETURNS = "volume.returns"
+    SECRET_FORGOTTEN = "secret.forgotten"  # noqa: S105 - not a password
+    FINALIZER_FORGOTTEN = "finalizer.forgotten"
+    SUSPENSION_REVERTED = "suspension.reverted"
+
+
+class _ImpactRecord(BaseModel):
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+
+class AffectedObject(_ImpactRecord):
+    resource: str = Field(description="the resource type as used by `kubectl get`")
+    namespace: str = ""
+    name: str
+    detail: str = ""
+    etcd_prefix: str = Field(default="", description="set only if several Kubernetes clusters share this etcd")
+
+
+class EffectGroup(_ImpactRecord):
+    """The objects for which a restore has the same consequence."""
+
+    code: str
+    is_prevented: bool = Field(description="whether etcd-dr changes the restored data to prevent the consequence")
+    count: int
+    objects: tuple[AffectedObject, ...]
+
+
+class WorkloadImpact(_ImpactRecord):
+    """The result of comparing a restore point with the newest readable state of the same cluster."""
+
+    compared_with: str = Field(default="", description="the newer state; empty if there is none")
+    source_flags: str = Field(default="", description="the flags that select the newer state, if it is in the store")
+    effects: tuple[EffectGroup, ...] = Field(default=(), description="ordered by harm")
+    edits: tuple[AffectedObject, ...] = Field(default=(), description="the changes to the restored data")
+    other_changes: dict[str, int] = Field(
+        default_factory=dict, description="the number of other changed objects, by resource type"
+    )
+    notes: tuple[str, ...] = ()
+
+    def unprevented(self, *codes: EffectCode) -> list[AffectedObject]:
+        groups = (group for group in self.effects if group.code in codes and not group.is_prevented)
+        return [affected for group in groups for affected in group.objects]
+
+    @property
+    def destroyed(self) -> list[AffectedObject]:
+        """The objects whose data outside etcd would be deleted."""
+        return self.unprevented(EffectCode.VOLUME_DELETED, EffectCode.RESOURCE_DELETED)
+
+    def limited_to(self, max_bytes: int) -> Self:
+        """Return a copy whose JSON fits into a stored record. The counts stay complete."""
+        limited = self
+        length = max([len(self.edits), *(group.count for group in self.effects)])
+        while length and len(limited.model_dump_json().encode()) > max_bytes:
+            length //= 2
+            effects = tuple(group.model_copy(update={"objects": group.objects[:length]}) for group in self.effects)
+            notes = (*self.notes, f"each list is limited to {length} objects")
+            limited = self.model_copy(update={"effects": effects, "edits": self.edits[:length], "notes": notes})
+        return limited

@@ -1,0 +1,99 @@
+"""Names the later changes that a restore reverts on purpose, but that can harm an application."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from etcd_dr.domain.objects.body import ObjectBody, ObjectField
+from etcd_dr.domain.objects.finished_tasks import completion_evidence
+from etcd_dr.domain.objects.stored import SPEC, StoredObject
+from etcd_dr.domain.workloads.deletions import has_finalizers
+from etcd_dr.domain.workloads.impact import EffectCode
+from etcd_dr.domain.workloads.jobs import CRON_JOB_SUSPEND, JOB_SUSPEND
+from etcd_dr.domain.workloads.pods import PodChanges, has_volumes, images_of
+from etcd_dr.domain.workloads.states import ClusterStates, Effect, ObjectName
+from etcd_dr.domain.workloads.volumes import CLAIM_TEMPLATES, REPLICAS
+
+ROUTINE_RESOURCES = frozenset(
+    [
+        "certificatesigningrequests",
+        "controllerrevisions",
+        "csinodes",
+        "csistoragecapacities",
+        "endpoints",
+        "endpointslices",
+        "events",
+        "ipaddresses",
+        "leases",
+        "nodes",
+        "pods",
+        "replicasets",
+        "volumeattachments",
+    ]
+)
+"""The resources that Kubernetes itself keeps changing."""
+_WITH_OWN_RULE = {"persistentvolumeclaims", "persistentvolumes", "secrets"}
+_TEMPLATE = (SPEC, ObjectField(3, "template"))
+_SUSPEND_FIELDS = {"jobs": [JOB_SUSPEND], "cronjobs": [CRON_JOB_SUSPEND], "deployments": [ObjectField(7, "paused")]}
+_CUSTOM_SUSPEND_FIELDS = [ObjectField(0, name) for name in ("suspend", "suspended", "pause", "paused")]
+
+
+def check_stateful_workloads(states: ClusterStates, pods: PodChanges) -> Iterator[Effect]:
+    nodes: dict[ObjectName | None, set[str]] = defaultdict(set)
+    for pod in (*pods.departed.values(), *pods.arrived.values()):
+        nodes[pod.workload].update(filter(None, [pod.node]))
+
+    for resource in ("statefulsets", "deployments"):
+        is_stateful = resource == "statefulsets"
+        for name, before, after in states.changes(resource):
+            if before is None or after is None:
+                continue
+            old, new = (next(workload.body.parts(*_TEMPLATE), ObjectBody({})) for workload in (before, after))
+            has_claims = is_stateful and before.body.has(*CLAIM_TEMPLATES)
+            if not has_claims and not has_volumes(old, counts_host_paths=is_stateful):
+                continue
+            if images := _describe_images(old, new):
+                location = f", on {', '.join(sorted(nodes[name]))}" if nodes[name] else ""
+                yield Effect(EffectCode.DOWNGRADED, name, images + location)
+            if (replicas := before.body.number(*REPLICAS)) < (newer_replicas := after.body.number(*REPLICAS)):
+                yield Effect(EffectCode.SCALED_DOWN, name, f"{newer_replicas} replicas to {replicas}")
+
+    # Some database operators create their pods directly.
+    for name in (name for name, pod in pods.arrived.items() if pod.workload is None and name in pods.departed):
+        before, after = states.before(name), states.after(name)
+        if before and after and has_volumes(before.body) and (images := _describe_images(before.body, after.body)):
+            yield Effect(EffectCode.DOWNGRADED, name, f"{images}, on {pods.departed[name].node}")
+
+
+def _describe_images(before: ObjectBody, after: ObjectBody) -> str:
+    old, new = images_of(before), images_of(after)
+    if old.keys().isdisjoint(new):  # The containers were renamed.
+        new = dict(zip(old, new.values(), strict=False))
+    changes = (f"{new[name]} to {image}" for name, image in old.items() if new.get(name, image) != image)
+    return ", ".join(dict.fromkeys(changes))
+
+
+def check_other_objects(states: ClusterStates) -> Iterator[Effect]:
+    for name in states.changed_names("secrets"):  # The key is enough, so this also works for encrypted Secrets.
+        if not states.existed(name):
+            yield Effect(EffectCode.SECRET_FORGOTTEN, name)
+    for resource in set(states.resources) - ROUTINE_RESOURCES - _WITH_OWN_RULE:
+        for name, before, after in states.changes(resource):
+            if after is None:
+                continue
+            if before is not None:
+                yield from _check_modified(name, before, after)
+            if (before is None or before.uid != after.uid) and has_finalizers(after):
+                yield Effect(EffectCode.FINALIZER_FORGOTTEN, name)
+
+
+def _check_modified(name: ObjectName, before: StoredObject, after: StoredObject) -> Iterator[Effect]:
+    if completion_evidence(after):
+        if name.is_custom and not completion_evidence(before):
+            yield Effect(EffectCode.WORK_MAY_REPEAT, name, "it has finished since")
+        if not name.is_custom:
+            return  # `check_jobs` keeps a finished Job.
+    for field in _CUSTOM_SUSPEND_FIELDS if name.is_custom else _SUSPEND_FIELDS.get(name.resource, ()):
+        if (was_set := before.body.is_true(SPEC, field)) != after.body.is_true(SPEC, field):
+            yield Effect(EffectCode.SUSPENSION_REVERTED, name, f"{field.name} becomes {str(was_set).lower()}")
