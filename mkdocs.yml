@@ -158,6 +158,7 @@ nav:
       - concepts/verification-levels.md
       - concepts/recovery-methods.md
       - concepts/recovery-checks.md
+      - concepts/workloads.md
       - concepts/histories.md
       - concepts/machine-replacement.md
       - concepts/point-in-time-recovery.md

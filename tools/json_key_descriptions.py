@@ -38,6 +38,7 @@ from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.domain.status import BackupState, EtcdState
 from etcd_dr.domain.upgrades.status import RollbackPathName, UpgradeStage
+from etcd_dr.domain.workloads.impact import EffectCode
 from etcd_dr.workflows.objects.dry_run import ObjectDiffState
 
 KeyDescription = str | type[StrEnum] | tuple[type[StrEnum], str]
@@ -372,16 +373,27 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "chosen": (
             "if the change log is replayed on the snapshot, contains `moment` (as does the `fetch-snapshot` step) "
             "with `revision`, `at` (all changes up to this time are included), `stretch`, `changes`, `size_bytes` "
-            "and `digest`. If you specified a point in time, `given_up` describes the discarded later writes with "
+            "and `digest`. For Kubernetes data or a restore point that you specified, "
+            "`given_up` describes the discarded later writes with "
             "`since`, `until`, `revisions`, `summed_up` (Events and Leases), `notes`, `more_kinds` and `kinds`. "
-            "Each entry of `kinds` has `kind`, `namespace`, `gone_again`, `as_before` and `comes_back`"
+            "Each entry of `kinds` has `kind`, `namespace`, `gone_again`, `as_before` and `comes_back`. "
+            "For Kubernetes data, the plan also has `workloads`, as in `restore --dry-run`"
         ),
         "statements": (
             "the member states that you declared. If you trusted unsigned snapshots, the plan also lists their IDs "
             "in `trusted_unsigned`"
         ),
     },
-    "restore --dry-run": {"result": (CheckResult, "the worst result of the checks")},
+    "restore --dry-run": {
+        "result": (CheckResult, "the worst result of the checks"),
+        "workloads": "the effects on workloads; null unless Kubernetes data would be restored from a backup",
+        "workloads.compared_with": "the newer state; empty if none was readable",
+        "workloads.source_flags": "the flags of `objects restore` that select the newer state, if it is in the store",
+        "workloads.edits": "the changes that etcd-dr makes to the restored data",
+        "workloads.edits.etcd_prefix": "empty unless several Kubernetes clusters share this etcd",
+        "workloads.effects.is_prevented": "whether the edits prevent the effect",
+        "workloads.effects.code": EffectCode,
+    },
     "recover run": {
         "state": (
             RecoveryState,
@@ -400,6 +412,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "empty if the cluster is serving requests with all of its data; otherwise the exit status is 69"
         ),
         "report": "the report that is stored with the journal; if it has `ended_at`, it describes a past state",
+        "report.workloads": "as in `restore --dry-run`; null after an abort",
         "report.still_out": "members that the finished recovery did not restore",
         "report.real_loss_revisions": (
             "the number of discarded revisions, or null if it is unknown; never a lower bound"

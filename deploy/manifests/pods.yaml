@@ -415,6 +415,10 @@ spec:
                 minLength: 1
                 pattern: ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$
                 type: string
+              exact:
+                description: Restore the data without the changes that protect Kubernetes
+                  workloads.
+                type: boolean
               foreignSnapshot:
                 description: Allow a snapshot from a different etcd cluster.
                 type: boolean

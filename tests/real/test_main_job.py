@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 from builders.restore_output import visible_text
+from real.kubeadm.applications import Applications
 from real.kubeadm.disasters import ALL_CERTIFICATES, expire_files
 from real.kubeadm.operator_replicas import assert_replicas_are_spread
-from real.kubeadm.production import ProductionSite
+from real.kubeadm.production import WORKER, ProductionSite
 from real.kubeadm.rebuilds import last_report, recovery_files
 from real.kubeadm.sites import CREDENTIALS
 from real.kubeadm.user import User
@@ -31,9 +32,19 @@ def test_backs_up_restores_and_rebuilds_the_cluster(
     user = site.install_with_frequent_backups(stock_program("helm"))
     rehearse_the_recovery(user)
 
+    applications = Applications(site, WORKER, stock_program("busybox"))
+    snapshot = applications.save_snapshot_at_a_bad_time(user)
+    applications.move_on()
+    site.add_worker("worker2", 6)
+    revision = site.kubectl("label", "node/worker2", "pool=new", "-o", "jsonpath={.metadata.resourceVersion}")
+    site.wait_for_scheduled_snapshot(user, min_revision=int(revision))
+
     spoil_a_node(site)
     site.destroy_etcd_data()
-    restore_in_place(site, user)
+    restore_in_place(site, user, snapshot)
+    assert site.get_json("node/worker2")["metadata"]["labels"]["pool"] == "new"
+    applications.wait_for_database(16)
+    applications.assert_unharmed()
 
     # The rebuild must select a snapshot from after the restore.
     revision = site.kubectl("create", "configmap", "after-the-restore", "-o", "jsonpath={.metadata.resourceVersion}")
@@ -43,6 +54,7 @@ def test_backs_up_restores_and_rebuilds_the_cluster(
     rebuild_on_blank_machines(site, user)
 
     assert site.get_json("configmap", "after-the-restore")
+    applications.assert_unharmed()
     assert_replicas_are_spread(site)
     site.wait_for_scheduled_snapshot(user)
 
@@ -63,8 +75,8 @@ def spoil_a_node(site: ProductionSite) -> None:
     expire_files(node, *ALL_CERTIFICATES)
 
 
-def restore_in_place(site: ProductionSite, user: User) -> None:
-    result = user.run_in_terminal(RESTORE)
+def restore_in_place(site: ProductionSite, user: User, snapshot: str) -> None:
+    result = user.run_in_terminal(f"{RESTORE.rstrip()} {snapshot}")
 
     assert result.status == 0, result.output
     assert last_report(user)["way"] == "restore"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from builders.upgrade import cluster_objects
+from builders.workloads import SYSTEM_NAMESPACES, entry, node, volume
 from real.peers.talos.kubernetes_data import write_kubernetes_data
 from real.peers.talos.talosctl_program import run_talosctl
 from real.talos_harness import SAVED_VALUE
@@ -30,6 +31,23 @@ def test_rolls_back_a_running_cluster_and_keeps_a_snapshot_of_the_discarded_data
     _, safety, _ = site("snapshot", "list", "-o", "json").document["snapshots"]
     assert site("snapshot", "download", safety["id"], "--to", tmp_path / "safety.db").status == 0
     assert b"a mistake" in (tmp_path / "safety.db").read_bytes()
+
+
+@pytest.mark.suite("integration")
+def test_bootstraps_with_the_changes_that_protect_workloads(talos_simulator, tmp_path):
+    site = Site(talos_simulator(nodes=1), tmp_path)
+    for document in (*SYSTEM_NAMESPACES, volume()):
+        site.simulator.put(*entry(document))
+    site.back_up()
+    key, newer_node = entry(node("w2"))
+    site.simulator.put(key, newer_node)
+
+    result = site.restore("latest", "--allow-data-loss", "--talosconfig", site.simulator.talosconfig())
+
+    assert result.status == 0, result.err
+    assert result.document["report"]["workloads"]["compared_with"] == "the running cluster"
+    assert site.simulator.get(key) == newer_node
+    assert b"Retain" in site.simulator.get(entry(volume())[0])
 
 
 @pytest.mark.suite("integration")

@@ -17,7 +17,7 @@ from typing import Any
 
 from tools.json_output_page import EVIDENCE, RECORDED_OUTPUT
 
-_FREE_FORM_MAPPINGS = frozenset({"context", "evidence", "labels", "libraries", "parameters"})
+_FREE_FORM_MAPPINGS = frozenset({"context", "evidence", "labels", "libraries", "other_changes", "parameters"})
 """Mappings whose keys are data, and are therefore not compared."""
 
 

@@ -84,7 +84,7 @@ def plan_restore(recovery: RecoveryHarness, *, catalog=None, **flags) -> Plan:
     }
     inputs = AssessmentInput("prod", "static-pod", now, Observation(now, ()), **stored)
     result = AssessmentResult(replace(assessment, members=members), inputs)
-    log = read_log(result, RecoveryLogReader(recovery.archive, lambda: recovery.decoder, None), options=options)
+    log = read_log(result, RecoveryLogReader(recovery.archive, lambda: recovery.decoder), options=options)
     candidates = propose_recovery(result, options=options, log_reading=log)
     plan = plan_recovery(result, candidates, author=PlanAuthor("me", "0", recovery.context), options=options)
     return with_version_choice(plan, compare_versions(plan, result, recovery.recovery_ports), options, inputs.snapshots)

@@ -11,14 +11,13 @@ from datetime import datetime, timedelta
 
 import pytest
 
+from builders import workloads
 from builders.recovery import NODES, RecoveryHarness
 from builders.restore_output import run_dialog
 from etcd_dr import boltdb
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.recovery.prompts import Prompter
-from etcd_dr.domain.changes.change_log import SegmentName
-from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberVerdict, QuorumStatus
@@ -35,6 +34,7 @@ from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.plan import AssessmentResult, PlanAuthor, plan_recovery, propose_recovery, read_log
 from etcd_dr.workflows.recovery.session import PlanDraft, RecoveryOverview
+from etcd_dr.workflows.recovery.workload_preview import preview_workloads
 from fakes.change_log import with_log_comparison
 from fakes.changes import RecordedLog
 from fakes.codec import FakeEncoder
@@ -109,7 +109,7 @@ def propose(
     log = ProbeResult(read_change_log(recovery.archive))
     inputs = AssessmentInput("prod", "static-pod", now, Observation(now, ()), (), catalog, log=log)
     result = AssessmentResult(recovery.assessment(), inputs)
-    reader = RecoveryLogReader(recovery.archive, load_decoder or (lambda: recovery.decoder), recovery.feeds)
+    reader = RecoveryLogReader(recovery.archive, load_decoder or (lambda: recovery.decoder))
     return result, propose_recovery(result, options=options, log_reading=read_log(result, reader, options=options))
 
 
@@ -126,6 +126,10 @@ def propose_restore(
 def make_plan(recovery: RecoveryHarness, options: PlanOptions = DEFAULT_OPTIONS) -> Plan:
     result, candidates = propose(recovery, options)
     return plan_recovery(result, candidates, author=PlanAuthor("me@here", "0", recovery.context), options=options)
+
+
+def preview(recovery: RecoveryHarness, options: PlanOptions) -> Plan:
+    return preview_workloads(make_plan(recovery, options), recovery.assessment(), options, recovery.recovery_ports())
 
 
 def segment_keys(recovery: RecoveryHarness) -> list[str]:
@@ -243,7 +247,7 @@ def test_rolls_back_a_healthy_cluster_only_with_the_roll_back_option(
     mark_cluster_healthy(recovery)
 
     unconfirmed = propose_restore(recovery, history.options_at(20))
-    plan = make_plan(recovery, history.options_at(20, allow_data_loss=True))
+    plan = preview(recovery, history.options_at(20, allow_data_loss=True))
 
     assert (
         unconfirmed.command == f"etcd-dr recover plan --at {history.time_at(20):%Y-%m-%dT%H:%M:%SZ} --allow-data-loss"
@@ -298,45 +302,42 @@ def test_time_after_the_log_selects_its_end_unless_it_is_in_the_future(
         pytest.param(False, "keys restore --prefix PREFIX", id="plain etcd"),
     ],
 )
-def test_discarded_changes_include_writes_after_the_end_of_the_log(
+def test_partial_restore_is_suggested_for_a_deletion(
     recovery: RecoveryHarness, is_kubernetes: bool, command: str
 ) -> None:
-    """Compacted writes cannot be listed. For a deletion in one namespace, a partial restore is suggested."""
     if is_kubernetes:
         recovery.database.put(b"/registry/namespaces/kube-system", b"k8s:enc:aescbc:v1:key1:")
         recovery.save_snapshot(recovery.database)
     history = record_history(recovery)
-    recovery.start_members()
-    recovery.set_database(recovery.database)
-    recovery.cluster.commit((SETTINGS, None))
     mark_cluster_healthy(recovery)
+    options = history.options_at(20, allow_data_loss=True)
+    assert "--before-deletion" not in str(preview(recovery, options).chosen.reasons)
+    recovery.database.compact(recovery.database.delete(SETTINGS))
+    recovery.save_snapshot(recovery.database)
 
-    unconfirmed = propose_restore(recovery, history.options_at(20))
-    discarded = propose_restore(recovery, history.options_at(20, allow_data_loss=True)).given_up
+    chosen = preview(recovery, options).chosen
 
-    assert discarded.notes == ()
-    assert [row.comes_back_names for row in discarded.kinds if row.comes_back] == [("settings",)]
-    assert any(f"etcd-dr {command} --before-deletion" in reason for reason in unconfirmed.reasons)
-
-    recovery.cluster.compact(recovery.cluster.commit((b"/registry/pods/shop/newest", b"new")))
-    mark_cluster_healthy(recovery)
-    discarded = propose_restore(recovery, history.options_at(20, allow_data_loss=True)).given_up
-
-    assert "already compacted" in discarded.notes[0]
+    assert [row.comes_back_names for row in chosen.given_up.kinds if row.comes_back] == [("settings",)]
+    assert f"etcd-dr {command} --before-deletion" in chosen.reasons[-1]
 
 
-def test_discarded_changes_mention_a_later_restore_by_another_tool(recovery: RecoveryHarness, history: History) -> None:
-    """The restored cluster reuses revisions. Its changes must not be ignored or mistaken for older changes."""
-    mark_cluster_healthy(recovery)
-    base = SnapshotId.parse(f"{recovery.clock.now():%Y%m%dT%H%M%SZ}-0123456789ab")
-    reused_revision = history.after_first_write.revision
-    name = SegmentName(reused_revision, reused_revision, base.taken_at, base.taken_at + 5 * SECOND)
-    recovery.store.put(f"{recovery.layout.recording(base)}{name}", b"changes", if_absent=True)
+def test_end_of_the_log_is_compared_for_each_kubernetes_cluster(recovery: RecoveryHarness) -> None:
+    def put(document, prefix):
+        return recovery.database.put(workloads.key_of(document, prefix), workloads.entry(document)[1])
 
-    discarded = propose_restore(recovery, history.options_at(20)).given_up
+    for prefix in ("/registry", "/tenant"):
+        put(workloads.make("Namespace", "kube-system"), prefix)
+    recovery.save_snapshot(recovery.database)
+    history = record_history(recovery)
+    revision = put(workloads.node("w2"), "/tenant")
+    history.log.receive_changes(at=history.time_at(42))
+    history.log.store(until=history.time_at(45))
 
-    assert [row.gone_again_names for row in discarded.kinds] == [("prices",)]
-    assert "another tool restored a snapshot" in discarded.notes[0]
+    impact = preview(recovery, history.options_at(20)).workloads
+
+    assert impact.compared_with.startswith("the change log")
+    assert impact.source_flags == f"--revision {revision}"
+    assert [(edit.etcd_prefix, edit.name) for edit in impact.edits] == [("/tenant", "w2")]
 
 
 @pytest.mark.usefixtures("history")
@@ -376,7 +377,7 @@ def test_wizard_prompts_for_a_valid_time_and_confirms_the_rollback(recovery: Rec
             return RecoveryOverview(*propose(recovery, choice.options))
 
         def draft_plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None) -> PlanDraft:
-            return PlanDraft(make_plan(recovery, options), overview.result, None)
+            return PlanDraft(preview(recovery, options), overview.result, None)
 
         def complete_plan(self, draft: PlanDraft, options: PlanOptions) -> Plan:
             return draft.plan

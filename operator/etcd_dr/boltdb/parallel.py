@@ -408,14 +408,16 @@ class ParallelDatabaseReader:
         """Return the storage usage per key prefix. Requires a completed `MarkDropped` pass over all records."""
         return self._worker.count_by_prefix(self._checked)
 
-    def iter_live(self) -> Iterator[memoryview]:
-        """Yield the live records, newest first. The `MarkDropped` phase must have processed all records."""
+    def iter_live(self) -> Iterator[tuple[memoryview, int]]:
+        """Yield the live records and their file offsets, newest first. `MarkDropped` must have processed all records."""
         end = self._table.record_count
         for chunk in self._until_stopped(reversed(range(self._keyspace.chunk_count))):
             for records in self._keyspace.records(chunk, Findings(), backwards=True):
                 rows = np.flatnonzero(~self._worker.dropped.between(end - len(records), end))[::-1]
-                ranges = zip(records.value[rows].tolist(), records.elements.end[rows].tolist(), strict=True)
-                yield from (records.image.view[start:stop] for start, stop in ranges)
+                starts = records.value[rows]
+                offsets = starts + records.file_offset_delta[records.elements.page_index[rows]]
+                ranges = zip(starts.tolist(), records.elements.end[rows].tolist(), offsets.tolist(), strict=True)
+                yield from ((records.image.view[start:stop], offset) for start, stop, offset in ranges)
                 end -= len(records)
 
     def records_up_to(self, revision: int) -> int:

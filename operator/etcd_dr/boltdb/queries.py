@@ -44,13 +44,20 @@ def iter_bucket_records(source: OpenedSource, name: bytes) -> Iterator[tuple[byt
 def iter_live_records(
     source: OpenedSource, pool: WorkerPool, *, stop: Callable[[], object] | None = None
 ) -> Iterator[tuple[bytes, memoryview]]:
+    located = locate_live_records(source, pool, stop=stop)
+    return ((key, record) for record, _ in located if (key := parse_record_key(record)))
+
+
+def locate_live_records(
+    source: OpenedSource, pool: WorkerPool, *, stop: Callable[[], object] | None = None
+) -> Iterator[tuple[memoryview, int]]:
     findings = Findings()
     database, bucket = open_records(source, findings, in_place=False)
     reader = ParallelDatabaseReader(database.pages, bucket, pool, stop=stop)
     results = reader.check(CheckChunk(values=False, hashes=True, sums=False), findings=findings)
     raise_if_damaged(source, findings)
     reader.perform(MarkDropped(sum(result.record_count for result in results)))
-    return ((key, record) for record in reader.iter_live() if (key := parse_record_key(record)))
+    return reader.iter_live()
 
 
 def find_records(

@@ -32,6 +32,7 @@ from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLoc
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.report import RecoveryReport
 from etcd_dr.domain.recovery.status import RecoveryStatus, StepStatus
+from etcd_dr.domain.workloads.impact import WorkloadImpact
 
 
 def _with_former_names(flags: str) -> str:
@@ -354,3 +355,4 @@ class RestoreDryRunDocument(JsonDocument):
     result: CheckResult
     checks: list[CheckDocument]
     rebuild: RebuildStatusDocument
+    workloads: WorkloadImpact | None

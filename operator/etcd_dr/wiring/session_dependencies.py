@@ -21,7 +21,6 @@ from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import EtcdPrograms
-from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.wiring.new_members import with_new_members
 from etcd_dr.wiring.recovery import (
     assess_ports,
@@ -68,8 +67,7 @@ class ConfiguredSessionDependencies:
         return etcd_programs(target)
 
     def log_reader(self, target: Target, archive: Archive) -> RecoveryLogReader:
-        feeds = connect_etcd(target.etcd, archive.context) if target.etcd is not None else None
-        return RecoveryLogReader(archive, decoder=lambda: self.decoder(target), feeds=feeds)
+        return RecoveryLogReader(archive, decoder=lambda: self.decoder(target))
 
     def journal(self, session: RecoverySession) -> JournalStore:
         return recovery_journal(session.shared_archive, session.cluster, state_dir=session.state_dir)

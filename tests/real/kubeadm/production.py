@@ -87,6 +87,7 @@ class ProductionSite(KubeadmSite):
 
     endpoint: str | None = None
     """The cluster's controlPlaneEndpoint, if it is not the name of the load balancer."""
+    _workers = (WORKER,)
 
     def create(self, size: int, etcd: EtcdBinaries):
         self.cluster = KubeadmCluster(self.network, kit=self._kit, etcd=etcd)
@@ -124,7 +125,7 @@ class ProductionSite(KubeadmSite):
 
     @property
     def machines(self) -> list[Machine]:
-        return [machine for machine in tuple(self.cluster.machines.values()) if machine.name != WORKER]
+        return [machine for machine in tuple(self.cluster.machines.values()) if machine.name not in self._workers]
 
     def _backends(self) -> list[str]:
         return [machine.address for machine in self.machines if machine.is_on]
@@ -163,6 +164,12 @@ class ProductionSite(KubeadmSite):
         flag = f"--recipient {recipient}" if encrypts else "--no-encryption"
         root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod {flag}")
         return self.move_to_workstation()
+
+    def add_worker(self, name: str, number: int) -> None:
+        self._workers += (name,)
+        self._boot(name, number)
+        self.cluster.join_worker(name, number=number)
+        self.kubectl("wait", f"node/{name}", "--for=condition=Ready", "--timeout=110s")
 
     def replace_machines(self, lost: Sequence[str], new: Mapping[str, int]) -> str:
         """Destroy machines, and boot blank ones at the addresses with these numbers. Return the flags that name them."""
@@ -207,7 +214,7 @@ class ProductionSite(KubeadmSite):
             assert result.returncode == 0, result.stderr
 
         nodes = {node["metadata"]["name"]: node for node in self.get_json("nodes")["items"]}
-        assert nodes.keys() == {*predecessors, WORKER}
+        assert nodes.keys() == {*predecessors, *self._workers}
         for name, predecessor in predecessors.items():
             assert nodes[name]["metadata"]["labels"]["example.com/rack"] == f"rack-{predecessor}"
             assert nodes[name]["metadata"]["labels"]["kubernetes.io/hostname"] == name

@@ -19,6 +19,7 @@ _PROMPTS = {
     "method": r"Choose a method \(",
     "planned addresses": r"Connect to these nodes\? \(",
     "condition": r"Continue with .+\? \(",
+    "removed nodes": r"Leave \d+ Nodes? deleted\? \(",
     "plan": r"the plan digest \((.+?)\): ",
 }
 
@@ -33,8 +34,9 @@ class Transcript:
 
 
 def answer_prompts(command: list[str], *, method: str = "") -> Transcript:
-    """Run a command in a terminal, and agree to every prompt. `method` is typed if a method must be chosen."""
+    """Run a command in a terminal, and agree to what it requires. `method` is typed if a method must be chosen."""
     answers = {"addresses": "yes", "planned addresses": "yes", "lost": "l", "method": method, "condition": "yes"}
+    answers["removed nodes"] = "no"
     prompts = []
     output = ""
     environment = {**os.environ, "COLUMNS": "200"}

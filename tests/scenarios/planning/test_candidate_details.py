@@ -10,13 +10,10 @@ import pytest
 from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.changes.selection import RestorePointSelection
-from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
-from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.candidate import LogRestorePoint, PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.discarded_writes import DiscardedResourceWrites, DiscardedWrites
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation, build_new_cluster_candidates
 from etcd_dr.domain.recovery.source_choice import LogReadResult
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
@@ -27,7 +24,6 @@ from scenarios.planning.situations import (
     observe_situation,
     with_assessment,
     with_member,
-    with_newest_manifest,
 )
 
 RESTORE_TIME = START_TIME - timedelta(minutes=10)
@@ -35,10 +31,8 @@ POINT_IN_TIME = PlanOptions(selector=AtTime(RESTORE_TIME))
 BYTES_PER_CHANGE = 100
 
 
-def with_change_log(
-    situation: RecoverySituation, *discarded: DiscardedResourceWrites, changes: int = 50
-) -> RecoverySituation:
-    """Add a change log from the oldest snapshot to `RESTORE_TIME`. `discarded` lists the writes after that time."""
+def with_change_log(situation: RecoverySituation, *, changes: int = 50) -> RecoverySituation:
+    """Add a change log from the oldest snapshot to `RESTORE_TIME`."""
     base = situation.snapshots[0]
     restore_point = LogRestorePoint(
         revision=base.summary.revision + changes,
@@ -48,9 +42,8 @@ def with_change_log(
         size_bytes=changes * BYTES_PER_CHANGE,
         digest=Digest.of_sha256(bytes(32)),
     )
-    writes = DiscardedWrites(since=RESTORE_TIME, until=START_TIME, revisions=50, kinds=discarded) if discarded else None
     selection = RestorePointSelection(RestorePoint(base, (), RESTORE_TIME))
-    return replace(situation, log_result=LogReadResult(selection, restore_point, discarded_writes=writes))
+    return replace(situation, log_result=LogReadResult(selection, restore_point))
 
 
 def restore_reasons(situation: RecoverySituation) -> str:
@@ -210,47 +203,6 @@ def test_snapshot_is_not_attributed_to_a_new_bootstrap_without_a_catalog(plannin
     planning.has_store = False
 
     assert not observe_situation(planning).is_from_rebootstrapped_cluster(snapshot(START_TIME))
-
-
-CREATED_POD = DiscardedResourceWrites(kind="pods", namespace="web", gone_again=1)
-DELETED_NODE = DiscardedResourceWrites(kind="nodes", namespace="", comes_back=1)
-DELETED_SECRET = DiscardedResourceWrites(kind="secrets", namespace="shop", comes_back=1)
-
-
-@pytest.mark.parametrize(("snapshot_revision", "has_diverged"), [(900, False), (5000, True)])
-def test_list_of_discarded_writes_is_marked_incomplete_if_the_cluster_has_diverged(
-    planning: PlanningHarness, snapshot_revision: int, has_diverged: bool
-) -> None:
-    planning.save_snapshot(revision=snapshot_revision)
-    situation = with_change_log(observe_situation(planning, POINT_IN_TIME), CREATED_POD)
-
-    discarded = best_candidate(situation, RecoveryMethod.RESTORE).given_up
-
-    assert discarded.kinds == (CREATED_POD,)
-    assert ("writes that are not listed" in " ".join(discarded.notes)) is has_diverged
-
-
-def test_suggests_restoring_only_the_namespace_with_deleted_objects(planning: PlanningHarness) -> None:
-    planning.save_snapshot()
-    situation = with_change_log(observe_situation(planning, POINT_IN_TIME), CREATED_POD, DELETED_NODE, DELETED_SECRET)
-
-    assert "etcd-dr objects restore -n shop" in restore_reasons(situation)
-
-
-def test_suggests_no_partial_restore_if_no_namespace_has_deleted_objects(planning: PlanningHarness) -> None:
-    planning.save_snapshot()
-    situation = with_change_log(observe_situation(planning, POINT_IN_TIME), CREATED_POD, DELETED_NODE)
-
-    assert "objects restore" not in restore_reasons(situation)
-
-
-def test_suggests_restoring_only_the_deleted_keys_without_kubernetes(planning: PlanningHarness) -> None:
-    planning.save_snapshot()
-    without_namespaces = Expectations(content=ClusterFingerprint())
-    situation = with_newest_manifest(observe_situation(planning, POINT_IN_TIME), expects=without_namespaces)
-    deleted_key = DiscardedResourceWrites(kind="other keys", namespace="", comes_back=1)
-
-    assert "etcd-dr keys restore" in restore_reasons(with_change_log(situation, CREATED_POD, deleted_key))
 
 
 # The survivor compared with the store

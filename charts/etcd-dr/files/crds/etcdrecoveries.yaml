@@ -121,6 +121,7 @@ spec:
                     quorum, or if it can regain quorum but has lost some data.
                 foreignSnapshot: {type: boolean, description: Allow a snapshot from a different etcd cluster.}
                 otherMinor: {type: boolean, description: Allow a snapshot from a different minor version of etcd.}
+                exact: {type: boolean, description: Restore the data without the changes that protect Kubernetes workloads.}
                 noBump: {type: boolean, description: Skip the revision bump. Watch clients will miss events.}
                 trustUnsigned:
                   type: array

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import STATUS_STYLES, Page, hint_block, table
+from etcd_dr.cli.recovery.pages import workloads_page
 from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
 from etcd_dr.documents.kit import CheckDocument, CheckResult
 from etcd_dr.documents.rebuild import RebuildStatusDocument
@@ -24,7 +25,7 @@ _VERDICTS = {
 }
 
 
-def print_dry_run(invocation: Invocation, session: RecoverySession, result: RestoreChecks) -> int:
+def print_dry_run(invocation: Invocation, session: RecoverySession, result: RestoreChecks, *, verbose: bool) -> int:
     """Print the checks, and return the exit status."""
     checks = [_format_check(check, invocation) for check in result.checks]
     rebuild = _evaluate_rebuild(session, result)
@@ -33,12 +34,17 @@ def print_dry_run(invocation: Invocation, session: RecoverySession, result: Rest
         result=CheckResult.worst_of(checks),
         checks=list(map(CheckDocument.of, checks)),
         rebuild=RebuildStatusDocument.of(rebuild),
+        workloads=result.workloads,
     )
-    invocation.print_result(document, _page(invocation, document, rebuild if result.verified is not None else None))
+    invocation.print_result(
+        document, _page(invocation, document, rebuild if result.verified is not None else None, verbose=verbose)
+    )
     return worst_severity(checks).exit_status
 
 
-def _page(invocation: Invocation, report: RestoreDryRunDocument, rebuild: RebuildStatus | None) -> Page:
+def _page(
+    invocation: Invocation, report: RestoreDryRunDocument, rebuild: RebuildStatus | None, *, verbose: bool
+) -> Page:
     rows = [(check.name, (check.result.value, STATUS_STYLES[check.result]), check.detail) for check in report.checks]
     yield table(("CHECK", "RESULT", "DETAIL"), rows)
     printed: dict[str, str] = {}
@@ -46,6 +52,8 @@ def _page(invocation: Invocation, report: RestoreDryRunDocument, rebuild: Rebuil
         if check.next_step and check.next_step not in printed.get(check.name, ""):
             printed[check.name] = check.next_step
             yield ["", hint_block(check.next_step, label=f"next ({check.name}): ")]
+    if report.workloads is not None:
+        yield workloads_page(report.workloads, verbose=verbose)
     if rebuild is not None:
         yield ""
         yield from rebuild_headline(rebuild)

@@ -50,6 +50,8 @@ from etcd_dr.domain.text import (
     mask_host,
     singular_or_plural,
 )
+from etcd_dr.domain.workloads import summary as workload_summary
+from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.hints import ShellCommand, hint, hint_parts, problem_advice, problem_summary
 
 QUORUM_LABELS = {
@@ -422,7 +424,6 @@ def plan_page(
     Pass `is_preview=False` if the same command runs the plan. It then shows each manual step when that step is due.
     """
     chosen = plan.chosen
-    discarded = plan.chosen.given_up
     yield warning_blocks(warning for warning in chosen.warnings if warning not in already_shown)
     yield _effects(chosen)
     yield [hint_block(step.title, label="fix: ", style="doubtful") for step in plan.steps if isinstance(step, NodeFix)]
@@ -435,13 +436,25 @@ def plan_page(
     ]
     if rows:
         yield key_value_table(rows)
-    yield bullet_list("The restore undoes these later changes:", [*discarded.lines] if discarded is not None else [])
     yield _notes(_discarded_writes_notes(plan, is_preview=is_preview))
+    yield consequences_page(plan, verbose=verbose)
     yield bullet_list("Environment differences since the snapshot:", [*map(_difference_hint, plan.surroundings)])
     if verbose:
         yield ["", _step_rows(plan.steps)]
     if is_preview:
         yield bullet_list("Manual steps after the recovery:", plan.afterwards)
+
+
+def consequences_page(plan: Plan, *, verbose: bool) -> list[PageElement]:
+    if plan.workloads is not None:
+        return workloads_page(plan.workloads, verbose=verbose)
+    discarded = plan.chosen.given_up
+    return bullet_list("The restore undoes these later changes:", [*discarded.lines] if discarded is not None else [])
+
+
+def workloads_page(impact: WorkloadImpact, *, verbose: bool) -> list[PageElement]:
+    lines = workload_summary.summary_lines(impact, is_complete=verbose)
+    return bullet_list(f"{workload_summary.heading(impact)}:", lines, style="bad" if impact.destroyed else "strong")
 
 
 def _announce_manual_steps(plan: Plan) -> list[HintBlock]:

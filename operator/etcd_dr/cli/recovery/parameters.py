@@ -78,6 +78,12 @@ allow_data_loss_option = click.option(
     help="Allow the restore to discard all writes made after the restore point. Required if the cluster has quorum, "
     "or if it has lost some data but can regain quorum.",
 )
+exact_option = click.option(
+    "--exact",
+    is_flag=True,
+    help="Restore the data exactly, for example after a break-in. Volumes, finished Jobs and newer Nodes are then not "
+    "protected. See `etcd-dr docs workloads`.",
+)
 no_bump_option = click.option(
     "--no-bump",
     is_flag=True,
@@ -96,7 +102,7 @@ ignore_check_option = click.option(
     "--ignore-check",
     metavar="NAME",
     multiple=True,
-    help="Continue although this check of the nodes fails. The error message shows the name. Can be repeated.",
+    help="Continue although this check fails. The error message shows the name. Can be repeated.",
 )
 verbose_option = click.option(
     "--verbose", is_flag=True, help="Show details: the evidence, every step, and how each step is verified and undone."
@@ -157,6 +163,7 @@ plan_options = collect_options(
     allow_version_mismatch_option,
     match_snapshot_version_option,
     allow_data_loss_option,
+    exact_option,
     no_bump_option,
     restore_files_option,
     trust_unsigned_option,
@@ -179,6 +186,7 @@ class RestoreOptions:
     allow_cluster_mismatch: bool
     allow_version_mismatch: bool
     match_snapshot_version: bool
+    exact: bool
     no_bump: bool
     relax_webhooks: bool
     restore_files: tuple[str, ...]
@@ -209,6 +217,7 @@ class RestoreOptions:
                 "--allow-cluster-mismatch": self.allow_cluster_mismatch,
                 "--allow-version-mismatch": self.allow_version_mismatch,
                 "--match-snapshot-version": self.match_snapshot_version,
+                "--exact": self.exact,
                 "--no-bump": self.no_bump,
                 "--relax-webhooks": self.relax_webhooks,
                 "--restore-file": self.restore_files,

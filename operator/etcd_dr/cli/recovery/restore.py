@@ -22,6 +22,7 @@ from etcd_dr.cli.recovery.parameters import (
     allow_data_loss_option,
     allow_version_mismatch_option,
     control_plane_endpoint_option,
+    exact_option,
     ignore_check_option,
     intact_option,
     lost_option,
@@ -79,6 +80,7 @@ from etcd_dr.workflows.recovery.session import RecoverySession
 @allow_cluster_mismatch_option
 @allow_version_mismatch_option
 @match_snapshot_version_option
+@exact_option
 @no_bump_option
 @restore_files_option
 @trust_unsigned_option
@@ -155,7 +157,7 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
         with open_dialog(invocation, session, request, verbose=options.verbose) as dialog:
             result = restore_cluster(session, request, dialog)
         if isinstance(result, RestoreChecks):
-            return print_dry_run(invocation, session, result)
+            return print_dry_run(invocation, session, result, verbose=options.verbose)
         if result is not None:
             print_outcome(invocation, session, result, is_loss_shown=True, verbose=options.verbose)
     return 0

@@ -20,6 +20,7 @@ from etcd_dr.cli.recovery.pages import (
     assessment_sentences,
     candidate_page,
     complete_hints,
+    consequences_page,
     loss_block,
     method_title,
     plan_page,
@@ -44,7 +45,7 @@ from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.domain.recovery.version_advice import MATCH_VERSION_FLAG, describe_difference
 from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.domain.snapshots.selection import Selector
-from etcd_dr.domain.text import escape_unprintable, format_timestamp
+from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.hints import hint
 from etcd_dr.workflows.recovery.dialog import RecoveryProgress, RestoreRequest
@@ -119,6 +120,12 @@ class TerminalDialog:
             if method_title(listed) == method_title(chosen):
                 summary = [("Plan:", "strong"), *([] if listed.loss == chosen.loss else [loss_block(chosen.loss)])]
         self._draw("", summary, plan_page(plan, already_shown=self._shown, verbose=self._verbose, is_preview=False), "")
+        self._shown.update(chosen.reasons)
+
+    def show_consequences(self, plan: Plan) -> None:
+        notes = [hint_block(reason, label="note: ") for reason in plan.chosen.reasons if reason not in self._shown]
+        if page := [*consequences_page(plan, verbose=self._verbose)[1:], *notes]:  # The plan ends with an empty line.
+            self._draw(page, "")
 
     @contextmanager
     def show_progress(self, plan: Plan) -> Iterator[RecoveryProgress]:
@@ -196,6 +203,11 @@ class TerminalDialog:
             comparison.skew_problem or "Otherwise, it restores only the data, and you must repeat the upgrade.",
         )
         return self._prompter.choose(f"Continue with {MATCH_VERSION_FLAG}?", ("yes", "no")) == "yes"
+
+    def ask_to_delete_nodes(self, names: Sequence[str]) -> bool:
+        self._draw(escape_unprintable(f"These Nodes were removed after the restore point: {', '.join(names)}."))
+        question = f"Leave {format_count(len(names), 'Node')} deleted?"
+        return self._prompter.choose(question, ("yes", "no"), default="no") == "yes"
 
     def confirm_flags(self, candidate: Candidate) -> None:
         reasons = [reason for reason in candidate.because if reason not in self._shown]

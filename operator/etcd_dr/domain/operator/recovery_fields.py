@@ -36,6 +36,7 @@ class RecoveryPlanSpec(_RecoveryResourceModel):
     roll_back: bool = False
     foreign_snapshot: bool = False
     other_minor: bool = False
+    exact: bool = False
     no_bump: bool = False
     trust_unsigned: tuple[str, ...] = ()
 

@@ -51,9 +51,12 @@ from etcd_dr.domain.recovery.losses import loss_label
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
 from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState, RecoveryStatus
+from etcd_dr.domain.workloads.impact import WorkloadImpact
+from etcd_dr.domain.workloads.summary import heading, summary_lines
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts
 
+_MAX_TASK_LENGTH = 10_000
 _MAX_PLAN_AGE = timedelta(hours=1)
 """The age at which a plan expires.
 
@@ -235,7 +238,8 @@ def assessment_fields(
 
 def plan_fields(plan: Plan) -> dict[str, object]:
     chosen = plan.chosen
-    discarded = (f"discarded changes: {line}" for line in (chosen.given_up.lines if chosen.given_up else ()))
+    changes = chosen.given_up.lines if chosen.given_up and plan.workloads is None else ()
+    discarded = (f"discarded changes: {line}" for line in changes)
     trusted = (f"snapshot {snapshot_id} has no trusted signature" for snapshot_id in plan.trusted_unsigned)
     plan_status = RecoveryResourcePlan(
         digest=str(plan.digest),
@@ -245,10 +249,15 @@ def plan_fields(plan: Plan) -> dict[str, object]:
         summary=chosen.summary,
         loses=chosen.loss.text,
         effects=tuple(f"{effect.node}: {effect.effect}" for effect in chosen.effects),
-        notes=(*chosen.reasons, *discarded, *trusted),
+        notes=(*chosen.reasons, *discarded, *trusted, *_workload_notes(plan.workloads)),
         by_hand=chosen.manual_steps,
     )
     return {"plan": plan_status, **progress_fields(plan, ())}
+
+
+def _workload_notes(impact: WorkloadImpact | None) -> list[str]:
+    lines = summary_lines(impact) if impact is not None else []
+    return [f"{heading(impact)}:", *lines] if impact is not None and lines else []
 
 
 def progress_fields(plan: Plan, entries: Sequence[JournalEntry]) -> dict[str, object]:
@@ -258,6 +267,11 @@ def progress_fields(plan: Plan, entries: Sequence[JournalEntry]) -> dict[str, ob
         for step in status.steps
     )
     return {"steps": steps, "progress": f"{status.done_count}/{len(steps)}"}
+
+
+def _shorten(task: str) -> str:
+    """Keep a task with thousands of objects from exceeding the size limit of a resource."""
+    return task if len(task) <= _MAX_TASK_LENGTH else hint(task.partition("\n")[0], "See the recovery's report.")
 
 
 def summarize_report(report: RecoveryReport, warnings: Sequence[str], *, is_finished: bool) -> RecoveryResourceReport:
@@ -272,7 +286,7 @@ def summarize_report(report: RecoveryReport, warnings: Sequence[str], *, is_fini
         verified=verified if verification.get("hash") is not None else "",
         still_out=report.still_out,
         set_aside=tuple(f"{node}: {path}" for node, path in sorted(report.set_aside.items())),
-        afterwards=report.afterwards if is_finished else (),
+        afterwards=tuple(map(_shorten, report.afterwards)) if is_finished else (),
         warnings=tuple(warnings),
     )
 

@@ -240,6 +240,7 @@ SWITCH_FIELDS = {
     "--allow-cluster-mismatch": "allow_cluster_mismatch",
     "--allow-version-mismatch": "allow_version_mismatch",
     "--allow-data-loss": "allow_data_loss",
+    "--exact": "exact",
     "--match-snapshot-version": "match_snapshot_version",
     "--no-bump": "no_bump",
     "--relax-webhooks": "relax_webhooks",
@@ -263,6 +264,7 @@ class PlanOptions:
     allow_cluster_mismatch: bool = False
     allow_data_loss: bool = False
     allow_version_mismatch: bool = False
+    exact: bool = False
     match_snapshot_version: bool = False
     no_bump: bool = False
     relax_webhooks: bool = False

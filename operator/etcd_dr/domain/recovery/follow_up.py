@@ -2,7 +2,7 @@
 
 The recovered cluster has different revisions and may be missing the latest writes. Existing clients do not detect this
 and must be restarted. Otherwise, API servers serve stale objects from their watch caches
-(kubernetes/kubernetes#118501), and kubelets run pods that do not match the restored data
+(kubernetes/kubernetes#118501), and kubelets can run pods that do not match the restored data
 (kubernetes/kubernetes#131115).
 
 The first sentence of each task must name everything that the user has to do, because the result of a recovery may show
@@ -25,8 +25,8 @@ from etcd_dr.domain.recovery.talos import fallback_wipe_labels
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 
 _ORPHANED_PODS = (
-    "Until the kubelet restarts, any pods that are missing from the recovered data keep running but do not appear in "
-    "the API (kubernetes/kubernetes#131115)."
+    "A kubelet normally stops the pods that the recovered data lacks. If it misses the change, they keep running but do "
+    "not appear in the API (kubernetes/kubernetes#131115)."
 )
 _RESTART_KUBELET = hint(
     ShellCommand("timeout 60 systemctl restart kubelet"),

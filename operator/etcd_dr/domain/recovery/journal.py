@@ -3,7 +3,7 @@
 - Entries are immutable and numbered consecutively from 1. One entry is written before a step starts (`INTENT`) and
   another after it finishes (`DONE` or `FAILED`). Undoing a step is recorded in the same way.
 - Progress is derived only from the entries (see `JournalProgress.of`).
-- Entries contain no secrets.
+- Entries contain no unencrypted secrets, unless the snapshots are unencrypted too.
 - Records read from a store are untrusted, so recovery IDs and entry names are validated. An invalid, missing or
   misplaced entry raises JournalDamaged. A newer format version is reported separately.
 - A plan file includes a digest, to detect changes made after the user reviewed it. Only whitespace and field order may
@@ -29,7 +29,7 @@ from etcd_dr.errors import JournalDamaged, ManifestInvalid, ManifestVersionUnkno
 from etcd_dr.hints import ShellCommand, hint
 
 MAX_PLAN_BYTES = 4 << 20
-MAX_ENTRY_BYTES = 256 << 10
+MAX_ENTRY_BYTES = 32 << 20
 MAX_LOCK_BYTES = 64 << 10
 _FORMAT_VERSION = 1
 _RECOVERY_ID = re.compile(r"[0-9A-Za-z][0-9A-Za-z_-]{0,79}", re.ASCII)

@@ -52,6 +52,7 @@ from etcd_dr.domain.recovery.plan import (
     api_server_nodes,
 )
 from etcd_dr.domain.recovery.step_list import KUBELET_BACKOFF_REASON, StepList
+from etcd_dr.domain.recovery.workload_plan import protection_fields
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.hints import ShellCommand, combine_problems, hint
@@ -238,12 +239,14 @@ class NewClusterSpec:
     stale_address_keys: tuple[str, ...] = ()
     files_snapshot_id: str = ""
     control_plane_endpoint: str = ""
+    reverts_workloads: bool = False
+    is_exact: bool = False
 
 
 def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     """Add the steps that create a new cluster to `plan`.
 
-    1. Fetch and verify the source data, and wait for the user to complete any manual steps.
+    1. Fetch and verify the source data, wait for any manual steps, and protect the workloads.
     2. Stop the etcd clients, and build the new data directories.
     3. Stop etcd, and back up the surviving data.
     4. Replace the data and start the members.
@@ -275,6 +278,7 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     for instruction in spec.manual_steps:  # These come after the fetch, because they may stop the survivor.
         plan.add(steps.ManualStep, instruction=instruction)
     add_safety_snapshot(plan, spec)
+    add_protection_step(plan, spec)
 
     # 2. Stop the clients.
     plan.start_phase()
@@ -328,6 +332,12 @@ def add_safety_snapshot(plan: StepList, spec: NewClusterSpec) -> None:
         )
 
 
+def add_protection_step(plan: StepList, spec: NewClusterSpec) -> None:
+    if spec.reverts_workloads:
+        nodes = writers_by_node(plan.assessment, spec.membership)
+        plan.add(steps.ProtectWorkloads, **protection_fields(plan.assessment, nodes, is_exact=spec.is_exact))
+
+
 def _check_blank_machines(plan: StepList, spec: NewClusterSpec) -> None:
     membership = spec.membership
     founder = membership.founder
@@ -345,6 +355,7 @@ def _check_blank_machines(plan: StepList, spec: NewClusterSpec) -> None:
 def _start_on_blank_machine(plan: StepList, spec: NewClusterSpec) -> None:
     """Add the remaining steps if no node has survived. Nothing has to be stopped or moved aside."""
     [member] = spec.membership.members
+    add_protection_step(plan, spec)
     plan.add_on_nodes(steps.PrepareMachine, [member.node])
     add_build_steps(plan, spec)
     plan.add_on_nodes(steps.PlaceData, [member.node], member=member.name)

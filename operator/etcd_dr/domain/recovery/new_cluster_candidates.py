@@ -30,7 +30,6 @@ from etcd_dr.domain.recovery.candidate import (
     RecoveryMethod,
     find_disk_space_shortages,
 )
-from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.histories import (
     describe_histories,
     diverged_members,
@@ -86,7 +85,6 @@ from etcd_dr.domain.recovery.versions import (
 )
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
-from etcd_dr.domain.snapshots.mass_deletion import has_only_plain_keys
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_per_second
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
@@ -482,7 +480,6 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
         named=selector_flags,
         switches=options.enabled_flags,
         moment=restore_point,
-        given_up=_discarded_changes(choice, later),
         summary=summary,
         warnings=_flatten_nonempty(identity_warnings, choice.warnings, choice.selection_warnings),
         selection_warnings=choice.selection_warnings,
@@ -495,7 +492,6 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
             unreadable_member_notes(survivors),
             _wrong_store_warnings(assessment),
             (compatibility.note, describe_histories(assessment)),
-            () if options.match_snapshot_version else (_partial_restore_hint(assessment, choice, snapshot),),
             situation.new_membership.exclusion_notes,
         ),
         loss=with_diverged_data(_restore_loss(situation, choice, snapshot, later), assessment),
@@ -504,32 +500,6 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
         ),
         effects=situation.effects,
     )
-
-
-def _partial_restore_hint(assessment: Assessment, choice: SnapshotChoice, snapshot: Snapshot) -> str:
-    discarded = choice.log_result.discarded_writes if choice.log_result is not None else None
-    if discarded is None or not assessment.has_quorum:
-        return ""
-    if has_only_plain_keys(snapshot) and any(row.comes_back for row in discarded.kinds):
-        return hint(
-            "you can restore deleted keys without rolling back the rest of the cluster:",
-            ShellCommand("etcd-dr keys restore --prefix PREFIX --before-deletion"),
-        )
-    namespace = next((row.namespace for row in discarded.kinds if row.comes_back and row.namespace), None)
-    if namespace is None:
-        return ""
-    return hint(
-        "you can restore individual namespaces without rolling back the rest of the cluster:",
-        ShellCommand(f"etcd-dr objects restore -n {namespace} --before-deletion"),
-    )
-
-
-def _discarded_changes(choice: SnapshotChoice, later: LaterWrites) -> DiscardedWrites | None:
-    discarded = choice.log_result.discarded_writes if choice.log_result is not None else None
-    if discarded is None or not later.unknown_reason:
-        return discarded
-    note = f"the restore may discard writes that are not listed here, because {later.unknown_reason}"
-    return discarded.model_copy(update={"notes": (*discarded.notes, note)})
 
 
 def _restore_loss(situation: RecoverySituation, choice: SnapshotChoice, snapshot: Snapshot, later: LaterWrites) -> Loss:

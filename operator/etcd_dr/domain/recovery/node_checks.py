@@ -19,6 +19,7 @@ from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.needs import CHECKED_FINDINGS, PEER_CERTIFICATES, Needs
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.talos_comparison import BLOCKING_CODES
+from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -38,7 +39,7 @@ _CODES_BY_REPAIR: Mapping[str, tuple[str, ...]] = {
 _COMPONENTS_BY_FINDING = {"log.flag_unknown": "etcd", "log.address": "etcd", "apiserver.flags": "kube-apiserver"}
 """The findings about a component's flags, which no longer apply if its manifest is replaced."""
 IGNORABLE_CHECKS = CHECKED_FINDINGS.union(
-    (_PROGRAMS, _READ_ONLY, _IMAGES, COPIED_FILES, WEBHOOK_DEADLOCK),
+    (_PROGRAMS, _READ_ONLY, _IMAGES, COPIED_FILES, WEBHOOK_DEADLOCK, DATA_DESTRUCTION_CHECK),
     _UNREADABLE_DATA,
     BLOCKING_CODES,
     *_CODES_BY_REPAIR.values(),

@@ -56,6 +56,7 @@ ACTIVITIES: Mapping[str, Activity] = {
     "renew-certificates": Activity(Purpose.PREPARE, "renew the certificates on {nodes}"),
     "move-duplicates": Activity(Purpose.STOP, "move the duplicate manifests aside"),
     "start-stopped-kubelet": Activity(Purpose.START, "start the kubelet on {nodes}"),
+    "protect-workloads": Activity(Purpose.STOP, _TITLE),
     "fence-writers": Activity(Purpose.STOP, "stop the etcd clients"),
     "build-data": Activity(Purpose.STOP, "build the new data"),
     "stop-etcd": Activity(Purpose.STOP, "stop etcd on {nodes}"),

@@ -32,8 +32,9 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.losses import RecoveryRecord
-from etcd_dr.domain.recovery.steps import Step, TalosApplyConfig
+from etcd_dr.domain.recovery.steps import ProtectWorkloads, Step, TalosApplyConfig
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
+from etcd_dr.domain.workloads.impact import WorkloadImpact
 
 SHORT_DIGEST_LENGTH = 8
 API_SERVER = "kube-apiserver"
@@ -210,6 +211,11 @@ class Plan(RecoveryRecord):
         exclude_if=lambda value: not value,
         description="the checks whose failure does not stop the recovery, as specified with --ignore-check",
     )
+    workloads: WorkloadImpact | None = Field(
+        default=None,
+        exclude_if=lambda value: value is None,
+        description="the consequences of a restore for the Kubernetes workloads",
+    )
 
     @property
     def method(self) -> RecoveryMethod:
@@ -232,6 +238,10 @@ class Plan(RecoveryRecord):
     def safety_snapshot_step(self) -> Step | None:
         """The step that saves the cluster's current data before a restore discards it."""
         return next((step for step in self.steps if isinstance(step, steps.TakeSnapshot) and step.cluster_id), None)
+
+    @property
+    def protection_step(self) -> ProtectWorkloads | None:
+        return next((step for step in self.steps if isinstance(step, ProtectWorkloads)), None)
 
     @property
     def replaces_viable_cluster(self) -> bool:

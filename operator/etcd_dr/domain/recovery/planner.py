@@ -75,6 +75,7 @@ from etcd_dr.domain.recovery.steps import (
 from etcd_dr.domain.recovery.volumes import VolumeReservation, unsupported_reserve_candidate
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
+from etcd_dr.domain.snapshots.mass_deletion import has_only_plain_keys
 from etcd_dr.domain.snapshots.revision_bump import bump_for
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import NothingPossible, UsageError
@@ -623,4 +624,6 @@ def _define_new_cluster(
         else (),
         files_snapshot_id=str(find_files_snapshot(snapshot, snapshots).id) if snapshot and planned.founder else "",
         control_plane_endpoint=situation.options.control_plane_endpoint,
+        reverts_workloads=survivor is None and snapshot is not None and not has_only_plain_keys(snapshot),
+        is_exact=situation.options.exact,
     )

@@ -27,9 +27,12 @@ from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord, describe_loss
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, TalosVerifyCluster
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS, group_by_value
+from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.stale_state import delete_nodes_hint
 from etcd_dr.domain.text import format_count, format_timestamp
+from etcd_dr.domain.workloads.impact import WorkloadImpact
+from etcd_dr.domain.workloads.summary import follow_up_tasks, markdown_section
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 _RUNNING_VERDICTS = (MemberVerdict.ANSWERS, MemberVerdict.LEARNER, MemberVerdict.SAID_INTACT)
@@ -88,6 +91,7 @@ class RecoveryReport(RecoveryRecord):
     - `real_loss_revisions` is the number of discarded revisions, or None if unknown.
     - `safety_snapshot` describes the snapshot of the discarded data, and is empty if none was taken.
     - `still_out` lists the members that a finished recovery did not restore.
+    - `workloads` is None unless Kubernetes data was restored from a backup.
     """
 
     version: Literal[1] = 1
@@ -114,6 +118,7 @@ class RecoveryReport(RecoveryRecord):
     set_aside: dict[str, str]
     safety_copies: dict[str, str]
     still_out: tuple[str, ...] = ()
+    workloads: WorkloadImpact | None = None
     afterwards: tuple[str, ...]
     timeline: tuple[TimelineEntry, ...]
 
@@ -145,9 +150,13 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     fetched = facts_by_kind["fetch-snapshot"] | facts_by_kind["fetch-survivor"]
     other_users = str(fetched.get("other_users") or "")
     unrecovered = unrecovered_members(plan) if progress.state is RecoveryState.FINISHED else ()
+    compared = facts_by_kind["protect-workloads"].get("workloads")
+    is_aborted = progress.state in (RecoveryState.ABORTING, RecoveryState.ABORTED)
+    workloads = WorkloadImpact.model_validate_json(str(compared)) if compared and not is_aborted else None
 
     follow_up = [
         *unrecovered_member_advice(plan, unrecovered, facts_by_kind["await-cluster"] | verification | joined),
+        *_workload_tasks(workloads, safety_snapshot),
         *_safety_snapshot_advice(safety_snapshot),
         *new_machine_tasks(facts_by_kind["check-machines"]),
     ]
@@ -194,6 +203,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         set_aside=by_node("aside", "set-data-aside"),
         safety_copies=by_node("copy", "copy-data", "talos-copy-data"),
         still_out=tuple(member.name or member.node for member in unrecovered),
+        workloads=workloads,
         afterwards=tuple(follow_up),
         timeline=tuple(
             TimelineEntry(at=e.at, kind=e.kind.value, step=e.step, detail=e.detail, seconds=e.seconds) for e in entries
@@ -229,14 +239,24 @@ def _count_discarded_revisions(plan: Plan, source_revision: object, final_revisi
     return max(planned, max(int(final_revisions[node]) for node in serving) - source_revision)
 
 
+def _workload_tasks(workloads: WorkloadImpact | None, safety_snapshot: StepFacts) -> Iterator[str]:
+    if workloads is not None:
+        safety_flags = f"--from {_snapshot_argument(safety_snapshot)}" if safety_snapshot else ""
+        yield from follow_up_tasks(workloads, source_flags=workloads.source_flags or safety_flags)
+
+
+def _snapshot_argument(snapshot: StepFacts) -> str:
+    snapshot_id = snapshot["snapshot_id"]
+    return f"{snapshot_id} --trust-unsigned {snapshot_id}" if snapshot.get("unsigned") else f"{snapshot_id}"
+
+
 def _safety_snapshot_advice(snapshot: StepFacts) -> Iterator[str]:
     if not snapshot:
         return
-    snapshot_id = snapshot["snapshot_id"]
-    trust = f" --trust-unsigned {snapshot_id}" if snapshot.get("unsigned") else ""
     yield hint(
-        f"If you need the discarded writes, download safety snapshot {snapshot_id} before retention deletes it:",
-        ShellCommand(f"etcd-dr snapshot download {snapshot_id}{trust} --to discarded.db"),
+        f"If you need the discarded writes, download safety snapshot {snapshot['snapshot_id']} within "
+        f"{SAFETY_SNAPSHOT_PROTECTION.days} days:",
+        ShellCommand(f"etcd-dr snapshot download {_snapshot_argument(snapshot)} --to discarded.db"),
         f"The file is unencrypted, and contains the discarded writes up to revision {snapshot.get('revision')}. Any "
         "later writes exist only in the old data directories on the nodes. To keep the snapshot in the store, pin it.",
     )
@@ -348,6 +368,7 @@ def report_markdown(report: RecoveryReport) -> str:
         "\n".join(
             ["## Remaining manual steps\n", *map(_markdown_item, report.afterwards)] if report.afterwards else []
         ),
+        markdown_section(report.workloads) if report.workloads is not None else "",
         "## Timeline\n\n| Time (UTC) | Event | Step | Seconds | Detail |\n| --- | --- | --- | ---: | --- |\n"
         + "\n".join(_timeline_row(entry) for entry in report.timeline),
     ]

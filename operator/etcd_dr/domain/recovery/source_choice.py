@@ -24,11 +24,11 @@ Surviving members:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.changes.change_log import ChangeLog, LogSpan, RestorePoint
+from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.changes.selection import RestorePointSelection, select_restore_point, select_snapshot
 from etcd_dr.domain.cluster import format_etcd_id, parse_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
@@ -42,7 +42,6 @@ from etcd_dr.domain.recovery.candidate import (
     PlanOptions,
     Preconditions,
 )
-from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.history_choice import plausible_histories, uses_change_log
 from etcd_dr.domain.recovery.plan import SourceChoice
 from etcd_dr.domain.signatures import SignatureStatus
@@ -77,15 +76,15 @@ _NO_TRUSTED_SIGNER_NOTE = (
 class LogReadResult:
     """The result of reading the change log up to the selected restore point.
 
-    `restore_point` is the last point that was read, or None if the log is unreadable. `discarded_writes` is set only if
-    the user specified the restore point.
+    `restore_point` is the last point that was read, or None if the log is unreadable. `is_explicit` is true if the
+    user specified the restore point.
     """
 
     selection: RestorePointSelection
     restore_point: LogRestorePoint | None
     segment_interval: timedelta | None = None
     problem: str = ""
-    discarded_writes: DiscardedWrites | None = None
+    is_explicit: bool = False
 
     @property
     def snapshot(self) -> Snapshot:
@@ -132,27 +131,6 @@ def recent_segment_interval(log: ChangeLog) -> timedelta | None:
     return max((segment.name.until - segment.name.since for segment in recent), default=None)
 
 
-def spans_after(log: ChangeLog, restore_point: RestorePoint, *, revision: int) -> Iterator[LogSpan]:
-    for span in log.spans:
-        if span.until >= restore_point.at and (segments := tuple(s for s in span.segments if s.name.last > revision)):
-            yield LogSpan(span.recording_id, segments)
-
-
-def find_external_restore_time(log: ChangeLog, restore_point: RestorePoint) -> datetime | None:
-    """Return the time of the first revision decrease in the change log after a restore point, or None.
-
-    A decrease indicates that a snapshot was restored without using etcd-dr. From then on, a higher revision no longer
-    implies a later change.
-    """
-    highest: LogSpan | None = None
-    for span in log.spans:
-        if highest is not None and span.since > max(highest.until, restore_point.at) and span.first <= highest.last:
-            return span.since
-        if highest is None or span.last > highest.last:
-            highest = span
-    return None
-
-
 @dataclass(frozen=True, slots=True)
 class SnapshotChoice:
     """The snapshot that was chosen for a restore, or the reason why no snapshot is usable."""
@@ -186,9 +164,7 @@ class SnapshotChoice:
     def description(self) -> str:
         if self.restore_point is None or not self.restore_point.changes or self.log_result is None:
             return f"snapshot {self.snapshot.id if self.snapshot else ''}"
-        return (
-            "the end of the change log" if self.log_result.discarded_writes is None else "the requested point in time"
-        )
+        return "the requested point in time" if self.log_result.is_explicit else "the end of the change log"
 
 
 def restores_end_of_log(assessment: Assessment, catalog: Catalog, options: PlanOptions) -> bool:

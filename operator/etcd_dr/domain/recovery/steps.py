@@ -123,6 +123,31 @@ class FetchSurvivor(PlanStep):
         return super().placeholder_values() | {"source": source}
 
 
+class ComparedMember(BaseModel):
+    """A member whose data may be newer than the restore point."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    name: str
+    node: str
+    endpoint: str = Field(description="the member's client URL; empty if its database file is copied from the node")
+    revision: int
+    is_current: bool = Field(description="whether the member is part of a running cluster that has lost no data")
+
+
+class ProtectWorkloads(PlanStep):
+    """Compare the restore point with the newest state, and edit the downloaded database to prevent lasting harm."""
+
+    kind: Literal["protect-workloads"] = "protect-workloads"
+    title: str = "protect the workloads"
+    why: str = "Kubernetes acts on the restored data as soon as it starts"
+    check: str = "the journal lists each change, and the data of the restore point still has its hash"
+    members: tuple[ComparedMember, ...]
+    control_plane: tuple[MachineName, ...] = Field(description="the machines whose Nodes need the control-plane role")
+    is_exact: bool = Field(description="true with `--exact`, which leaves the data unchanged")
+    deleted_nodes: tuple[str, ...] = Field(default=(), description="the removed Nodes that the user does not want back")
+
+
 class BuildData(NodeStep):
     id_suffix_field = "member"
     kind: Literal["build-data"] = "build-data"
@@ -1094,7 +1119,7 @@ class ManualStep(PlanStep):
         return super().placeholder_values() | {"place": place, "task": task}
 
 
-_SourceStep = Preflight | FetchSnapshot | FetchSurvivor
+_SourceStep = Preflight | FetchSnapshot | FetchSurvivor | ProtectWorkloads
 _HostStep = FenceWriters | LiftFence | StopEtcd | CopyData | BuildData | SetDataAside | PlaceData | StartEtcd
 _ClusterStep = AwaitJoined | AwaitCluster | DisarmAlarms | VerifyCluster | VerifyJoinedMembers
 _MemberChangeStep = RemoveMember | UpdatePeerUrls | AddLearner | PromoteLearner | CompactHistory | DefragmentMember

@@ -54,6 +54,7 @@ from etcd_dr.domain.recovery.new_cluster import (
     add_alarm_steps,
     add_build_steps,
     add_fetch_step,
+    add_protection_step,
     add_safety_snapshot,
 )
 from etcd_dr.domain.recovery.plan import NewMember
@@ -337,6 +338,7 @@ def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
     talos_machines.add_steps(plan, steps.TalosCheckConfig, nodes)
     add_fetch_step(plan, new_cluster)
     talos_machines.add_comparison(plan, nodes)
+    add_protection_step(plan, new_cluster)
     plan.start_phase()
     add_build_steps(plan, new_cluster)
     talos_machines.add_steps(plan, steps.TalosApplyConfig, nodes)

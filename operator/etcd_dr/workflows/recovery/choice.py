@@ -34,6 +34,7 @@ class RecoveryPlanOptions:
     allow_version_mismatch: bool = False
     allow_data_loss: bool = False
     match_snapshot_version: bool = False
+    exact: bool = False
     no_bump: bool = False
     relax_webhooks: bool = False
     restore_files: Sequence[str] = ()
@@ -57,6 +58,7 @@ class RecoveryPlanOptions:
                 "--allow-version-mismatch": self.allow_version_mismatch,
                 "--allow-data-loss": self.allow_data_loss,
                 "--match-snapshot-version": self.match_snapshot_version,
+                "--exact": self.exact,
                 "--no-bump": self.no_bump,
                 "--relax-webhooks": self.relax_webhooks,
                 "--restore-file": self.restore_files,
@@ -113,6 +115,7 @@ def parse_plan_choice(flags: RecoveryPlanOptions, *, now: datetime) -> RecoveryC
         allow_data_loss=flags.allow_data_loss,
         allow_version_mismatch=flags.allow_version_mismatch,
         match_snapshot_version=flags.match_snapshot_version,
+        exact=flags.exact,
         no_bump=flags.no_bump,
         relax_webhooks=flags.relax_webhooks,
         restore_files=tuple(flags.restore_files),

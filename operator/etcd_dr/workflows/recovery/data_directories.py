@@ -16,7 +16,15 @@ from etcd_dr.domain.database import MEMBER_DATABASE_PATH, HashKv
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, Preflight, TalosPreflight
+from etcd_dr.domain.recovery.steps import (
+    BuildData,
+    FetchSnapshot,
+    FetchSurvivor,
+    PlaceData,
+    Preflight,
+    ProtectWorkloads,
+    TalosPreflight,
+)
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.write_ahead_log import WAL_HEAD_BYTES, WalUnreadable, is_first_wal, read_wal_identity
 from etcd_dr.errors import (
@@ -67,7 +75,7 @@ def predicted_hash(execution: RecoveryExecution) -> HashKv | None:
     bump = planned_bump(execution)
     if bump is None:
         return None
-    facts = execution.facts_of(FetchSnapshot, FetchSurvivor)
+    facts = execution.facts_of(FetchSnapshot, FetchSurvivor, ProtectWorkloads)
     if facts is None:
         raise RecoveryError(
             "cannot build the data directories because the journal has no record of the source data (a snapshot or "

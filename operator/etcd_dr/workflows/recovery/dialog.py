@@ -68,6 +68,9 @@ class RecoveryDialog(Protocol):
 
     def show_plan(self, plan: Plan) -> None: ...
 
+    def show_consequences(self, plan: Plan) -> None:
+        """Show what the comparison with the newest state has added to a plan that was already shown."""
+
     def show_warnings(self, plan: Plan, warnings: Sequence[Finding]) -> None: ...
 
     def show_progress(self, plan: Plan) -> AbstractContextManager[RecoveryProgress]: ...
@@ -88,6 +91,9 @@ class RecoveryDialog(Protocol):
 
     def ask_to_match_version(self, comparison: VersionComparison) -> bool:
         """Return whether the control plane should return to the version of the restore point."""
+
+    def ask_to_delete_nodes(self, names: Sequence[str]) -> bool:
+        """Return whether the Nodes that were removed after the restore point should stay deleted."""
 
     def confirm_flags(self, candidate: Candidate) -> None: ...
 

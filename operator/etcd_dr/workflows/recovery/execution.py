@@ -95,6 +95,9 @@ class RecoveryLimits:
     def defragment_deadline(self, size_bytes: int) -> float:
         return self.change_deadline + 120.0 * (1 + size_bytes / _GIB)
 
+    def comparison_deadline(self, size_bytes: int) -> float:
+        return 120.0 * (1 + size_bytes / _GIB)
+
     def copy_deadline(self, count_bytes: int = 8 * _GIB) -> float:
         return 600.0 * (1 + count_bytes / _GIB)
 

@@ -35,6 +35,7 @@ from etcd_dr.workflows.recovery import (
     version_steps,
     volume_steps,
     webhook_steps,
+    workload_step,
 )
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
 
@@ -73,6 +74,7 @@ _HANDLERS = (
     _handler(steps.Preflight, preflight.preflight),
     _handler(steps.FetchSnapshot, source_data.fetch_from_store),
     _handler(steps.FetchSurvivor, source_data.fetch_survivor),
+    _handler(steps.ProtectWorkloads, workload_step.protect_workloads),
     _handler(steps.BuildData, data_directories.build_data),
     # Fixing the nodes
     _handler(steps.RenewCertificates, node_fix_steps.renew_certificates, requires=KubeletNode),

@@ -403,12 +403,7 @@ def read_log(
     selection = select_log_restore_point(result.assessment, catalog, log, options)
     if selection is None:
         return None
-    endpoints = [
-        member.endpoint for member in result.assessment.reachable_members if member.verdict is not MemberVerdict.LEARNER
-    ]
-    if result.assessment.regression is not None:
-        endpoints = []  # After a revision regression, the members' history does not continue the stored history.
-    return reader.read(selection, log, is_explicit=options.selector is not None, endpoints=endpoints)
+    return reader.read(selection, log, is_explicit=options.selector is not None)
 
 
 def propose_recovery(

@@ -33,6 +33,7 @@ from etcd_dr.workflows.recovery.handlers import check_platform_supports
 from etcd_dr.workflows.recovery.method_selection import Selection
 from etcd_dr.workflows.recovery.run_steps import run_step
 from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.recovery.workload_preview import needs_preview, preview_workloads
 
 _FRESH_SECONDS = 60.0
 """How long the result of checking a node can be used. The user may leave the confirmation prompt open for hours."""
@@ -137,6 +138,16 @@ def check_plan(
                         _run_check(step, execution, checks, cleanup)
             return _checked_steps(execution)
     return CheckedSteps()
+
+
+def add_consequences(selection: Selection, plan: Plan, checked: CheckedSteps, dialog: RecoveryDialog) -> Plan:
+    """Return the plan with its consequences for workloads. They are not a check, because they are never a fault."""
+    options = selection.choice.options
+    if checked.download_id not in checked.entries or not needs_preview(plan, options):
+        return plan
+    with dialog.waiting_for("compare the restore point with the newest state"):
+        ports = selection.session.ports()
+        return preview_workloads(plan, selection.overview.assessment, options, ports, is_fetched=True)
 
 
 def _run_check(step: steps.Step, execution: RecoveryExecution, checks: CheckResults, cleanup: ExitStack) -> None:

@@ -13,13 +13,15 @@ from etcd_dr.domain.recovery.kubeadm_steps import with_webhook_steps
 from etcd_dr.domain.recovery.machine_findings import RELAX_WEBHOOKS_FLAG, describe_machines, needs_consent
 from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.workload_plan import deletable_nodes, require_no_destruction, with_deleted_nodes
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.dialog import RecoveryDialog, RestoreRequest
 from etcd_dr.workflows.recovery.dry_run_record import record_dry_run
 from etcd_dr.workflows.recovery.input_checks import check_inputs
 from etcd_dr.workflows.recovery.method_selection import choose_method, inspect_cluster, offer_to_block_scheduling
-from etcd_dr.workflows.recovery.plan_checks import CheckedSteps, check_plan, make_plan
+from etcd_dr.workflows.recovery.plan_checks import CheckedSteps, add_consequences, check_plan, make_plan
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, run_plan
 from etcd_dr.workflows.recovery.session import RecoverySession
 
@@ -31,6 +33,7 @@ class RestoreChecks:
     checks: tuple[Finding, ...]
     verified: Snapshot | None
     snapshots: tuple[Snapshot, ...]
+    workloads: WorkloadImpact | None = None
 
 
 def restore_cluster(
@@ -56,18 +59,32 @@ def restore_cluster(
             checked = check_plan(selection.session, plan, checks, dialog, unless_started)
             if checked.machine_facts is not None:
                 checks.add(*describe_machines(checked.machine_facts, plan, can_ask=not request.yes))
+            plan = add_consequences(selection, plan, checked, dialog)
         if request.is_dry_run and plan is not None and plan.kubernetes_gap:  # A dry run does not show the plan.
             checks.add(skipped_check("API servers", plan.kubernetes_gap))
         if request.is_dry_run or plan is None:
             verified = record_dry_run(selection, checks, checked, dialog)
-            return RestoreChecks(checks.findings, verified, selection.overview.result.gathered.snapshots)
+            snapshots = selection.overview.result.gathered.snapshots
+            return RestoreChecks(checks.findings, verified, snapshots, plan.workloads if plan is not None else None)
+        dialog.show_consequences(plan)
         dialog.show_warnings(plan, checks.warnings)
-        if request.is_interactive and needs_consent(checked.machine_facts or {}, plan):
-            dialog.confirm_flag(RELAX_WEBHOOKS_FLAG)
-            plan = plan.model_copy(update={"steps": with_webhook_steps(plan.steps)})
-        dialog.confirm_plan(plan)
+        plan = _obtain_consent(plan, checked, request, dialog)
         unless_confirmed.pop_all()
         return _execute(selection.session, plan, checked, request, dialog, on_start=unless_started.pop_all)
+
+
+def _obtain_consent(plan: Plan, checked: CheckedSteps, request: RestoreRequest, dialog: RecoveryDialog) -> Plan:
+    """Return the confirmed plan, with the optional changes to which the user has agreed."""
+    if request.yes:
+        require_no_destruction(plan)
+    else:
+        if needs_consent(checked.machine_facts or {}, plan):
+            dialog.confirm_flag(RELAX_WEBHOOKS_FLAG)
+            plan = plan.model_copy(update={"steps": with_webhook_steps(plan.steps)})
+        if (nodes := deletable_nodes(plan)) and dialog.ask_to_delete_nodes(nodes):
+            plan = with_deleted_nodes(plan, nodes)
+    dialog.confirm_plan(plan)
+    return plan
 
 
 def run_saved_plan(
@@ -77,7 +94,9 @@ def run_saved_plan(
     session.require_nodes(plan)
     session.check_encryption(plan)
     CheckResults(raises=True).add(*check_environment(plan))  # Only a new plan can change this result.
-    if not request.yes:
+    if request.yes:
+        require_no_destruction(plan)
+    else:
         dialog.show_plan(plan)
         dialog.confirm_plan(plan)
     return _execute(session, plan, CheckedSteps(), request, dialog)

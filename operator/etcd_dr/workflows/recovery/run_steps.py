@@ -29,6 +29,7 @@ from etcd_dr.domain.recovery.steps import (
     FetchSurvivor,
     ManualStep,
     PlaceData,
+    ProtectWorkloads,
     StartEtcd,
     Step,
     TakeSnapshot,
@@ -88,8 +89,10 @@ def _pending_step_ids(execution: RecoveryExecution) -> set[str]:
         step.id for step in builds if step.member in unplaced and not data_directories.is_built(step, execution)
     }
     if any(isinstance(step, BuildData | CheckMachines) and step.id in pending for step in steps):
-        fetches = [step for step in steps if isinstance(step, FetchSnapshot | FetchSurvivor) and step.id in done]
-        pending |= {step.id for step in fetches if not source_data.is_fetched(step, execution)}
+        source_steps = (step for step in steps if isinstance(step, FetchSnapshot | FetchSurvivor | ProtectWorkloads))
+        finished = [step for step in source_steps if step.id in done]
+        if finished and not source_data.is_fetched(finished[-1], execution):
+            pending |= {step.id for step in finished}
     if any(isinstance(step, AwaitMembersStep) and step.id in pending for step in steps):
         started = [step for step in steps if isinstance(step, StartEtcd) and step.id in done]
         pending |= {step.id for step in started if node_steps.inspect_if_exited(step.node, execution) is not None}

@@ -92,6 +92,7 @@ from etcd_dr.workflows.recovery.plan import (
 from etcd_dr.workflows.recovery.separate_nodes import find_obstacles
 from etcd_dr.workflows.recovery.talos_config_check import find_config_differences
 from etcd_dr.workflows.recovery.version_survey import compare_versions
+from etcd_dr.workflows.recovery.workload_preview import needs_preview, preview_workloads
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.encryption import derive_encryption
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
@@ -420,7 +421,11 @@ class RecoverySession:
     def plan(
         self, overview: RecoveryOverview, options: PlanOptions = DEFAULT_OPTIONS, chosen: Candidate | None = None
     ) -> Plan:
-        return self.complete_plan(self.draft_plan(overview, options, chosen), options)
+        """Return a plan to run later, with its consequences for workloads."""
+        plan = self.complete_plan(self.draft_plan(overview, options, chosen), options)
+        if not needs_preview(plan, options):
+            return plan
+        return preview_workloads(plan, overview.assessment, options, self.ports())
 
     def draft_plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None) -> PlanDraft:
         result = overview.result

@@ -34,7 +34,7 @@ from etcd_dr.domain.records import parse_record
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.past_failures import DataFault
-from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, SetDataAside
+from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, SetDataAside, Step
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -70,7 +70,8 @@ def source_file(execution: RecoveryExecution) -> Path:
     return execution.workspace.path("source", "snapshot.db")
 
 
-def is_fetched(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution) -> bool:
+def is_fetched(step: Step, execution: RecoveryExecution) -> bool:
+    """Return whether the source database is as the step has left it."""
     facts = execution.recorder.progress.facts.get(step.id, {})
     path = source_file(execution)
     if execution.workspace.size_bytes(path) != facts.get("size_bytes"):
@@ -422,18 +423,28 @@ def save_talos_file(
 
     The caller must check for truncation, because Talos reports a failed read as the end of the file.
     """
+    return execution.save(path, partial(read_talos_file, execution, node, source, min_bytes=min_bytes))
+
+
+def read_talos_file(
+    execution: RecoveryExecution, node: TalosAdmin, source: str, write: Callable[[bytes], object], *, min_bytes: int = 0
+) -> None:
     limits = execution.limits
     total_deadline = max(limits.copy_deadline(), limits.copy_deadline(min_bytes))
+    with (
+        node.read_stream(source, stall_deadline=limits.stall_deadline, total_deadline=total_deadline) as stream,
+        execution.context.cancellation.on_cancel(stream.cancel),
+    ):
+        for chunk in stream:
+            write(chunk.blob)
 
-    def send(write: Callable[[bytes], object]) -> None:
-        with (
-            node.read_stream(source, stall_deadline=limits.stall_deadline, total_deadline=total_deadline) as stream,
-            execution.context.cancellation.on_cancel(stream.cancel),
-        ):
-            for chunk in stream:
-                write(chunk.blob)
 
-    return execution.save(path, send)
+def describe_edited_source(execution: RecoveryExecution) -> StepFacts:
+    """Verify the source database after records were appended, and return the facts that replace those of its download."""
+    path = source_file(execution)
+    examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)))
+    status = _require_intact(examination, subject=str(path))
+    return _fetched_facts(execution, path, examination, status, digest=_append_trailer(execution, path))
 
 
 def _patch_database(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:

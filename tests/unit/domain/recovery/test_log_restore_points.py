@@ -12,18 +12,15 @@ from etcd_dr.domain.changes.selection import RestorePointSelection
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.recovery.assessment import Assessment, QuorumStatus
 from etcd_dr.domain.recovery.candidate import LogRestorePoint, PlanOptions
-from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.source_choice import (
     LogReadResult,
     SnapshotChoice,
     choose_snapshot,
     end_of_log,
-    find_external_restore_time,
     format_restore_point_flags,
     recent_segment_interval,
     select_log_restore_point,
     snapshot_source,
-    spans_after,
 )
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.snapshots.selection import AtRevision, Selector
@@ -129,49 +126,6 @@ def test_empty_log_has_no_segment_interval() -> None:
     assert recent_segment_interval(ChangeLog()) is None
 
 
-def test_higher_revisions_in_the_same_second_are_after_the_restore_point() -> None:
-    restored = segment(revisions=(101, 110), seconds=(0, 10))
-    discarded = segment(revisions=(111, 120), seconds=(10, 10))
-
-    [span] = spans_after(ChangeLog.of([restored, discarded]), RestorePoint(BASE, (restored,), at(10)), revision=110)
-
-    assert span.segments == (discarded,)
-
-
-def test_one_repeated_revision_reveals_an_external_restore() -> None:
-    before = recording(revisions=(101, 110), seconds=(0, 10))
-    after = recording(revisions=(110, 120), seconds=(60, 70))
-
-    assert find_external_restore_time(ChangeLog.of([before, after]), RestorePoint.of(BASE)) == at(60)
-
-
-def test_external_restore_before_the_restore_point_is_ignored() -> None:
-    before = recording(revisions=(101, 110), seconds=(0, 10))
-    after = recording(revisions=(105, 120), seconds=(60, 70))
-    point = RestorePoint.of(snapshot(at(65), revision=115))
-
-    assert find_external_restore_time(ChangeLog.of([before, after]), point) is None
-
-
-def test_recorder_handover_within_one_second_is_not_an_external_restore() -> None:
-    first = recording(revisions=(101, 110), seconds=(0, 10))
-    second = recording(revisions=(109, 120), seconds=(10, 20))
-
-    assert find_external_restore_time(ChangeLog.of([first, second]), RestorePoint.of(BASE)) is None
-
-
-def test_concurrent_recordings_are_not_an_external_restore() -> None:
-    log = ChangeLog.of(
-        [
-            recording(revisions=(101, 110), seconds=(0, 60)),
-            recording(revisions=(106, 110), seconds=(20, 58)),
-            recording(revisions=(110, 120), seconds=(59, 90)),
-        ]
-    )
-
-    assert find_external_restore_time(log, RestorePoint.of(BASE)) is None
-
-
 def test_change_log_extends_the_chosen_snapshot() -> None:
     choice = choose(BASE, log_result=read_up_to(log_point(revision=110, seconds=30)))
 
@@ -190,10 +144,8 @@ def test_restore_point_without_changes_is_described_as_the_snapshot() -> None:
     assert choice.reasons == ()
 
 
-def test_restore_point_that_discards_writes_is_described_as_requested() -> None:
-    discarded = DiscardedWrites(since=at(10), until=at(20), revisions=5)
-
-    choice = choose(BASE, log_result=replace(read_up_to(log_point()), discarded_writes=discarded))
+def test_explicit_restore_point_is_described_as_requested() -> None:
+    choice = choose(BASE, log_result=replace(read_up_to(log_point()), is_explicit=True))
 
     assert choice.description == "the requested point in time"
 

@@ -210,8 +210,8 @@ def test_wiped_cluster_is_restored_on_one_node_and_the_others_join() -> None:
     plan = plan_for(assess_nodes(node(1), node(2), node(3)))
 
     assert plan.method is RecoveryMethod.RESTORE
-    prepared = ["talos-preflight", "fetch-snapshot", "talos-compare-configs", "build-data", "talos-await-ready"]
-    assert step_kinds(plan) == [*prepared, "talos-bootstrap", "talos-await-members", *FINAL_STEPS]
+    prepared = ["talos-preflight", "fetch-snapshot", "talos-compare-configs", "protect-workloads", "build-data"]
+    assert step_kinds(plan) == [*prepared, "talos-await-ready", "talos-bootstrap", "talos-await-members", *FINAL_STEPS]
     assert plan.expected is not None
     assert plan.expected.cluster_id == f"{expected_ids({'cp2': ('https://10.0.0.2:2380',)}, '')[0]:x}"
     assert [member.name for member in plan.expected.members] == ["cp2"]

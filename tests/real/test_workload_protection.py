@@ -1,0 +1,210 @@
+"""The comparison of a restore point with a newer state, and the edits of the restored data, on a real etcd."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from base64 import b64decode, b64encode
+from dataclasses import replace
+
+import pytest
+
+from builders.workloads import DELETING, SYSTEM_NAMESPACES, claim, entry, key_of, make, node, volume
+from etcd_dr.domain.operator.recovery_requests import plan_fields
+from etcd_dr.domain.recovery.journal import parse_plan_file
+from etcd_dr.domain.recovery.steps import PlaceData
+from etcd_dr.errors import NodeError
+from etcd_dr.workflows.recovery import compare_workloads, workload_step
+from etcd_dr.workflows.recovery.execution import RecoveryLimits
+from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
+from real.local_nodes import LocalNodes
+from scenarios.documented_json import differences, examples
+
+pytestmark = pytest.mark.suite("integration")
+
+NEWER_NODE = node("w2", labels={"confidential": "value"})
+
+
+class ChangedCluster(LocalNodes):
+    """At the snapshot, a claim was being deleted. Afterward, a Node was replaced, and a Secret was created."""
+
+    def live(self):
+        self.put(*SYSTEM_NAMESPACES, volume(), claim(**DELETING), node("w1"))
+        self.compact()
+        self.snapshot = self.save()
+        self.call("deleterange", node("w1"))
+        self.put(NEWER_NODE, make("Secret", "key"))
+        self.compact()
+        return self
+
+    def put(self, *documents):
+        with self.cluster.gateway() as gateway:
+            for document in documents:
+                self.revision = gateway.put_with_retries(*entry(document))
+
+    def compact(self):
+        with self.cluster.gateway() as gateway:
+            gateway.call("/v3/kv/compaction", {"revision": self.revision, "physical": True})
+
+    def call(self, method, document):
+        with self.cluster.gateway() as gateway:
+            return gateway.call_with_retries(f"/v3/kv/{method}", {"key": b64encode(key_of(document)).decode()})
+
+    def get(self, document):
+        return next((json.loads(b64decode(kv["value"])) for kv in self.call("range", document).get("kvs", ())), None)
+
+    def save(self):
+        return re.search(r"\d{8}T\d{6}Z-[0-9a-f]+", self.cli("snapshot", "save").out)[0]
+
+    def restore(self, *flags, **options):
+        return self.cli("restore", self.snapshot, "--allow-data-loss", *flags, **options)
+
+    def save_plan(self, *flags):
+        return self.plan("--snapshot", self.snapshot, "--allow-data-loss", *flags)
+
+    @property
+    def policy(self):
+        return self.get(volume())["spec"]["persistentVolumeReclaimPolicy"]
+
+
+@pytest.fixture
+def site(fresh_cluster, tmp_path):
+    return ChangedCluster(fresh_cluster(size=1), tmp_path).live()
+
+
+def fail(*_):
+    raise NodeError("injected")
+
+
+def test_every_output_has_the_same_consequences(site):
+    dry_run = site.cli("restore", "--dry-run")
+    impact = site.restore("--dry-run", "-o", "json").document["workloads"]
+    plan = parse_plan_file(site.save_plan().read_bytes(), subject="plan")
+    result = site.restore("--yes", "-o", "json")
+
+    assert (dry_run.status, result.status) == (0, 0), dry_run.out + result.err
+    report = result.document["report"]
+    assert report["workloads"] == impact == plan.workloads.model_dump(mode="json")
+    assert list(differences(examples()["restore --dry-run"]["workloads"], impact)) == []
+    assert {row.kind for row in plan.chosen.given_up.kinds} == {"nodes", "secrets"}
+    [markdown] = (site.directory / "state").rglob("report.md")
+    for text in (dry_run.out, result.err, markdown.read_text(), str(plan_fields(plan)["plan"])):
+        for name in ("the running cluster", "pv/disk", "nodes/w1", "nodes/w2", "secrets/key"):
+            assert name in text
+    assert "change the reclaim policy from Delete to Retain" in markdown.read_text()
+    assert f"restore secrets/key -n shop --from {report['safety_snapshot']['snapshot_id']}" in markdown.read_text()
+    assert report["verification"]["is_as_predicted"] is True
+    assert (site.policy, site.get(NEWER_NODE)) == ("Retain", NEWER_NODE)
+    assert site.get(node("w1"))
+    assert not site.get(make("Secret", "key"))
+
+
+def test_removed_node_is_deleted_with_consent(site):
+    with site.spawn("restore", site.snapshot, "--allow-data-loss") as terminal:
+        terminal.answer("Leave 1 Node deleted", "yes")
+        terminal.sendline(terminal.confirmation())
+        assert terminal.status_after("recovered and verified") == 0
+
+    assert site.get(node("w1")) is None
+    assert site.get(NEWER_NODE)
+
+
+def test_exact_restore_changes_nothing_and_needs_consent_to_destroy_data(site):
+    plan = site.save_plan("--exact")
+    for refused in (site.restore("--exact", "--yes"), site.cli("recover", "run", "--plan", plan, "--yes")):
+        assert refused.status != 0
+        assert "would delete pv/disk" in " ".join(refused.err.split())
+    assert site.get(NEWER_NODE)
+
+    assert site.restore("--exact", "--yes", "--ignore-check", "workloads.data").status == 0
+    assert (site.policy, site.get(NEWER_NODE), site.get(node("w1"))) == ("Delete", None, node("w1"))
+
+
+def test_changes_after_the_plan_are_protected_too(site):
+    plan = site.save_plan("--no-bump")
+    site.put(node("w3"))
+
+    assert site.cli("recover", "run", "--plan", plan, "--yes").status == 0
+    assert site.get(node("w3"))
+
+
+def test_database_of_a_stopped_member_is_compared(site):
+    site.stop("m1")
+
+    result = site.cli("restore", "--revision", "6", "--allow-data-loss", "--yes")
+
+    assert "compared with the data of member m1" in result.err
+    assert site.get(NEWER_NODE)
+
+
+def test_later_snapshot_is_compared_instead_of_an_emptied_cluster(site):
+    later = site.save()
+    site.call("deleterange", SYSTEM_NAMESPACES[0])
+    site.call("deleterange", NEWER_NODE)
+    site.put(make("Namespace", "kube-system", uid="recreated"), node("stranger"))
+
+    report = site.restore("--yes", "-o", "json").document["report"]
+
+    assert report["workloads"]["compared_with"] == f"snapshot {later}"
+    assert f"secrets/key -n shop --from {later}" in "\n".join(report["afterwards"])
+    assert site.get(NEWER_NODE)
+    assert not site.get(node("stranger"))
+
+
+def test_slow_comparison_is_abandoned_but_the_volume_is_still_protected(site, monkeypatch):
+    monkeypatch.setattr(RecoveryLimits, "comparison_deadline", lambda *_: 0)
+
+    result = site.restore("--yes")
+
+    assert result.status == 0, result.err
+    assert "took longer" in result.err
+    assert "No newer state is readable" in result.err
+    assert site.policy == "Retain"
+
+
+def test_failed_comparison_stops_only_a_plan_that_has_promised_changes(site, monkeypatch):
+    plan = site.save_plan()
+    monkeypatch.setattr(compare_workloads, "analyze", fail)
+
+    assert "cannot make the confirmed" in " ".join(site.cli("recover", "run", "--plan", plan, "--yes").err.split())
+    assert site.cli("recover", "abort", "--yes").status == 0
+    result = site.restore("--yes")
+
+    assert result.status == 0, result.err
+    assert "the comparison failed" in result.err
+
+
+def test_interrupted_edit_is_repeated_on_a_new_download(site, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(workload_step, "describe_edited_source", fail)
+        assert "protect-workloads failed" in " ".join(site.restore("--yes").err.split())
+
+    report = site.cli("recover", "resume", "-o", "json").document["report"]
+
+    assert report["verification"]["is_as_predicted"] is True
+    assert len(report["workloads"]["edits"]) == 3
+
+
+def test_another_machine_gives_the_remaining_members_the_same_edits(fresh_cluster, tmp_path, monkeypatch):
+    site = ChangedCluster(fresh_cluster(size=3), tmp_path)
+    recipient = site.cli("config", "keygen", "--to", tmp_path / "key").out.strip()
+    site.document["encryption"] = {"recipients": [recipient], "identity_files": [str(tmp_path / "key")]}
+    site.write()
+    site.live()
+    install = STEP_HANDLERS[PlaceData]
+    failing = replace(install, execute=lambda step, run: (fail if step.node == "m3" else install.execute)(step, run))
+    with monkeypatch.context() as patch:
+        patch.setitem(STEP_HANDLERS, PlaceData, failing)
+        assert "injected" in site.restore("--yes").err
+    entries = [json.loads(path.read_text()) for path in (tmp_path / "state").rglob("0*.json")]
+    shutil.rmtree(tmp_path / "state")
+    monkeypatch.setattr(compare_workloads, "analyze", fail)
+
+    report = site.cli("recover", "resume", "-o", "json").document["report"]
+
+    assert (report["verification"]["is_as_predicted"], report["verification"]["members"]) == (True, 3)
+    assert site.get(NEWER_NODE) == NEWER_NODE
+    [edits] = [entry["facts"]["edits"] for entry in entries if "edits" in entry["facts"]]
+    assert b64decode(edits).startswith(b"age-encryption.org")
+    assert "confidential" not in str(entries)

@@ -1,0 +1,132 @@
+"""A restore of a cluster whose machines and applications have changed since the snapshot."""
+
+from __future__ import annotations
+
+import re
+import shutil
+
+import pytest
+
+from builders.restore_output import visible_text
+from real.kubeadm import addons
+from real.kubeadm.applications import Applications
+from real.kubeadm.machines import wait_for
+from real.kubeadm.production import ENCRYPTION_CONFIG, WORKER, ProductionSite
+from real.kubeadm.rebuilds import FLAGS, KILLED, last_report, run_until_killed, succeed
+from real.kubeadm.sites import CREDENTIALS, KubeadmSite
+
+pytestmark = [pytest.mark.suite("workloads"), pytest.mark.timeout(2400)]
+
+CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
+
+
+def test_restore_does_not_harm_what_has_changed(make_site, stock_program):
+    """The steps form one test, because each depends on the state that the previous step has left."""
+    site = make_site(ProductionSite, 1)
+    site.add_worker("storage", 7)
+    site.kubectl("taint", "node", "storage", "dedicated=storage:NoSchedule")
+    applications = Applications(site, "storage", stock_program("busybox"))
+    user = site.save_snapshot()
+    snapshot = applications.save_snapshot_at_a_bad_time(user)
+    applications.move_on()
+    change_machines(site)
+    nodes = describe_nodes(site)
+    restore = f"restore {snapshot} --allow-data-loss"
+
+    # An abort returns to the newer state.
+    screen = " ".join(visible_text(kill(user, restore, at="verify-cluster")).split())
+    for name in ("pv/orders", "cronjobs/billing", "statefulsets/db", "nodes/cp2", "nodes/worker2", "nodes/worker "):
+        assert name in screen
+    succeed(user, "recover abort --yes")
+    site.cluster.wait_for_api("cp1")
+    assert site.get_json("secret/newer-key")
+    assert describe_nodes(site) == nodes
+    assert applications.log("db") == ["start 16", "stop 16", "start 17"]
+
+    # The last run has only the journal in the store, and the newer state is no longer running.
+    kill(user, restore, at="protect-workloads")
+    kill(user, "recover resume", at="set-data-aside-cp1")
+    shutil.rmtree(user.home / ".local/state/etcd-dr")
+    assert "is recovered and verified" in succeed(user, "recover resume")
+
+    restored_nodes = describe_nodes(site)
+    assert restored_nodes.pop(WORKER)
+    assert restored_nodes == nodes
+    addons.fetch_page_from_new_pods(site.cluster, {"worker2": "cp1", "cp2": "cp2"})
+    applications.wait_for_database(16)
+    applications.assert_unharmed()
+    restore_the_forgotten_secret(site, user)
+    follow_the_advice_against_a_downgrade(site, user, applications, restore)
+
+
+def change_machines(site):
+    site.cluster.join("cp2")
+    site.add_worker("worker2", 8)
+    site.kubectl("label", "node", "worker2", "example.com/pool=new")
+    site.kubectl("taint", "node", "worker2", "example.com/pool=new:PreferNoSchedule")
+    for app in ("web", "webhook"):
+        site.kubectl("drain", WORKER, "--ignore-daemonsets", f"--pod-selector=app={app}")
+    site.cluster.destroy(WORKER)
+    site.kubectl("delete", "node", WORKER)
+    addons.fetch_page_from_new_pods(site.cluster, {"worker2": "cp1"})
+
+
+def describe_nodes(site):
+    return {
+        node["metadata"]["name"]: (
+            node["metadata"]["uid"],
+            node["metadata"]["labels"],
+            node["spec"].get("podCIDRs"),
+            [taint for taint in node["spec"].get("taints", ()) if not taint["key"].startswith("node.kubernetes.io/")],
+        )
+        for node in site.get_json("nodes")["items"]
+    }
+
+
+def kill(user, command, *, at):
+    result = run_until_killed(user, command, at=at)
+    assert result.status == KILLED, result.output
+    return result.output
+
+
+def restore_the_forgotten_secret(site, user):
+    [command] = re.findall(r"etcd-dr objects restore secrets/newer-key .*", "\n".join(last_report(user)["afterwards"]))
+    root = site.user(site.machines[0], "root")
+    root.copy_in(user.home / "etcd-dr.key")
+    access = f"--kubeconfig /etc/kubernetes/admin.conf --encryption-config {ENCRYPTION_CONFIG}"
+
+    root.succeed(f"{CREDENTIALS}\n{command} {FLAGS} {access} --yes")
+
+    assert site.get_json("secret/newer-key")
+
+
+def follow_the_advice_against_a_downgrade(site, user, applications, restore):
+    applications.upgrade_database()
+    applications.wait_for_database(17)
+    earlier = applications.log("db")
+    storage = site.cluster.machines["storage"]
+
+    storage.run("systemctl", "stop", "kubelet")
+    assert "db:16, on storage" in succeed(user, f"{restore} --yes --ssh-node 10.0.0.1 --ssh-node 10.0.0.2")
+    applications.upgrade_database()
+    storage.run("systemctl", "start", "kubelet")
+
+    wait_for("a restart of the database", lambda: len(applications.log("db")) >= len(earlier) + 2, seconds=300)
+    assert applications.log("db") == [*earlier, "stop 17", "start 17"]
+
+
+def test_newer_control_plane_node_keeps_its_role_without_any_newer_data(make_site):
+    site = make_site(KubeadmSite, 1)
+    site.install_and_save_snapshot()
+    user = site.move_to_workstation()
+    site.cluster.join("cp2")
+    site.machines.append(site.cluster.machines["cp2"])
+    site.destroy_etcd_data()
+
+    screen = succeed(user, "restore --ssh-node 10.0.0.1 --ssh-node 10.0.0.2")
+
+    assert "No newer state is readable" in screen
+    node = site.cluster.get_json("node/cp2")
+    assert node["metadata"]["labels"].keys() >= {CONTROL_PLANE, "kubernetes.io/hostname"}
+    assert {"key": CONTROL_PLANE, "effect": "NoSchedule"} in node["spec"]["taints"]
+    site.cluster.kubectl("wait", "node/cp2", "--for=condition=Ready", "--timeout=100s")
