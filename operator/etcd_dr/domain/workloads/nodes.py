@@ -93,7 +93,7 @@ def _with_role_of(source: StoredObject, node: StoredObject) -> StoredObject:
 
 
 def _with_marks(node: StoredObject, labels: Mapping[str, str], taints: Sequence[ObjectBody]) -> StoredObject:
-    """Add the labels and taints whose keys the Node lacks. If there are none, return `node` itself."""
+    """Add any missing labels and taints. If nothing changes, return `node` itself."""
     present = node.body.texts(*_TAINTS, _TAINT_KEY)
     added = [taint for taint in taints if taint.text(_TAINT_KEY) not in present]
     if not added and labels.keys() <= node.labels.keys():

@@ -1,6 +1,6 @@
-"""Summarizes the pods that have changed, and keeps restored pods from colliding with those that replaced them.
+"""Summarizes the pods that have changed, and keeps restored pods from colliding with their replacements.
 
-A kubelet stops every pod that the restored data lacks, and starts every pod that it assigns to the node. It does both
+A kubelet stops the pods that are missing from the restored data, and starts the restored pods. It does both
 at once, without the order that a controller would keep.
 """
 
