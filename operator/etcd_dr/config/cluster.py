@@ -32,6 +32,7 @@ from etcd_dr.config.durations import (
     parse_duration,
 )
 from etcd_dr.config.fields import ClusterName, CorrectableValue, Count, FilePath, Number, Section, Text, TimeZoneName
+from etcd_dr.domain.cron_aliases import CRON_ALIASES
 from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import ConfigError
@@ -39,15 +40,6 @@ from etcd_dr.errors import ConfigError
 if TYPE_CHECKING:
     from etcd_dr.domain.retention.policy import RetentionPolicy
 
-CRON_ALIASES = {
-    "@hourly": "0 * * * *",
-    "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
-    "@weekly": "0 0 * * 0",
-    "@monthly": "0 0 1 * *",
-    "@yearly": "0 0 1 1 *",
-    "@annually": "0 0 1 1 *",
-}
 _ZONE = re.compile(r"(?:CRON_)?TZ=(\S+)\s+(.+)")
 _EVERY = re.compile(r"(?:@?every\s+)?((?:\d+(?:\.\d+)?\s*[a-z]+\s*)+|P[\dTWDHMS.]+)", re.IGNORECASE | re.ASCII)
 _MINUTE = timedelta(minutes=1)

@@ -11,6 +11,7 @@ from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 
+from etcd_dr.domain.cron_aliases import CRON_ALIASES
 from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.finished_tasks import completion_evidence
 from etcd_dr.domain.objects.stored import SPEC, STATUS, StoredObject
@@ -24,15 +25,6 @@ CRON_JOB_SUSPEND = ObjectField(4, "suspend")
 _SUCCEEDED = (STATUS, ObjectField(5, "succeeded"))
 _LAST_SCHEDULE = (STATUS, ObjectField(4, "lastScheduleTime"))
 _LAST_SUCCESS = (STATUS, ObjectField(5, "lastSuccessfulTime"))
-_SCHEDULE_MACROS = {
-    "@hourly": "0 * * * *",
-    "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
-    "@weekly": "0 0 * * 0",
-    "@monthly": "0 0 1 * *",
-    "@yearly": "0 0 1 1 *",
-    "@annually": "0 0 1 1 *",
-}
 
 
 def check_jobs(states: ClusterStates, pods: PodChanges) -> RuleResults:
@@ -141,7 +133,7 @@ def _last_due_time(schedule: str, time_zone: str, now: datetime) -> datetime | N
         time_zone, _, schedule = schedule.partition("=")[2].partition(" ")
     try:
         start = (now + timedelta(seconds=1)).astimezone(ZoneInfo(time_zone) if time_zone else UTC)
-        expression = _SCHEDULE_MACROS.get(schedule, schedule).replace("?", "*")
+        expression = CRON_ALIASES.get(schedule, schedule).replace("?", "*")
         return next(CronSim(expression, start, reverse=True)).astimezone(UTC)
     except (CronSimError, StopIteration, KeyError, ValueError, OSError):
         return None
