@@ -69,7 +69,7 @@ class PlannerSession:
         self._source = source
         self.node_error = node_error
         self.target = SimpleNamespace(require_store=lambda: None, has_members=True, new_nodes=())
-        self.context = SimpleNamespace(raise_if_cancelled=lambda: None)
+        self.context = SimpleNamespace(cancellation=SimpleNamespace(is_cancelled=False))
 
     def assess(self, choice: RecoveryChoice) -> RecoveryOverview:
         result = self._source if isinstance(self._source, PlanningResult) else self._source(choice)

@@ -18,6 +18,7 @@ from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
+from etcd_dr.workflows.recovery.dialog import CANCELED_WITHOUT_CHANGES
 
 _Parsed = TypeVar("_Parsed")
 
@@ -104,6 +105,4 @@ class Prompter:
         return response.strip()
 
     def _cancellation_error(self) -> Cancelled:
-        return Cancelled(
-            "the recovery was canceled before any changes were made", subject=self._subject, next_step=self.retry_hint
-        )
+        return Cancelled(CANCELED_WITHOUT_CHANGES, subject=self._subject, next_step=self.retry_hint)

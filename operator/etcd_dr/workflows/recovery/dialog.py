@@ -21,6 +21,8 @@ from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.workflows.recovery.session import RecoveryOverview
 
+CANCELED_WITHOUT_CHANGES = "the recovery was canceled before any changes were made"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreRequest:

@@ -18,7 +18,7 @@ from etcd_dr.domain.recovery.planner import build_no_method_error
 from etcd_dr.errors import Cancelled, EtcdDrError, NothingPossible, RecoveryLocked
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.ports.control_plane import SchedulingBlocker
-from etcd_dr.workflows.recovery.dialog import RecoveryDialog, RestoreRequest
+from etcd_dr.workflows.recovery.dialog import CANCELED_WITHOUT_CHANGES, RecoveryDialog, RestoreRequest
 from etcd_dr.workflows.recovery.run import unblock_scheduling
 from etcd_dr.workflows.recovery.session import RecoveryOverview, RecoverySession
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -48,7 +48,7 @@ class Selection:
     def reassess(self, choice: RecoveryChoice, dialog: RecoveryDialog) -> Selection:
         with dialog.waiting_for(_INSPECTION):
             overview = self.session.assess(choice)
-        self.session.context.raise_if_cancelled()
+        _raise_if_cancelled(self.session, self.overview)
         method = overview.restore if self.method.way is RecoveryMethod.RESTORE else self.method
         return replace(self, overview=overview, choice=choice, method=method)
 
@@ -74,13 +74,18 @@ def inspect_cluster(session: RecoverySession, request: RestoreRequest, dialog: R
     dialog.show_inspection()
     with dialog.waiting_for(_INSPECTION):
         overview = session.assess(request.choice)
-    session.context.raise_if_cancelled()
+    _raise_if_cancelled(session, overview)
     if not request.is_dry_run:  # A dry run reports these problems with its checks.
         raise_if_locked(overview)
         if session.node_error is not None and overview.recommended is None and not request.offers_all_methods:
             raise _node_access_error(session, session.node_error)
     dialog.show_assessment(overview)
     return overview
+
+
+def _raise_if_cancelled(session: RecoverySession, overview: RecoveryOverview) -> None:
+    if session.context.cancellation.is_cancelled:
+        raise Cancelled(CANCELED_WITHOUT_CHANGES, subject=overview.assessment.cluster)
 
 
 def raise_if_locked(overview: RecoveryOverview) -> None:
