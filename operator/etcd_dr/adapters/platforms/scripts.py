@@ -300,6 +300,7 @@ cp -al -- "$source" "$partial" 2>/dev/null || copy --reflink=auto 2>/dev/null ||
     + _COMMIT
 )
 
+# Prints its result last. If etcd-dr was killed, printing ends the script with SIGPIPE.
 REVERT_DATA = (
     _DATA_PREAMBLE
     + """\
@@ -308,18 +309,18 @@ abandon() {
   while [ -e "$to$3" ]; do number=$((number + 1)); to=$2-abandoned-$number; done
   if [ -n "$3" ]; then mkdir_like "$to" "$d"; fi
   mv -- "$1" "$to$3"
-  echo 1
+  changed=1
 }
 put_back() {
   if [ -e "$2$3" ]; then
     if [ -e "$1" ]; then abandon "$1" "$2" "$3"; fi
     mv -- "$2$3" "$1"
-    echo 1
+    changed=1
   elif is_ours "$1"; then
     abandon "$1" "$2" "$3"
   fi
 }
-is_new=
+changed= is_new=
 if [ -n "$tail" ] && [ ! -d "$kept" ] && is_ours "$member"; then is_new=1; fi
 if [ -n "$w" ]; then put_back "$w" "$w_aside" ""; fi
 put_back "$member" "$kept" "$tail"
@@ -327,6 +328,7 @@ if [ -n "$is_new" ]; then rmdir -- "$d" 2>/dev/null || true; fi
 if [ -n "$tail" ] && [ -d "$kept" ]; then rmdir -- "$kept" 2>/dev/null || true; fi
 clear_partials
 settle "$(dirname -- "$kept")"
+if [ -n "$changed" ]; then echo 1; fi
 """
 )
 
