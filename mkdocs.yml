@@ -166,7 +166,6 @@ nav:
       - concepts/security-model.md
       - concepts/retention-rules.md
       - concepts/multiple-stores.md
-      - concepts/cluster-identity.md
       - concepts/health-checks.md
       - concepts/recovery-readiness.md
       - concepts/high-availability.md

@@ -112,8 +112,8 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
     "snapshot list": {
         "snapshots": "sorted from newest to oldest",
         "snapshots.caution": (
-            "null, or a warning against restoring this snapshot, with `message` and `kind` (`emptied-cluster` or "
-            "`before-recovery`)"
+            "null, or a warning against restoring this snapshot, with `message` and `kind` (`emptied-cluster`, "
+            "`before-recovery` or `clone`)"
         ),
         "unsigned": "snapshots without a trusted signature; they are not included in `snapshots`",
         "hidden": "hidden snapshots, newest first, with `snapshot_id`, `taken_at` and `hidden_at` (for a previous "

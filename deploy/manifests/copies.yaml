@@ -464,7 +464,8 @@ spec:
                 description: The reason why you probably should not restore this snapshot,
                   or `none`. `emptied-cluster` means that the snapshot was taken after
                   the cluster had lost its data. `before-recovery` marks the safety
-                  snapshot of a recovery.
+                  snapshot of a recovery, and `clone` a snapshot from a copy of the
+                  cluster on other machines.
                 type: string
               claimedBy:
                 description: The operator process that handles this request.

@@ -185,7 +185,9 @@ class FakeEnvironment:
     ) -> SnapshotOutcome:
         """Advance the clock by a minute and take a snapshot. `options` are fields of `TakeSnapshotRequest`."""
         self.clock.advance(60)
-        request = TakeSnapshotRequest(reason="on-demand", taken_by="test", labels=labels or {}, fencing=7, **options)
+        request = TakeSnapshotRequest(
+            taken_by="test", labels=labels or {}, fencing=7, **{"reason": "on-demand"} | options
+        )
         return take_snapshot(request, dependencies=self.ports, hooks=hooks)
 
     def verify(

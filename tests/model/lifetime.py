@@ -1,4 +1,4 @@
-"""A model of a one-member cluster over time, which knows which data its user wants back.
+"""A model of a cluster over time, which knows which data its user wants back.
 
 This module describes etcd and its user, not etcd-dr. It must not import the product.
 """
@@ -24,19 +24,20 @@ class Write(NamedTuple):
 
 @dataclass(frozen=True)
 class Disk:
-    """The data of the member. `entries` is the length of its Raft log."""
+    """The data of every member. `entries` is the length of the Raft log."""
 
     writes: tuple[Write, ...] = ()
     revision: int = 1
     entries: int = _STARTUP_ENTRIES
     cluster_id: int = ORIGINAL_ID
+    compacted_at: int = 0
 
     def with_write(self, key: str, value: str | None) -> Disk:
         write = Write(self.revision + 1, key, value)
         return replace(self, writes=(*self.writes, write), revision=write.revision, entries=self.entries + 1)
 
     def restored(self, *, cluster_id: int, revision: int) -> Disk:
-        return Disk(self.writes, revision, _STARTUP_ENTRIES, cluster_id)
+        return Disk(self.writes, revision, _STARTUP_ENTRIES, cluster_id, self.compacted_at)
 
     def contains(self, other: Disk) -> bool:
         return self.writes[: len(other.writes)] == other.writes
@@ -58,7 +59,7 @@ class SavedSnapshot:
 class Lifetime:
     """The cluster, everything that was ever saved from it, and the user's wish.
 
-    - `disk` is None if the member has lost its disk and is stopped.
+    - `disk` is None if the members have lost their disks and are stopped.
     - `wanted` is the data that the user would like to have. It follows `disk` until a disaster or a mistake.
     - `mistake` is the write that the user is trying to roll back.
     - `doubts` has the reasons why the store may show more than one plausible history.
@@ -71,7 +72,23 @@ class Lifetime:
     snapshots: list[SavedSnapshot] = field(default_factory=list)
     old_copy: Disk | None = None
     doubts: set[str] = field(default_factory=set)
+    members: tuple[str, ...] = ()
     _numbers: count[int] = field(default_factory=count)
+
+    def __post_init__(self) -> None:
+        self.members = self.members or self.new_machines(1)
+
+    def new_machines(self, number: int) -> tuple[str, ...]:
+        return tuple(f"{self.name}{next(self._numbers)}" for _ in range(number))
+
+    def new_cluster_id(self) -> int:
+        return 0xA000 + next(self._numbers)
+
+    def continue_with(self, disk: Disk) -> None:
+        """Change the disk in a way that loses no write."""
+        assert self.is_as_wanted
+        assert disk.writes == self.wanted.writes
+        self.disk = self.wanted = disk
 
     @property
     def is_as_wanted(self) -> bool:
@@ -109,9 +126,12 @@ class Lifetime:
         self.wanted = self.disk
         self.mistake = None
 
-    def recover(self, source: Disk) -> None:
+    def recovered(self, source: Disk, cluster_id: int) -> Disk:
         highest = max(snapshot.disk.revision for snapshot in self.snapshots)
-        self.disk = source.restored(cluster_id=0xA000 + next(self._numbers), revision=highest + BUMP)
+        return source.restored(cluster_id=cluster_id, revision=highest + BUMP)
+
+    def recover(self, source: Disk, cluster_id: int) -> None:
+        self.disk = self.recovered(source, cluster_id)
         self.old_copy = None
         self.doubts.clear()
         self.accept()

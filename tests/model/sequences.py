@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from builders.planning import PlanningHarness
 from builders.planning_result import PlanningResult
 from builders.restore_output import confirmed_plan
+from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
@@ -31,10 +31,13 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import StoreJournal
 from etcd_dr.workflows.recovery.plan import PlanAuthor
 from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.take import RECOVERY_REASON
 from fakes.control_plane import FakeData
+from fakes.etcd import named_member
 from fakes.etcd_database import EtcdDatabase
-from model.lifetime import Disk, Lifetime, SavedSnapshot
+from model.lifetime import BUMP, Disk, Lifetime, SavedSnapshot
 
+_DAY = 24 * 3600
 _OTHER_CLUSTER_ID = 0xABC
 _RESTORE_COMMAND = re.compile(r"etcd-dr restore (?:--store (?P<store>\w+)|(?P<snapshot>\d{8}T\S+).*)")
 
@@ -45,7 +48,8 @@ class _DatabaseFiles(FakeData):
 
     def record(self, revision: int) -> tuple[bytes, bytes]:
         assert self.stored is not None
-        last = [record for record in self.stored.records if record.main <= revision][-1]
+        oldest, *later = self.stored.records
+        last = [oldest, *(record for record in later if record.main <= revision)][-1]
         return last.revision_key, last.stored
 
 
@@ -59,9 +63,6 @@ class _Site(PlanningHarness):
         self._directory = directory
         self.life = life
         self.store.lose(self.layout.marker)
-        self.set_members("cp1")
-        self.cluster.hash_of = self._true_hash
-        self.member("cp1").peer_urls = (f"https://{life.name}.example:2380",)
         self.own_archive = replace(self.archive, name=life.name)
         self.journal = StoreJournal(self.own_archive)
 
@@ -73,38 +74,46 @@ class _Site(PlanningHarness):
         return replace(main, copies=tuple(copies))
 
     def show_disk(self) -> None:
-        disk = self.life.disk
+        life = self.life
+        self.set_members(*life.members)
+        self.cluster.hash_of = self._true_hash
+        self.set_nodes(life.members)
+        for name in ("connector", "probe"):
+            vars(self).pop(name, None)
+        disk = life.disk
         if disk is None:
-            self.wipe("cp1")
+            self.wipe(*life.members)
             return
         self.set_database(_database_of(disk))
-        member = self.member("cp1")
         self.cluster.cluster_id = disk.cluster_id
-        member.start()
-        node = self.node("cp1")
-        node.is_running = True
-        node.data = _DatabaseFiles(
-            member.database,
-            disk.cluster_id,
-            member.id,
-            disk.revision,
-            applied_index=disk.entries,
-            stored=self.database,
-        )
-
-    def save(self, *, is_safety: bool = False, is_recovered: bool = False) -> None:
-        """Take a snapshot, unless the member is down or the store rejects its data."""
-        if self.life.disk is None:
-            return
-        self.show_disk()
-        with suppress(ForeignCluster):
-            outcome = self.take_snapshot(
-                labels={SAFETY_LABEL: "true"} if is_safety else {},
-                accept_new_cluster_id=is_safety or is_recovered,
-                is_data_chosen=is_recovered,
+        for member in self.cluster.members:
+            self.node(member.name).data = _DatabaseFiles(
+                member.database,
+                disk.cluster_id,
+                member.id,
+                disk.revision,
+                applied_index=disk.entries,
+                stored=self.database,
             )
-            assert outcome.snapshot.is_verified
-            self.life.snapshots.append(SavedSnapshot(str(outcome.snapshot.id), self.life.disk, is_safety))
+
+    def save(self, *, is_safety: bool = False, is_recovered: bool = False, accepts: bool = False) -> bool:
+        """Take a snapshot, and return False if the members are down or the store rejects their data."""
+        if self.life.disk is None:
+            return False
+        self.show_disk()
+        try:
+            outcome = self.take_snapshot(
+                reason=RECOVERY_REASON if is_safety or is_recovered else "scheduled",
+                labels={SAFETY_LABEL: "true"} if is_safety else {},
+                accept_new_cluster_id=is_safety or is_recovered or accepts,
+                is_data_chosen=not is_safety,
+            )
+        except ForeignCluster:
+            assert self.life.doubts, "the snapshot is rejected although nothing has been lost"
+            return False
+        assert outcome.snapshot.is_verified
+        self.life.snapshots.append(SavedSnapshot(str(outcome.snapshot.id), self.life.disk, is_safety))
+        return True
 
 
 def _database_of(disk: Disk) -> EtcdDatabase:
@@ -115,6 +124,8 @@ def _database_of(disk: Disk) -> EtcdDatabase:
         database.transact([(write.key.encode(), None if write.value is None else write.value.encode())])
     if disk.revision > database.revision:
         database.bump_revision(disk.revision - database.revision)
+    if disk.compacted_at > max(database.compact_revision, 0):
+        database.compact(disk.compacted_at)
     return database
 
 
@@ -126,6 +137,7 @@ class Player:
         self.site = _Site(directory / "own", self.life)
         other_disk = Disk(cluster_id=_OTHER_CLUSTER_ID)
         self.other = _Site(directory / "other", Lifetime("other", other_disk, other_disk))
+        self.clone: Lifetime | None = None
         self.other.clock.advance(30)  # The two clusters must not have the same snapshot IDs.
         self.other.life.write(40)
         self.other.save()
@@ -140,8 +152,13 @@ class Player:
         """Play the events, and then check that the user can get the wanted data back."""
         for event in events:
             self.site.clock.advance(600)
-            EVENTS[event](self)
+            if event in EVENTS:
+                EVENTS[event](self)
+            elif self.life.is_as_wanted:
+                HARMLESS_EVENTS[event](self)
             self._check_latest()
+            if not self.life.doubts and self.life.is_as_wanted and not self.site.configured:
+                self._check_no_loss_is_reported()
         if self.life.is_as_wanted:
             self.lose_disk()
         self.restore()
@@ -170,11 +187,59 @@ class Player:
         self.life.replace_disk(source.restored(cluster_id=source.cluster_id, revision=source.revision), cause="restore")
         self.write(2)
 
+    # Harmless events
+
+    def change_members(self, *, kept: int, added: int) -> None:
+        self.life.members = (*self.life.members[:kept], *self.life.new_machines(added))
+        self.stay_quiet(days=0)
+        self.site.save()  # as the operator does
+
+    def stay_quiet(self, *, days: int) -> None:
+        """Health checks add Raft entries, but no revisions."""
+        self.site.clock.advance(days * _DAY)
+        self.life.continue_with(replace(self.life.wanted, entries=self.life.wanted.entries + 4 + 500 * days))
+
+    def compact(self) -> None:
+        self.life.continue_with(replace(self.life.wanted, compacted_at=self.life.wanted.revision))
+
+    def restore_manually(self, *, bump: int = 0, keeps_id: bool = False) -> None:
+        disk = self.life.wanted
+        cluster_id = disk.cluster_id if keeps_id else self.life.new_cluster_id()
+        self.life.continue_with(disk.restored(cluster_id=cluster_id, revision=disk.revision + bump))
+
+    def move_by_hand(self) -> None:
+        self.restore_manually()
+        self.life.members = self.life.new_machines(1)
+        self.site.save()
+
+    def save_with_wrong_clock(self, seconds: int) -> None:
+        self.write(2)
+        self.site.clock.advance(seconds)
+        self.site.save()
+        self.site.clock.advance(-seconds)
+
+    def save_clone(self) -> None:
+        """Save from a staging cluster that was restored from this cluster's data and has its backup settings."""
+        if self.clone is None:
+            disk = self.life.recovered(self.life.wanted, self.life.new_cluster_id())
+            self.clone = Lifetime("staging", disk, disk, doubts={"clone"})
+        self.clone.write(3)
+        self.site.life = self.clone
+        self.site.save()
+        self.site.life = self.life
+
+    def run_for_months(self) -> None:
+        for _ in range(4):
+            self.stay_quiet(days=35)
+            self.write(2)
+            self.site.save()
+            self.prune(RetentionPolicy(keep_last=1, keep_monthly=2))
+        unpinned = [snapshot for snapshot in self._own_catalog().snapshots if not snapshot.is_pinned]
+        assert self.life.doubts or len(unpinned) == 2, "retention keeps old snapshots forever"
+
     # The stores
 
     def prune(self, policy: RetentionPolicy) -> None:
-        if "early abort" in self.life.doubts:
-            return  # Without a safety snapshot, retention does not know about the attempt (docs/concepts/histories.md).
         configured, self.site.configured = self.site.configured, []
         self.site.apply_retention(policy)
         self.site.configured = configured
@@ -185,17 +250,18 @@ class Player:
 
     # The user
 
-    def accept_current_data(self) -> None:
-        """Take a snapshot and pin it, or use --accept-new-cluster-id if the store rejects the snapshot."""
+    def save_and_pin(self, *, by_user: bool) -> bool:
+        if is_saved := self.site.save():
+            pin = Pin(at=self.site.clock.now(), by="user", accepts_history=by_user)
+            key = self.site.layout.pin(SnapshotId.parse(self.life.snapshots[-1].id))
+            self.site.store.add_object(key, canonical_json(pin))
+        return is_saved
+
+    def accept_current_data(self, *, by_pin: bool) -> None:
         if self.life.disk is None or not self.life.disk.keys:
             return
-        count = len(self.life.snapshots)
-        self.site.save()
-        if len(self.life.snapshots) == count:
-            self.site.save(is_recovered=True)
-        else:
-            pin = Pin(at=self.site.clock.now(), by="user")
-            self.site.store.add_object(self.site.layout.pin(self._own_catalog().newest.id), canonical_json(pin))
+        if not (by_pin and self.save_and_pin(by_user=True)):
+            self.site.save(accepts=True)
         self.life.accept()
         self.life.old_copy = None
         self.life.doubts.clear()
@@ -213,7 +279,8 @@ class Player:
     def restore(self, *, aborts: str = "", selector: Selector | None = None) -> None:
         """Run `restore --yes`. If it refuses, run the printed command that has the wanted data.
 
-        `aborts` is `early` or `late` to abort the recovery before or after its safety snapshot.
+        `aborts` is `early` or `late` to abort the recovery before or after its safety snapshot. With `last`, the
+        recovered cluster has already started and has been backed up.
         """
         life = self.life
         if life.is_as_wanted:
@@ -226,20 +293,25 @@ class Player:
         self.site.configured = configured
         assert not plan.is_store_foreign, "the recovery does not write to the cluster's own store"
 
-        kinds = [EntryKind.BEGUN, *([EntryKind.ABORTING, EntryKind.ABORTED] if aborts else [EntryKind.FINISHED])]
-        entries = [
-            JournalEntry(recovery_id=plan.recovery_id, number=number, at=self.site.clock.now(), kind=kind)
-            for number, kind in enumerate(kinds, start=1)
-        ]
-        self.site.add_journal(plan, entries)
+        def entry(number: int, kind: EntryKind) -> JournalEntry:
+            return JournalEntry(recovery_id=plan.recovery_id, number=number, at=self.site.clock.now(), kind=kind)
+
+        self.site.add_journal(plan, [entry(1, EntryKind.BEGUN)])
         if aborts == "early":
             life.doubts.add("early abort")
         elif plan.safety_snapshot_step is not None:
             self.site.save(is_safety=True)
             life.doubts.add("rollback")
-        if not aborts:
-            life.recover(self._disk_of(plan.chosen.target))
+        source = self._disk_of(plan.chosen.target)
+        cluster_id = int(plan.expected.cluster_id, 16)
+        if aborts == "last":
+            self.site.life = replace(life, disk=life.recovered(source, cluster_id))
+            self.site.save()
+            self.site.life = life
+        elif not aborts:
+            life.recover(source, cluster_id)
             self.site.save(is_recovered=True)
+        self.site.journal.append(entry(2, EntryKind.ABORTED if aborts else EntryKind.FINISHED))
 
     def _plan_wanted_data(self, options: PlanOptions) -> Plan:
         try:
@@ -274,10 +346,17 @@ class Player:
             latest = self._own_catalog().newest_verified
             assert self.life.is_acceptable(self._disk_of(str(latest.id))), f"{latest.id} is not the wanted data"
 
+    def _check_no_loss_is_reported(self) -> None:
+        assert self._own_catalog().timeline.unexplained_break is None
+        self.site.show_disk()
+        assert self.site.observe().assessment.regression is None
+
     def _own_catalog(self) -> Catalog:
-        return read_catalog(self.site.own_archive)
+        members = [named_member(name).list_entry for name in self.life.members]
+        return read_catalog(self.site.own_archive).seen_from(members)
 
     def _disk_of(self, snapshot_id: str) -> Disk:
+        assert self.clone is None or all(s.id != snapshot_id for s in self.clone.snapshots), "the clone's data is used"
         return next(s.disk for s in (*self.life.snapshots, *self.other.life.snapshots) if s.id == snapshot_id)
 
 
@@ -296,12 +375,34 @@ EVENTS: dict[str, Callable[[Player], None]] = {
     "wrong manual restore": Player.restore_oldest_manually,
     "other cluster's store as a copy": lambda player: player.configure_stores(is_own_first=True),
     "stores swapped": lambda player: player.configure_stores(is_own_first=False),
-    "data accepted": Player.accept_current_data,
+    "data accepted": lambda player: player.accept_current_data(by_pin=False),
+    "data accepted with a pin": lambda player: player.accept_current_data(by_pin=True),
+    "upgrade check": lambda player: player.save_and_pin(by_user=False),
     "restore": Player.restore,
     "restore aborted": lambda player: player.restore(aborts="late"),
     "rollback": Player.roll_back_mistake,
     "rollback to latest": lambda player: player.roll_back_mistake(selector=Latest()),
     "rollback aborted": lambda player: player.roll_back_mistake(aborts="late"),
     "rollback aborted early": lambda player: player.roll_back_mistake(aborts="early"),
+    "rollback aborted at the end": lambda player: player.roll_back_mistake(aborts="last"),
     "rollback given up": Player.give_up_rollback,
 }
+
+HARMLESS_EVENTS: dict[str, Callable[[Player], None]] = {
+    **{name: EVENTS[name] for name in ("writes", "many writes", "snapshot", "prune to one", "upgrade check")},
+    "overwrites": lambda player: player.life.write(4, overwrites=True),
+    "compaction": Player.compact,
+    "quiet period": lambda player: player.stay_quiet(days=3),
+    "grows": lambda player: player.change_members(kept=1, added=2),
+    "shrinks": lambda player: player.change_members(kept=1, added=0),
+    "every member replaced": lambda player: player.change_members(kept=0, added=3),
+    "manual restore": Player.restore_manually,
+    "manual restore with the same ID": lambda player: player.restore_manually(keeps_id=True),
+    "manual restore with a bump": lambda player: player.restore_manually(bump=BUMP),
+    "moved by hand": Player.move_by_hand,
+    "slow clock": lambda player: player.save_with_wrong_clock(-2 * _DAY),
+    "fast clock": lambda player: player.save_with_wrong_clock(2 * _DAY),
+    "clone saves": Player.save_clone,
+    "months of pruning": Player.run_for_months,
+}
+"""Events that lose nothing. Those that are not in `EVENTS` happen only while the cluster has the wanted data."""

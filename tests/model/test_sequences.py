@@ -1,15 +1,18 @@
-"""A restore brings back the data that the user wants, after any sequence of disasters, snapshots and recoveries."""
+"""A restore brings back the data that the user wants, after any sequence of disasters, snapshots and recoveries.
+
+After only harmless events, no loss is reported, every snapshot is stored, and the restore asks nothing.
+"""
 
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from itertools import cycle, product
 from pathlib import Path
 
 import pytest
 
-from model.sequences import EVENTS, Player
+from model.sequences import EVENTS, HARMLESS_EVENTS, Player
 
 _SEED = 20261230
 _QUICK_RANDOM_SAMPLES = 10
@@ -21,14 +24,18 @@ _AFTERMATHS = [
     ("restore aborted", "snapshot", "prune to one"),
     ("snapshot", "many writes", "snapshot", "prune to one a day"),
     ("snapshot", "data accepted", "prune to one"),
+    ("upgrade check", "prune to one"),
+    ("rollback given up",),
 ]
+# A compaction can remove all evidence of a disaster (see the limits in docs/concepts/histories.md).
+_MIXED_EVENTS = [event for event in EVENTS | HARMLESS_EVENTS if event != "compaction"]
 
 
-def sampled_sequences(seed: int, count: int) -> list[tuple[str, ...]]:
+def sampled_sequences(seed: int, count: int, events: Collection[str] = EVENTS) -> list[tuple[str, ...]]:
     """Return random sequences. Scheduled snapshots are frequent, because they turn a disaster into a stored history."""
     sample = random.Random(seed)
-    weights = [5 if event == "snapshot" else 1 for event in EVENTS]
-    return [tuple(sample.choices(list(EVENTS), weights, k=sample.randint(4, 12))) for _ in range(count)]
+    weights = [5 if event == "snapshot" else 1 for event in events]
+    return [tuple(sample.choices(list(events), weights, k=sample.randint(4, 12))) for _ in range(count)]
 
 
 def label(events: Sequence[str]) -> str:
@@ -38,11 +45,15 @@ def label(events: Sequence[str]) -> str:
 _SEQUENCES = [
     *((disaster, *aftermath) for disaster, aftermath in product(_DISASTERS, _AFTERMATHS)),
     *sampled_sequences(_SEED, 60),
+    *sampled_sequences(_SEED, 120, HARMLESS_EVENTS),
+    *sampled_sequences(_SEED, 120, _MIXED_EVENTS),
 ]
-# The sample has every disaster and every aftermath, and a few of the random sequences.
+# The sample has every disaster, aftermath and harmless event, and a few of the random sequences.
 _QUICK_SEQUENCES = [
     *((disaster, *aftermath) for disaster, aftermath in zip(_DISASTERS, cycle(_AFTERMATHS))),
     *sampled_sequences(_SEED, _QUICK_RANDOM_SAMPLES),
+    *((event, "quiet period", "writes", "snapshot") for event in HARMLESS_EVENTS if event not in EVENTS),
+    *sampled_sequences(_SEED, _QUICK_RANDOM_SAMPLES, HARMLESS_EVENTS),
 ]
 
 

@@ -64,7 +64,7 @@ def test_stores_that_are_up_to_date_are_not_written_to_and_no_data_is_read(
     offsite.copy_from(main)
     main.copy_from(offsite)
 
-    assert {operation for operation, _ in main.objects.calls + offsite.objects.calls} <= {"get", "list"}
+    assert {operation for operation, _ in main.objects.calls + offsite.objects.calls} <= {"get", "list", "list_folders"}
 
 
 def test_dry_run_writes_nothing(main: MemoryStore, offsite: MemoryStore) -> None:

@@ -424,7 +424,7 @@ def test_unsigned_pin_keeps_the_snapshot_but_reports_no_mass_deletion(store: Sig
 
     [oldest, *_] = store.catalog().snapshots
 
-    assert oldest.pin == pin.replace(fall=None)
+    assert oldest.pin == pin.replace(fall=None, accepts_history=False)
 
 
 PAGE = Path(__file__).parents[2] / "docs/how-to/restore-without-etcd-dr.md"

@@ -221,6 +221,7 @@ def test_verify_fails_the_log_but_not_the_snapshot_if_their_hashes_differ(record
 
 def test_delete_and_prune_warn_about_the_lost_recovery_window(recorded: RecordedCluster) -> None:
     """Without the operator's configuration, `prune` cannot know how long the change log must be kept."""
+    recorded.env.set_database(recorded.env.database)
     newer = recorded.env.take_snapshot().snapshot
 
     deleted = recorded.run("snapshot", "delete", recorded.base.id, "--dry-run", "-o", "json")

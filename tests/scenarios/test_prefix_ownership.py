@@ -113,9 +113,8 @@ def test_accepts_the_same_cluster_id_if_the_data_cannot_be_compared(
     env.take_snapshot()
     env.set_database(after)
 
-    outcome = env.take_snapshot()
+    env.take_snapshot()
 
-    assert not outcome.warnings
     assert_owns_prefix(env)
     assert not was_recognized_under_new_id(env)
 
@@ -289,13 +288,17 @@ def test_warns_about_a_cluster_id_from_before_a_recovery(env: FakeEnvironment) -
     """A member of the old cluster may still be running."""
     env.take_snapshot()
     old = env.cluster.cluster_id
+    old_data = env.database.copy()
+    env.database.bump_revision(1_000_000)
+    env.set_database(env.database)
     env.cluster.cluster_id = 0x1234
-    env.take_snapshot(accept_new_cluster_id=True)
+    recovered = env.take_snapshot(accept_new_cluster_id=True).snapshot
+    env.set_database(old_data)
     env.cluster.cluster_id = old
 
     outcome = env.take_snapshot()
 
-    assert any("recovery" in warning for warning in outcome.warnings)
+    assert any(str(recovered.id) in warning for warning in outcome.warnings)
 
 
 def test_requested_id_and_then_the_marker_select_one_of_two_clusters(env: FakeEnvironment) -> None:

@@ -153,6 +153,41 @@ def test_restored_cluster_gets_a_separate_recording(operator: OperatorHarness, r
     assert recorder.log.at_revision(last - 5, operator.catalog.snapshots).snapshot.id == recorder.base.id
 
 
+def test_a_fork_that_only_the_change_log_shows_is_a_loss(operator: OperatorHarness, recorder: Recorder) -> None:
+    last = operator.take_snapshot().snapshot
+    image = operator.database.copy()
+    recorder.wait_until_stored(write_revisions(operator, count=10))
+    recorder.stop()
+    for _ in range(20):
+        image.put(b"/heartbeat", b"")
+    operator.set_database(image)
+
+    recorder.start()
+    recorder.advance_until(lambda: operator.catalog.timeline.loss)
+    operator.take_snapshot()
+
+    loss = operator.catalog.timeline.loss
+    assert loss.last.id == last.id
+    assert recorder.log.at_time(loss.fork.logged_until, operator.catalog.snapshots).snapshot.id == last.id
+
+
+def test_a_clone_records_changes_only_after_the_move_is_accepted(operator: OperatorHarness, recorder: Recorder) -> None:
+    recorder.stop()
+    for member in operator.cluster.members:
+        member.endpoint = f"https://{member.name}.staging.example:2379"
+    del operator.connector
+    operator.restart()
+    revision = write_revisions(operator)
+
+    recorder.start()
+    recorder.advance_until(lambda: recorder.state.failure)
+    assert recorder.log.newest.last < revision
+
+    operator.take_snapshot(accept_new_cluster_id=True)
+    revision = write_revisions(operator)
+    recorder.advance_until(lambda: recorder.log.newest.last == revision)
+
+
 def test_next_snapshot_records_a_store_outage(operator: OperatorHarness, recorder: Recorder) -> None:
     """The change log is complete after the outage, so it does not show the delay."""
     operator.store.faults.is_unreachable = True

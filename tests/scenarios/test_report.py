@@ -95,7 +95,7 @@ def test_reports_complete_gaps_but_counts_only_the_time_within_the_month() -> No
     env.store.calls.clear()
     build_report(env, Month(2026, 9))
     operations = [operation for operation, _ in env.store.calls]
-    assert set(operations) == {"list", "get"}
+    assert set(operations) == {"list", "list_folders", "get"}
     assert operations.count("get") < 200
 
 

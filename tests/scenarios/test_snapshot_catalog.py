@@ -278,10 +278,10 @@ def test_lists_once_and_reads_only_the_required_uncached_records(env: FakeEnviro
     complete = read_catalog(archive)
     assert len(complete.snapshots) == 240
     # One manifest and one verification per snapshot, plus the attempt to read the index.
-    assert pop_request_counts(env) == {"list": 1, "get": 480 + 1}
+    assert pop_request_counts(env) == {"list": 1, "list_folders": 1, "get": 480 + 1}
 
     assert read_catalog(archive) == complete
-    assert pop_request_counts(env) == {"list": 1}
+    assert pop_request_counts(env) == {"list": 1, "list_folders": 1}
 
 
 def test_verifications_embedded_in_the_manifest_are_only_a_cache(env: FakeEnvironment) -> None:

@@ -18,7 +18,7 @@ import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import cache
-from itertools import islice
+from itertools import islice, takewhile
 
 from etcd_dr.boltdb.contents import DatabaseMetadata
 from etcd_dr.boltdb.findings import Findings
@@ -337,6 +337,12 @@ class FileVersions:
             if element is not None and element.key == revision_key:
                 records[revision_key] = element.value
         return records
+
+    def puts_at(self, revision: int) -> list[bytes]:
+        """Return the records that one uncompacted revision has written, in order, without its deletions."""
+        records = takewhile(lambda entry: revision_of(entry[0]) >= revision, records_backwards(self._read_at))
+        puts = [bytes(r) for key, r in records if r and revision_of(key) == revision and len(key) != _TOMBSTONE_BYTES]
+        return puts[::-1]
 
     def _live(self) -> Iterator[tuple[bytes, bytes, memoryview]]:
         visited: set[int] = set()

@@ -7,15 +7,17 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.config.variables import RESERVED_VARIABLES
+from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.errors import StoreError, StoreFull
 from etcd_dr.hints import hint
@@ -136,6 +138,18 @@ def _plain_directory(invocation: Invocation) -> tuple[Path | None, str | None]:
     return None, cluster
 
 
+def cluster_archive(target: Target, store: ObjectStore, cluster: str, context: Context) -> Archive:
+    from etcd_dr.wiring.stores import layout_of
+
+    @cache
+    def list_once() -> Sequence[Member]:
+        from etcd_dr.wiring.members import list_members
+
+        return list_members(target, context) if target.has_members else ()
+
+    return Archive(store, layout_of(target.require_store(), cluster), context, list_members=list_once)
+
+
 @contextmanager
 def open_cluster(
     invocation: Invocation, context: Context | None = None, *, by_members: bool = False, all_stores: bool = False
@@ -149,7 +163,6 @@ def open_cluster(
     identified by querying the etcd endpoints. Raises UsageError if the cluster is still ambiguous.
     """
     from etcd_dr.wiring.copies import with_copies
-    from etcd_dr.wiring.stores import layout_of
 
     workflow_context = context or invocation.context()
     with (
@@ -157,7 +170,7 @@ def open_cluster(
         ExitStack() as stack,
     ):
         cluster = resolve_cluster_name(target, store, workflow_context, by_members=by_members)
-        archive = Archive(store, layout_of(target.require_store(), cluster), workflow_context)
+        archive = cluster_archive(target, store, cluster, workflow_context)
         if all_stores:
             archive = _with_shared_availability(invocation, stack.enter_context(with_copies(archive, target)))
         try:

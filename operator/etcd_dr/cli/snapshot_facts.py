@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 from dataclasses import replace
 from datetime import timedelta
 
-from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
+from etcd_dr.cli.cluster_access import cluster_archive, open_selected_store, resolve_cluster_name
 from etcd_dr.config.target import Target
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
@@ -21,7 +21,7 @@ from etcd_dr.errors import EtcdDrError, Failure, StoreError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring.copies import with_copies
-from etcd_dr.wiring.stores import layout_of, open_store
+from etcd_dr.wiring.stores import open_store
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.defragmentation_record import try_read_maintenance_record
 from etcd_dr.workflows.readiness.settings import (
@@ -128,7 +128,7 @@ def open_snapshot_facts_reader(
     except StoreError as error:  # This error becomes a finding, and the members are still checked.
         open_error = error
     store = store or stack.enter_context(closing(open_store(target.require_store(), context, target.trust)))
-    archive = Archive(store, layout_of(target.require_store(), cluster), context)
+    archive = cluster_archive(target, store, cluster, context)
     reader = SnapshotFactsReader(target, stack.enter_context(with_copies(archive, target)))
     reader.pending_error = open_error
     return reader

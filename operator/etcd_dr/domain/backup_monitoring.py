@@ -17,8 +17,9 @@ from etcd_dr.domain.external_backups.evaluation import (
 )
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
 from etcd_dr.domain.findings import Finding, Severity, worst_severity
-from etcd_dr.domain.snapshots.catalog import Catalog, find_misdated
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.evaluation import evaluate_age
+from etcd_dr.domain.snapshots.ordering import find_misdated
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification
 from etcd_dr.domain.text import format_count, format_duration, singular_or_plural

@@ -30,6 +30,7 @@ MAX_SAMPLE_RECORDS = 32
 _SAMPLE_RECORD = re.compile(r"(\d{1,18})_(\d{1,18}):(\w+)", re.ASCII)
 _RECORDS_AT_EACH_END = 4
 _TOMBSTONE_MARK = b"t"  # etcd appends it to the revision key of a deletion.
+_POSITION_BYTES = 17
 _UID_DIGITS = 32
 _RECORD_DIGITS = 2
 
@@ -87,25 +88,26 @@ class ClusterFingerprint(StoredRecord):
         )
         return ClusterMatch.SAME if 2 * matching > len(other_records) else ClusterMatch.DIFFERENT
 
-    def has_same_origin(self, other: ClusterFingerprint) -> bool:
-        """Return whether the two fingerprints alone show that their databases descend from the same cluster."""
-        if set(self.namespaces) & set(other.namespaces) - {""}:
-            return True
+    def compare_samples(self, other: ClusterFingerprint) -> ClusterMatch:
+        """Determine whether two databases have the same history, as far as their fingerprints alone show it."""
         digests = self._digests
         other_digests = other._digests
-        matches = [digests[position] == other_digests[position] for position in digests.keys() & other_digests.keys()]
-        return 2 * sum(matches) > len(matches)
+        common = digests.keys() & other_digests.keys()
+        by_uid = self.compare(other, cluster="", records_at=lambda _: {})
+        if by_uid is ClusterMatch.DIFFERENT or any(digests[key] != other_digests[key] for key in common):
+            return ClusterMatch.DIFFERENT
+        return ClusterMatch.SAME if common else by_uid
 
-    def is_forked_by(self, other: ClusterFingerprint, *, cluster: str, records_at: RecordLookup) -> bool:
-        """Return whether the other fingerprint's database has other writes at the revisions of this one.
-
-        `records_at` must read from that database.
-        """
-        records = records_at(self._digests)
-        return ClusterMatch.DIFFERENT in (
-            self.compare(other, cluster=cluster, records_at=lambda _: records),
-            self.compare_history(records, cluster=cluster),
-        )
+    def find_writes(self, *, cluster: str, records_at: RecordLookup) -> dict[int, bool]:
+        """Return whether a database has the sampled write, for each sampled revision at which it has any record."""
+        digests = self._digests
+        records = records_at([key for position in digests for key in (position, position + _TOMBSTONE_MARK)])
+        matches: dict[int, bool] = {}
+        for key, record in records.items():
+            revision = int.from_bytes(key[:8])
+            is_same = _record_digest(key, record, cluster) == digests[key[:_POSITION_BYTES]]
+            matches[revision] = is_same and matches.get(revision, True)
+        return matches
 
     def revisions_to_compare(self, *, up_to: int) -> set[int]:
         """Return the revisions of a few sample records, for a database that is expensive to read.
@@ -120,16 +122,11 @@ class ClusterFingerprint(StoredRecord):
     def compare_history(self, records: Mapping[bytes, bytes], *, cluster: str) -> ClusterMatch:
         """Determine whether a database with these records has the same history up to their last common revision.
 
-        Unlike `compare`, this also detects a fork. A single older record that differs indicates damage instead.
+        Unlike `compare`, this also detects a fork.
         """
-        digests = self._digests
-        common = sorted(digests.keys() & records.keys())
-        if not common:
-            return ClusterMatch.UNKNOWN
-        different = [
-            position for position in common if _record_digest(position, records[position], cluster) != digests[position]
-        ]
-        return ClusterMatch.DIFFERENT if len(different) > 1 or common[-1] in different else ClusterMatch.SAME
+        sampled = self._digests.keys()
+        common = {key: record for key, record in records.items() if key[:_POSITION_BYTES] in sampled}
+        return judge_writes(self.find_writes(cluster=cluster, records_at=lambda _: common))
 
     def matches_revision(self, revision: int, records: Collection[bytes], *, cluster: str) -> bool:
         """Return whether each sample record at `revision` is among that revision's `records`, which are unordered."""
@@ -151,6 +148,14 @@ class ClusterFingerprint(StoredRecord):
 
 
 EMPTY_FINGERPRINT = ClusterFingerprint()
+
+
+def judge_writes(matches: Mapping[int, bool]) -> ClusterMatch:
+    """Interpret a result of `find_writes`. A single older write that differs indicates damage instead of a fork."""
+    if not matches:
+        return ClusterMatch.UNKNOWN
+    is_forked = not matches[max(matches)] or list(matches.values()).count(False) > 1
+    return ClusterMatch.DIFFERENT if is_forked else ClusterMatch.SAME
 
 
 def _digest(content: bytes, cluster: str) -> str:

@@ -16,6 +16,7 @@ a time until it encounters a break in the history. A second thread uploads the c
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -25,9 +26,18 @@ from etcd_dr.domain.changes.recording import RecordedEnd
 from etcd_dr.domain.clock_skew import MAX_SYNCED_CLOCK_SKEW, is_in_future
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.snapshots.clones import CLONE_HINT
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import Cancelled, EtcdDrError, LocalStorageFull, RevisionUnavailable, SnapshotDamaged, StoreError
+from etcd_dr.errors import (
+    Cancelled,
+    EtcdDrError,
+    ForeignCluster,
+    LocalStorageFull,
+    RevisionUnavailable,
+    SnapshotDamaged,
+    StoreError,
+)
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import BackgroundLoop
 from etcd_dr.operator.scope import ClusterScope
@@ -39,6 +49,7 @@ from etcd_dr.ports.operator import LeadershipMode
 from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, read_resumable_log
 from etcd_dr.workflows.changes.record import ChangeRecorder, FeedReader, choose_source, find_resume_point
 from etcd_dr.workflows.changes.store import RecordedBatch, RecordingWriter
+from etcd_dr.workflows.health.observe_members import observe_members
 
 MAX_CATCH_UP_REVISIONS = 50_000
 """The maximum number of missed revisions to read from etcd.
@@ -104,6 +115,7 @@ class ChangeRecording(BackgroundLoop):
         self._failover = SegmentFailover(scope, runs.is_store_fault)
         self._is_recording = False
         self._log_checked_at = -_ABANDONED_AFTER.total_seconds()
+        self._machines_checked_at = -_MAX_RETRY_SECONDS
         on_error = partial(self.status.report_failure, side="reading")
         super().__init__(
             f"recording-{scope.cluster}",
@@ -114,12 +126,13 @@ class ChangeRecording(BackgroundLoop):
         )
 
     def should_continue(self) -> bool:
-        return not self.is_stopping and self._is_responsible()
+        return not self.is_stopping and not self.scope.may_be_clone and self._is_responsible()
 
     def _record_while_leader(self) -> None:
         if not self._is_responsible():
             self.status.clear()
             return
+        self._refuse_clone()
         self._is_recording = True
         try:
             with SegmentUploader(self.scope, self._runs, self.status, self._failover) as uploader:
@@ -131,11 +144,28 @@ class ChangeRecording(BackgroundLoop):
                         start = session.record()
                     except RevisionUnavailable as error:
                         session.report_gap(error)
-                        start = self._next_start(tried)
+                        start = self._next_start(tried, forked_after=session.forked_after(error))
         finally:
             self._is_recording = False
         # Incoming changes have set the wake event, which would otherwise restart the loop without any delay.
         self.pause(_POLL_SECONDS)
+
+    def _refuse_clone(self) -> None:
+        """A store has one change log, and the writes of a clone must not be replayed on the original's snapshots."""
+        scope = self.scope
+        now = scope.context.clock.monotonic()
+        is_due = scope.may_be_clone and now - self._machines_checked_at >= _MAX_RETRY_SECONDS
+        if is_due or not scope.members:
+            with observe_members(self.connector, deadline=_DEADLINE_SECONDS) as live:
+                scope.members = live.member_list.members if live.member_list is not None else scope.members
+        if is_due or scope.state.catalog is None:  # a recovery or the user may have confirmed a move
+            self._machines_checked_at = now
+            with suppress(StoreError):
+                scope.read_combined_catalog()
+        if scope.may_be_clone:
+            raise ForeignCluster(
+                "the members run on other machines than the cluster that owns the store", next_step=CLONE_HINT
+            )
 
     def _wait_for_first_reads(self) -> None:
         """Give every store a few seconds to respond, because a copy can be ahead of the main store after an outage."""
@@ -158,12 +188,13 @@ class ChangeRecording(BackgroundLoop):
             return RecordingStart(includes_history=True)
         return RecordingStart.from_snapshot(bases[-1]) if bases else RecordingStart()
 
-    def _next_start(self, tried: set[SnapshotId | None]) -> RecordingStart:
+    def _next_start(self, tried: set[SnapshotId | None], *, forked_after: datetime | None) -> RecordingStart:
+        """After a fork, an earlier snapshot is no base, because only a new snapshot records the fork."""
         try:
             bases = usable_bases(self.scope.read_combined_catalog())  # a recovery may have added a snapshot
         except StoreError:
             bases = ()
-        if not bases or bases[-1].id in tried:
+        if not bases or bases[-1].id in tried or (forked_after is not None and bases[-1].finished_at <= forked_after):
             return RecordingStart()
         tried.add(bases[-1].id)
         return RecordingStart.from_snapshot(bases[-1])
@@ -255,13 +286,20 @@ class RecordingSession:
 
     def report_gap(self, error: RevisionUnavailable) -> None:
         recorder = self._recorder
-        recorded_until = recorder.known_until if recorder is not None and self._has_started else self._start.until
+        recorded_until = self._recorded_until
         if recorded_until is None:
             return
         version = recorder.etcd_version if recorder is not None else None
         self._status.open_gap(
             recorded_until, error.message, error_code=error.code, revision=self._last_revision, etcd_version=version
         )
+
+    def forked_after(self, error: RevisionUnavailable) -> datetime | None:
+        return self._recorded_until if error.context.get("reason") == "history" else None
+
+    @property
+    def _recorded_until(self) -> datetime | None:
+        return self._recorder.known_until if self._recorder is not None and self._has_started else self._start.until
 
     @property
     def _recorder(self) -> ChangeRecorder | None:

@@ -35,6 +35,7 @@ from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.snapshots import SnapshotRunner, SnapshotRunOrigin
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.operator.store_check import StoreCheck
+from etcd_dr.operator.unscheduled import UnscheduledSnapshots
 from etcd_dr.operator.upgrade_readiness import UpgradeReadinessJob
 from etcd_dr.operator.verification import StoreVerifier
 from etcd_dr.ports.context import Context
@@ -76,6 +77,7 @@ class ClusterController:
         self._deletion_detector = MassDeletionDetector(scope, runs=self.runs)
         self.runs.before_retention = self._deletion_detector.check_before_retention
         self.check_schedule = self.runs.check_schedule
+        self.save_if_changed = UnscheduledSnapshots(scope, self.runs).run
         self.store_check = StoreCheck(scope)
         self.check_key_count = self._deletion_detector.check
         self.defragment = DefragmentationJob(scope).run if scope.defragmentation_ports is not None else None
@@ -94,6 +96,9 @@ class ClusterController:
             except BaseException:
                 scope.update(health_check_started_at=None)  # a failed check must not be reported as stuck
                 raise
+            check = scope.watch.last_round
+            if check is not None and check.view.members is not None:
+                scope.members = check.view.members.members
             scope.update(report=report, health_check_started_at=None, is_catching_up=scope.is_catching_up())
             self._upgrade_readiness.evaluate()
 
@@ -109,7 +114,7 @@ class ClusterController:
         scope = self.scope
         snapshot = self.runs.take_on_demand(term, occasion)
         if pin_reason is not None:
-            pin = Pin(at=scope.now(), by=occasion.by, reason=pin_reason)
+            pin = Pin(at=scope.now(), by=occasion.by, reason=pin_reason, accepts_history=False)
             try:
                 pin_snapshot(scope.stores_with(snapshot)[0].archive, snapshot.id, pin)
             except StoreError as error:

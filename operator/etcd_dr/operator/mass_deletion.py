@@ -244,7 +244,13 @@ class MassDeletionDetector:
         )
 
     def _pin(self, good_snapshot: Snapshot, drop: KeyCountDrop, term: Term) -> None:
-        pin = Pin(at=self._clock.now(), by=PINNED_BY, reason=pin_reason(drop, earlier=good_snapshot.pin), fall=drop)
+        pin = Pin(
+            at=self._clock.now(),
+            by=PINNED_BY,
+            reason=pin_reason(drop, earlier=good_snapshot.pin),
+            fall=drop,
+            accepts_history=good_snapshot.accepts_history,
+        )
         self._write_pin(good_snapshot, pin, term)
 
     def _write_pin(self, snapshot: Snapshot, pin: Pin, term: Term) -> None:

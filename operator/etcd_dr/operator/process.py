@@ -330,6 +330,8 @@ class OperatorProcess:
         add_periodic("sweep", "reading", SWEEP_INTERVAL, controller.sweep)
         if mass_deletion_thresholds(self._targets[name]) is not None:
             add_periodic("tripwire", "tripwires", cluster.mass_deletion.interval, controller.check_key_count)
+        if controller.scope.schedule is not None or controller.recording is not None:
+            add_periodic("unscheduled", "snapshots", cluster.health.interval, controller.save_if_changed)
         if controller.read_nodes is not None:
             add_periodic("nodes", "nodes", _NODE_CHECK_INTERVAL, controller.read_nodes)
         if controller.defragment is not None:

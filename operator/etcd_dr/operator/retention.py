@@ -164,7 +164,8 @@ class StorePruner:
         outcome = None
         if protected_id is not None:
             catalog = catalog.with_pin(
-                protected_id, Pin(at=scope.now(), by=PINNED_BY, reason="last snapshot before a mass deletion")
+                protected_id,
+                Pin(at=scope.now(), by=PINNED_BY, reason="last snapshot before a mass deletion", accepts_history=False),
             )
         others = [store.condition for store in self._other_stores]
         catalog = with_known_pins(catalog, filter(None, (other.catalog for other in others)))

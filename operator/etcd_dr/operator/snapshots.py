@@ -245,7 +245,7 @@ class SnapshotRunner:
         scope = self._scope
         now = self._scope.now()
         arbiter = store.arbiter
-        if arbiter is None or term.mode is LeadershipMode.SOLE:
+        if arbiter is None or term.mode is LeadershipMode.SOLE or scope.may_be_clone:  # slots are the original's
             self._save(store, term)
             return None
         life = min(scope.claim_life, schedule.longest_gap(now) / 2)
@@ -343,6 +343,7 @@ class SnapshotRunner:
         outcome = self.pruners[store].retry_if_full(
             term, lambda: take_snapshot(request, dependencies=ports, hooks=hooks), is_saving=True
         )
+        scope.members = scope.members or outcome.snapshot.manifest.members
         self.pruners[store].on_snapshot_saved()
         objects.publish(outcome.snapshot, outcome.usage)
         scope.count("snapshot", result="unproven" if outcome.failed_verifications else "success")

@@ -91,7 +91,9 @@ class StoreView:
             fields["changes"] = ChangeLog.of(set[Segment]().union(*listings))
         if self._has_copies:
             catalogs = [_store_catalog(store, condition) for store, condition in conditions.items()]
-            fields["catalog"] = combine_catalogs(catalogs, now=self._clock.now())
+            fields["catalog"] = combine_catalogs(catalogs, now=self._clock.now()).seen_from(
+                first.archive.list_members()
+            )
             digests = [(store.name, store.digest) for store in readable]
             fields["store_digest"] = sha256(repr(digests).encode()).hexdigest()[:16]
             fields["recovery"] = replace(first.recovery, value=None)

@@ -51,4 +51,5 @@ def open_archives(
 def with_copies(archive: Archive, target: Target) -> Iterator[Archive]:
     """Extend the main store's archive with the target's copies, if there are any."""
     with open_archives(target.copies, archive.context, cluster=archive.cluster, trust=target.trust) as copies:
-        yield replace(archive, name=target.require_store().name, copies=copies) if copies else archive
+        located = tuple(replace(copy, list_members=archive.list_members) for copy in copies)
+        yield replace(archive, name=target.require_store().name, copies=located) if copies else archive

@@ -9,10 +9,10 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Collection, Sequence
-from contextlib import closing
+from contextlib import AbstractContextManager, closing
 from dataclasses import replace
 from datetime import timedelta
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,12 +20,14 @@ from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.connections import EtcdSection, NodeSection, TalosSection
 from etcd_dr.config.fields import Section
 from etcd_dr.config.target import Target
+from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import (
     ConfigError,
     EtcdError,
     Failure,
+    FileUnreadable,
     KubernetesError,
     NodeError,
 )
@@ -43,7 +45,9 @@ if TYPE_CHECKING:
     from etcd_dr.domain.nodes.statefulset import StatefulSetReport
     from etcd_dr.domain.snapshots.companions import CompanionFile
     from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds
+    from etcd_dr.domain.snapshots.snapshot import Snapshot
     from etcd_dr.ports.control_plane import ControlPlane, Node
+    from etcd_dr.ports.keys import KeyClient
     from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
     from etcd_dr.workflows.health.check_health import HealthMonitor
     from etcd_dr.workflows.health.count_keys import KeyCounter
@@ -176,7 +180,29 @@ def make_health_monitor(target: Target, context: Context, *, cluster: str) -> He
         thresholds=Thresholds().with_overrides(target.health.thresholds),
         platform=platform_for_hints(target),
         pods=_pods_observer(target, context),
+        has_data_of=partial(_has_snapshot_data, target, context),
     )
+
+
+def list_members(target: Target, context: Context) -> Sequence[Member]:
+    """Return the members of the running cluster, or none if they cannot be listed."""
+    from etcd_dr.workflows.health.observe_members import observe_members
+
+    try:
+        with observe_members(connect_members(target, context), deadline=target.health.timeout.total_seconds()) as live:
+            return live.member_list.members if live.member_list is not None else ()
+    except (ConfigError, EtcdError, FileUnreadable, KubernetesError):
+        return ()
+
+
+def _has_snapshot_data(target: Target, context: Context, snapshot: Snapshot, revision: int) -> bool:
+    from etcd_dr.workflows.readiness.ownership import has_snapshot_data
+
+    def open_client() -> AbstractContextManager[KeyClient]:
+        timeout_seconds = target.health.timeout.total_seconds()
+        return connect_etcd(target.require_etcd(), context).open_key_client(context, timeout_seconds=timeout_seconds)
+
+    return has_snapshot_data(snapshot, revision, open_client=open_client)
 
 
 def platform_for_hints(target: Target) -> str:

@@ -112,7 +112,7 @@ def find_differences(
             decoder=lambda: make_decoder(target.encryption, tools=target.tools),
             control_plane=control_plane,
             machine_configs=current_machine_configs(target, archive.context),
-            read_snapshots=lambda: read_catalog(archive, with_hidden=False).snapshots,
+            read_snapshots=lambda: read_catalog(archive, with_hidden=False).around(snapshot.summary.id).snapshots,
             restores_database=restores,
             replaced_files=restore_files or {},
             planned_files=planned_files or {},

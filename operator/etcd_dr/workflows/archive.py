@@ -30,19 +30,21 @@ import hashlib
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Generic, TypeVar
 
 from pydantic import BaseModel
 
 from etcd_dr.concurrency import run_all
+from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import Record, StoredRecord, canonical_json, parse_record
 from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck, SignatureStatus, SignedRecord
 from etcd_dr.domain.snapshots.catalog import Attestation, NewestSnapshots
 from etcd_dr.domain.snapshots.index import CatalogIndex, IndexHead
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, EarlierSnapshot, Manifest
+from etcd_dr.domain.snapshots.recovery_facts import RecordedRecovery
 from etcd_dr.errors import EtcdDrError, ManifestInvalid, ObjectExists, ObjectMissing, StoreError, StoreUnreachable
 from etcd_dr.ports.context import Context, Level
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
@@ -87,6 +89,8 @@ class RecordCache:
         """The IDs of the snapshots that have a signed removal record."""
         self.not_copied_yet: set[str] = set()
         """The IDs of snapshots that a copied manifest refers to, but that this store has never held."""
+        self.ended_recoveries: dict[str, RecordedRecovery | None] = {}
+        """The recoveries whose journals no longer change, by ID. The value is None if no data was installed."""
         self.index = IndexState()
         self.has_changed_snapshots = False
         """Whether this process has written a snapshot record or a removal record."""
@@ -140,6 +144,8 @@ class Archive:
     copies: tuple[Archive, ...] = ()
     """The archives in the cluster's other stores."""
     availability: StoreAvailability = field(default_factory=StoreAvailability, repr=False, compare=False)
+    list_members: Callable[[], Sequence[Member]] = field(default=tuple, repr=False, compare=False)
+    """Returns the running cluster's members. It is called only if the store also has the snapshots of a clone."""
 
     @property
     def root_urls(self) -> list[str]:

@@ -15,7 +15,7 @@ from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.cli.recovery.talos_nodes import find_talos_nodes, with_default_talosconfig
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.config.target import Target
-from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, hosts_of, is_pod_hostname
+from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, hosts_of, is_pod_hostname, routable_hosts
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage, has_etcd_service
@@ -134,6 +134,9 @@ def _newest_manifest(archive: Archive) -> Manifest | None:
     It may come from a snapshot other than the one being restored.
     """
     catalog = read_catalog(archive)
+    if catalog.elsewhere:  # On a clone's node, the nodes to recover are those of the clone.
+        members = (member for head in catalog.tree.heads for member in head.tip.manifest.topology)
+        catalog = catalog.seen_from([m for m in members if any(map(is_own_address, routable_hosts(m.client_urls)))])
     # Unsigned snapshots are usable here, because the user confirms every address that comes from the store.
     candidates = [catalog.newest_verified, *reversed(catalog.snapshots), *reversed(catalog.unsigned)]
     manifests = [snapshot.manifest for snapshot in candidates if snapshot is not None]

@@ -126,7 +126,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
         log = find_change_log(invocation, access)
         has_failed_store = any(store.failure for store in catalog.stores)
         nearby = () if catalog.all_snapshots or has_failed_store else tuple(_find_nearby_clusters(invocation, access))
-        keys = find_needed_keys(access, catalog.snapshots)
+        keys = find_needed_keys(access, catalog.trusted)
         with_signers = access.store.signatures.are_required
     now = access.context.clock.now()
     listed = catalog.all_snapshots[-limit:] if limit else catalog.all_snapshots
@@ -177,7 +177,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
         )
         snapshots = (
             ListedSnapshotDocument.with_caution(snapshot, catalog.cautions.get(snapshot.summary.id))
-            for snapshot in reversed(catalog.snapshots)
+            for snapshot in reversed(catalog.trusted)
         )
         return LongDocument(listing, "snapshots", snapshots)
 

@@ -6,6 +6,7 @@ Only `unpin` prompts for confirmation, because `pin` cannot cause data loss.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 import click
 
@@ -58,7 +59,7 @@ def pin(invocation: Invocation, *, selection: RestorePointOptions, reason: str, 
     """Protect a snapshot from deletion.
 
     The retention policy and `snapshot prune` keep a pinned snapshot until you unpin it. `snapshot delete` requires
-    --force to delete it.
+    --force to delete it. If the cluster had lost data before the snapshot, the pin also accepts that loss.
 
     If the cluster has copies, the pin applies to all stores, even with --store. The command fails if any store cannot
     be updated.
@@ -71,7 +72,7 @@ def pin(invocation: Invocation, *, selection: RestorePointOptions, reason: str, 
     with open_stores(invocation, invocation.context()) as access, with_unselected_stores(access) as archive:
         catalog = read_catalog(archive, with_verifications=False)
         snapshot = resolve_snapshot(invocation, selected_catalog(access, catalog), selector, uses_content=False)
-        new_pin = Pin(at=access.context.clock.now(), by=whoami(), reason=reason)
+        new_pin = Pin(at=access.context.clock.now(), by=whoami(), reason=reason, accepts_history=True)
         failures = store_failures(catalog)
         holders = [location.store for location in _with_all_stores(snapshot, catalog).locations]
         if archive.copies and not dry_run:
@@ -88,6 +89,7 @@ def pin(invocation: Invocation, *, selection: RestorePointOptions, reason: str, 
         stores=_store_documents(results, failures),
     )
     invocation.print_result(document, _pin_page(document))
+    _warn_if_accepted(invocation, catalog, replace(snapshot, pin=new_pin))
     for name, failure in failures.items():
         advice = (
             f"Until the pin reaches {name}, the snapshot is protected there only by the pin in the other stores. "
@@ -95,6 +97,19 @@ def pin(invocation: Invocation, *, selection: RestorePointOptions, reason: str, 
         )
         warn_of_failure(invocation, f"cannot pin the snapshot in {name}", failure, advice)
     return failure_status(failures.values())
+
+
+def _warn_if_accepted(invocation: Invocation, catalog: Catalog, pinned: Snapshot) -> None:
+    branch = catalog.tree.branch_of.get(pinned.summary.id)
+    disputed = catalog.around(pinned.summary.id).timeline.plausible_branches[1:]
+    if branch in disputed and branch.before is not None and pinned.accepts_history:
+        invocation.warn(
+            hint(
+                f"this pin accepts a new history, so restores no longer offer the data of snapshot {branch.before.id} "
+                "by default. If the cluster lost that data by accident, remove the pin:",
+                ShellCommand(f"etcd-dr snapshot unpin {pinned.id}"),
+            )
+        )
 
 
 def _pin_page(result: SnapshotPinDocument) -> Page:

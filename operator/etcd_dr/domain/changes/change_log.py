@@ -422,7 +422,7 @@ def usable_bases(catalog: Catalog) -> tuple[Snapshot, ...]:
 
 
 def is_usable_base(snapshot: Snapshot) -> bool:
-    return not snapshot.is_damaged and snapshot.summary.external_file is None
+    return not snapshot.is_damaged and snapshot.summary.external_file is None and not snapshot.summary.is_clone
 
 
 def _sort_spans(spans: Iterable[LogSpan]) -> tuple[LogSpan, ...]:

@@ -19,7 +19,9 @@ from operator import attrgetter
 
 from etcd_dr.domain.copies.foreign import OwnerEvidence, foreign_store_error, is_foreign_store
 from etcd_dr.domain.copies.manifests import has_corrupted_manifest
-from etcd_dr.domain.snapshots.catalog import Catalog, StoreCatalog, UnreadableEntry, oldest_first
+from etcd_dr.domain.snapshots.catalog import Catalog, StoreCatalog, UnreadableEntry
+from etcd_dr.domain.snapshots.ordering import oldest_first
+from etcd_dr.domain.snapshots.recovery_facts import merge_recoveries
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot, SnapshotLocation, SnapshotRecords
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult, newest_by_level
 from etcd_dr.errors import Failure
@@ -56,7 +58,8 @@ def combine_catalogs(stores: Sequence[StoreCatalog], *, now: datetime) -> Catalo
         hidden_check_failure=next(filter(None, (catalog.hidden_check_failure for catalog in readable)), None),
         recovered=max(recoveries, key=attrgetter("at"), default=None),
         stores=tuple(stores),
-    )
+        recoveries=merge_recoveries(recovery for catalog in readable for recovery in catalog.recoveries),
+    ).of_clone(None)
 
 
 def _reject_if_foreign(store: StoreCatalog, *, main: StoreCatalog) -> StoreCatalog:
@@ -66,7 +69,7 @@ def _reject_if_foreign(store: StoreCatalog, *, main: StoreCatalog) -> StoreCatal
 
 
 def _visible_ids(catalog: Catalog) -> set[str]:
-    undamaged = {snapshot.summary.id for snapshot in catalog.snapshots if not snapshot.is_damaged}
+    undamaged = {snapshot.summary.id for snapshot in catalog.trusted if not snapshot.is_damaged}
     return undamaged - {entry.snapshot_id for entry in catalog.hidden}
 
 
@@ -86,7 +89,7 @@ def _combine_snapshots(catalogs: Mapping[str, Catalog]) -> list[Snapshot]:
     for store, catalog in catalogs.items():
         for entry in catalog.unreadable:
             by_id[entry.name][store] = entry
-        for snapshot in (*catalog.snapshots, *catalog.unsigned):
+        for snapshot in (*catalog.trusted, *catalog.unsigned):
             by_id[snapshot.summary.id][store] = snapshot
     return list(filter(None, map(_combine_instances, by_id.values())))
 

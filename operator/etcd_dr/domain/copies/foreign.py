@@ -41,8 +41,8 @@ def _hold_different_clusters(catalog: Catalog, other: Catalog) -> bool:
     """
     if catalog.newest is None or other.newest is None:
         return False
-    ids = {snapshot.summary.id for snapshot in catalog.snapshots}
-    if any(snapshot.summary.id in ids for snapshot in other.snapshots):
+    ids = {snapshot.summary.id for snapshot in catalog.trusted}
+    if any(snapshot.summary.id in ids for snapshot in other.trusted):
         return False
     expected = catalog.newest.content
     actual = other.newest.content

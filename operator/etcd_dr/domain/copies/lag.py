@@ -56,7 +56,7 @@ class StoreCondition:
         names = set(self.unrepaired)
         if self.catalog is not None:
             names.update(entry.name for entry in self.catalog.unreadable)
-            names.update(snapshot.summary.id for snapshot in self.catalog.snapshots if snapshot.has_damaged_bytes)
+            names.update(snapshot.summary.id for snapshot in self.catalog.trusted if snapshot.has_damaged_bytes)
         return tuple(sorted(names))
 
 
@@ -113,7 +113,7 @@ def _is_newer(snapshot: Snapshot, newest: Snapshot | None) -> bool:
 
 
 def _usable_snapshots(store: StoreCondition, now: datetime) -> list[Snapshot]:
-    snapshots = store.catalog.snapshots if store.catalog is not None else ()
+    snapshots = store.catalog.trusted if store.catalog is not None else ()
     return [
         snapshot for snapshot in snapshots if not snapshot.is_damaged and not is_in_future(snapshot.taken_at, now=now)
     ]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from itertools import filterfalse
 
 from etcd_dr.domain.changes.recording import ChangeLogStatus
 from etcd_dr.domain.cluster import parse_etcd_id
@@ -18,7 +19,6 @@ from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.mass_deletion import MassDeletion
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.summary import SnapshotSummary
-from etcd_dr.domain.snapshots.timeline import is_confirmed
 from etcd_dr.domain.snapshots.verification import HashKvWitness, VerificationLevel
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Failure
@@ -59,6 +59,8 @@ class SnapshotFacts:
     """The operator's view of each store, which is more detailed than `catalog.stores`."""
     monitored_since: datetime | None = None
     """The time at which the operator started to monitor `stores`."""
+    has_baseline_data: bool = False
+    """Whether the running cluster is known to have the writes of `baseline`."""
 
     @property
     def newest(self) -> Manifest | None:
@@ -98,14 +100,13 @@ class SnapshotFacts:
     def highest_revision_snapshots(self) -> Mapping[str, SnapshotSummary]:
         """The snapshot with the highest revision for each etcd cluster ID, excluding imported snapshots.
 
-        Snapshots older than a user-confirmed or pinned snapshot are ignored, because earlier revision regressions are
-        assumed to be intentional restores.
+        Snapshots whose data the user has given up are ignored.
         """
         by_cluster: dict[str, SnapshotSummary] = {}
-        for snapshot in self.catalog.snapshots:
+        for snapshot in filterfalse(self.catalog.timeline.is_irrelevant, self.catalog.snapshots):
             summary = snapshot.summary
             cluster_id = summary.cluster_id
-            if is_confirmed(snapshot):
+            if summary.is_confirmed:
                 by_cluster.clear()
             if cluster_id is None or summary.source_kind == "import":
                 continue

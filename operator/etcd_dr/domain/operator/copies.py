@@ -43,11 +43,11 @@ def with_known_pins(catalog: Catalog, others: Iterable[Catalog]) -> Catalog:
         pins.update({snapshot.summary.id: snapshot.pin for snapshot in other.all_snapshots if snapshot.is_pinned})
     if not pins:
         return catalog
-    snapshots, unsigned = (
+    snapshots, unsigned, elsewhere = (
         tuple(replace(snapshot, pin=snapshot.pin or pins.get(snapshot.summary.id)) for snapshot in group)
-        for group in (catalog.snapshots, catalog.unsigned)
+        for group in (catalog.snapshots, catalog.unsigned, catalog.elsewhere)
     )
-    return replace(catalog, snapshots=snapshots, unsigned=unsigned)
+    return replace(catalog, snapshots=snapshots, unsigned=unsigned, elsewhere=elsewhere)
 
 
 def current_recovery(observed: Iterable[MonitoredRecovery]) -> MonitoredRecovery | None:

@@ -51,6 +51,7 @@ from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_
 from etcd_dr.domain.snapshots.evaluation import hidden_warnings
 from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds, find_unacknowledged_deletion
 from etcd_dr.domain.snapshots.revision_bump import highest_logged, written_range, written_ranges
+from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT
 from etcd_dr.domain.stored_membership import RoleEvidence
 from etcd_dr.domain.text import format_count
 from etcd_dr.domain.timestamps import format_rfc3339_exact
@@ -264,7 +265,10 @@ def _determine_cluster_id(inputs: AssessmentInput, view: ClusterView) -> tuple[i
                 f"{format_etcd_id(common_id)}"
             )
             return common_id, warning
-    return (known_ids[-1] if known_ids else None), ""
+    # The last registered ID may be that of a clone or of an aborted recovery.
+    catalog = inputs.catalog.value
+    unused = {parse_etcd_id(cluster_id) for cluster_id in catalog.unused_cluster_ids} if catalog else set()
+    return next((cluster_id for cluster_id in reversed(known_ids) if cluster_id not in unused), None), ""
 
 
 def _validate_declarations(inputs: AssessmentInput, table: MemberTable) -> None:
@@ -563,7 +567,7 @@ def _notes(
         )
     timeline = inputs.catalog.value.timeline if inputs.catalog.value is not None else None
     if timeline is not None and timeline.loss is None and (history_break := timeline.unexplained_break):
-        yield hint(history_break.description, history_break.accept_hint)
+        yield hint(history_break.description, ACCEPT_HINT)
     yield from hidden_warnings(inputs.catalog.value, is_critical=False)
     if inputs.marker_problem:
         yield f"cannot read the cluster's known IDs from the store: {inputs.marker_problem}"

@@ -24,10 +24,11 @@ from etcd_dr.domain.recovery.candidate import (
 )
 from etcd_dr.domain.recovery.past_failures import PastRecovery
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.clones import describe_machines
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.selection import AtTime, Latest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.timeline import BreakCause, History
+from etcd_dr.domain.snapshots.timeline import History
 from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, hint
@@ -37,7 +38,13 @@ _NO_LOG = ChangeLog(())
 
 def plausible_histories(catalog: Catalog, options: PlanOptions, *, has_quorum: bool) -> tuple[History, ...]:
     """Return the histories that the user may want, oldest first. A plan shows the first until the user has chosen."""
-    return catalog.timeline.plausible_histories(is_rollback=options.allow_data_loss or has_quorum)
+    is_rollback = options.allow_data_loss or has_quorum
+    histories = catalog.timeline.plausible_histories(is_rollback=is_rollback)
+    for head in () if catalog.is_located else catalog.possible_moves:
+        first, *later = catalog.of_clone(head.clone).timeline.plausible_histories(is_rollback=is_rollback)
+        event = f"the cluster was cloned or moved to {describe_machines(head.tip)}"
+        histories += (replace(first, event=event), *later)
+    return histories
 
 
 def find_ambiguous_history(
@@ -49,7 +56,7 @@ def find_ambiguous_history(
     alternatives = tuple(_newest_restore_points(histories, log or _NO_LOG))
     if len(alternatives) < 2:
         return None
-    events = (history.ended_by.cause.event for history in histories[:-1] if history.ended_by is not None)
+    events = (history.event for history in histories[1:])
     reason = hint(*(f"Between these restore points, {event}." for event in dict.fromkeys(events)))
     return Ambiguity(reason, alternatives, planned=alternatives[0])
 
@@ -59,7 +66,7 @@ def _newest_restore_points(histories: Sequence[History], log: ChangeLog) -> Iter
         snapshot = history.newest_verified
         if snapshot is None:
             continue
-        end = log.latest(history.snapshots) if uses_change_log(history) else None
+        end = log.latest(history.snapshots) if history.uses_change_log else None
         if end is None:
             yield describe_restore_point(snapshot)
         else:
@@ -68,11 +75,6 @@ def _newest_restore_points(histories: Sequence[History], log: ChangeLog) -> Iter
                 description=_describe(end.snapshot, log_until=end.at),
                 revision=end.revision or revision_of(snapshot),
             )
-
-
-def uses_change_log(history: History) -> bool:
-    """Return False if the change log would lead past the end of the history, to the data that a rollback discards."""
-    return history.ended_by is None or history.ended_by.cause is not BreakCause.ROLLBACK
 
 
 def _describe(snapshot: Snapshot, *, log_until: datetime | None = None) -> str:
@@ -87,21 +89,21 @@ def find_moved_restore_point(
 ) -> Ambiguity | None:
     """Add the restore point of an aborted attempt to the `offered` points, if the command now selects a later one.
 
-    The timeline does not show an attempt that ended before its safety snapshot, or a time such as `10m` that has moved.
+    That happens after another snapshot, or if a time such as `10m` has moved.
     """
     is_relative = isinstance(options.selector, AtTime) and options.selector.is_relative
     is_default_rollback = options.allow_data_loss and (options.selector is None or isinstance(options.selector, Latest))
-    if not recoveries or not (is_relative or is_default_rollback):
+    last = next((recovery for recovery in reversed(recoveries) if recovery.plan.method.chooses_data), None)
+    if last is None or not (is_relative or is_default_rollback):
         return None
-    last = recoveries[-1]
     source = last.plan.source
     if last.is_finished or last.plan.method is not RecoveryMethod.RESTORE or source is None:
         return None
     is_later = (offered.planned.revision or 0) > (source.revision or 0)
-    if not is_later or catalog.timeline.is_rollback_given_up(last.plan.made_at):
+    if not is_later or catalog.timeline.is_accepted_since(last.plan.made_at):
         return None
     reason = f"The command now selects later data than the unfinished recovery {last.plan.recovery_id} did."
-    snapshot = next((entry for entry in catalog.snapshots if entry.summary.id == source.name), None)
+    snapshot = next((entry for entry in catalog.trusted if entry.summary.id == source.name), None)
     if snapshot is None or snapshot.is_damaged:
         return replace(
             offered, reason=hint(f"{reason} Its snapshot {source.name} is no longer usable.", offered.reason)

@@ -75,6 +75,8 @@ def writes_after_restore_point(
     later = [snapshot for snapshot in _cluster_snapshots(assessment, snapshots) if snapshot.order > base.order]
     if base.summary.is_imported:
         return LaterWrites(unknown_reason="the snapshot was imported from a file")
+    if base not in snapshots:
+        return LaterWrites(unknown_reason="the snapshot is from other machines")
     if not all(_is_continuation(assessment, base, snapshot) for snapshot in later):
         return LaterWrites(unknown_reason="the cluster was restored or bootstrapped again after this snapshot")
     if assessment.regression is not None or not all(shares_history(assessment, member, base) for member in members):

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.cluster import Member, format_etcd_id, parse_etcd_id
+from etcd_dr.domain.cluster import Member, format_etcd_id
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.cluster_view import ClusterView, status_of
@@ -22,7 +22,6 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.store_ownership import find_unrelated_cluster_ids
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
-from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember, StoredMembers, correct_members
 
@@ -69,7 +68,7 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
         is_unrelated = inputs.talos_ca_id is not None and find_unrelated_cluster_ids(inputs)
         snapshots = () if is_unrelated else inputs.snapshots
         manifest = next((s.manifest for s in reversed(snapshots) if s.manifest.topology), None)
-        members = _manifest_members(manifest) if manifest else ()
+        members = manifest.members if manifest else ()
         source = f"the manifest of snapshot {manifest.id}" if manifest else "the etcd settings on the nodes"
     newest = _newest_database(inputs, view, cluster_id)
     is_newest = manifest is None or (newest is not None and newest.revision >= manifest.database.revision)
@@ -175,15 +174,6 @@ def _with_unique_names(rows: Sequence[MemberAssessment]) -> Iterator[MemberAsses
             yield replace(row, name=f"{row.name}-{'new' if is_new else row.node}")
         else:
             yield row
-
-
-def _manifest_members(manifest: Manifest) -> tuple[Member, ...]:
-    members = []
-    for row in manifest.topology:
-        member_id = parse_etcd_id(row.id)
-        if member_id is not None:
-            members.append(Member(member_id, row.name, row.peer_urls, row.client_urls, row.is_learner))
-    return tuple(members)
 
 
 def talos_addresses(snapshots: Sequence[Snapshot]) -> dict[str, str]:

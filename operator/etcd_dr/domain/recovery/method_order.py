@@ -65,7 +65,12 @@ def _preserved_revision(candidate: Candidate, situation: RecoverySituation) -> f
         return candidate.moment.revision
     if candidate.way is RecoveryMethod.RESTORE:
         return next(
-            (revision_of(snapshot) for snapshot in situation.snapshots if str(snapshot.id) == candidate.target), 0
+            (
+                revision_of(snapshot)
+                for snapshot in situation.snapshots_around(candidate.target)
+                if str(snapshot.id) == candidate.target
+            ),
+            0,
         )
     if candidate.way is RecoveryMethod.REBUILD:
         return situation.assessment.member(candidate.target).revision or math.inf

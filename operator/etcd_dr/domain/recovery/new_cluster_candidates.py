@@ -144,6 +144,9 @@ class RecoverySituation:
     def snapshots(self) -> tuple[Snapshot, ...]:
         return self.catalog.value.snapshots if self.catalog.value else ()
 
+    def snapshots_around(self, snapshot_id: str) -> tuple[Snapshot, ...]:
+        return self.catalog.value.around(snapshot_id).snapshots if self.catalog.value else ()
+
     def is_from_rebootstrapped_cluster(self, snapshot: Snapshot) -> bool:
         return self.catalog.value is not None and not self.catalog.value.has_cluster_data(snapshot)
 
@@ -466,7 +469,11 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
 
     identity_warnings = []
     if (founder := situation.new_membership.founder) is not None:
-        identity_warnings = [new_identity_warning(find_files_snapshot(snapshot, situation.snapshots), founder.node)]
+        identity_warnings = [
+            new_identity_warning(
+                find_files_snapshot(snapshot, situation.snapshots_around(snapshot.summary.id)), founder.node
+            )
+        ]
     manual_steps = preconditions.manual_steps
     # Do not suggest a manual restore if the old cluster may still have newer data.
     if situation.new_membership.preconditions.manual_steps and old_cluster_preconditions == NO_PRECONDITIONS:

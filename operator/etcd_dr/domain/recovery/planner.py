@@ -581,7 +581,9 @@ def _define_new_cluster(
         snapshot = snapshots[-1] if snapshots else None
     else:
         survivor = None
-        snapshot = next((s for s in snapshots if str(s.id) == candidate.target), None)
+        snapshot = next(
+            (s for s in situation.snapshots_around(candidate.target) if str(s.id) == candidate.target), None
+        )
         if snapshot is None:
             raise NothingPossible(
                 f"snapshot {candidate.target} is no longer in the store",

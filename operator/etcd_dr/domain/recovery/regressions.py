@@ -49,9 +49,10 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     RevisionRegression,
 )
+from etcd_dr.domain.recovery.shared_history import compare_with_snapshot
+from etcd_dr.domain.snapshots.live_loss import is_from_reset_cluster
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, highest_logged, revision_of, written_range
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.timeline import is_from_reset_cluster
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, combine_problems, hint
 
@@ -174,8 +175,10 @@ def _find_regression_from_store(
     def describe(members: Sequence[MemberAssessment], missing: Snapshot, *, best: Snapshot) -> RevisionRegression:
         point = highest_restore_point(evidence.log.value, snapshots=evidence.snapshots, bases=(best,), now=evidence.at)
         flags = f"--at {format_rfc3339(point.at)}" if point is not None else f"--snapshot {best.id}"
-        stored = f"snapshot {missing.id}"
-        return _regression_from_store(_newest(members), stored, revision_of(missing), flags, assessment=assessment)
+        stored, revision = f"snapshot {missing.id}", revision_of(missing)
+        if point is not None and (_newest(members).revision or 0) >= revision:
+            stored, revision = f"the change log up to {format_rfc3339(point.at)}", point.revision or 0
+        return _regression_from_store(_newest(members), stored, revision, flags, assessment=assessment)
 
     with_revision = [member for member in available if member.revision is not None]
     if _can_serve_alone(assessment, with_revision) and (
@@ -236,6 +239,9 @@ def _last_snapshot_before_rebootstrap(
         revision += wal.pending_writes
         entries = wal.last_index
     rebootstrap = catalog.timeline.loss
+    has_stored_data = compare_with_snapshot(newest_member.records, last_verified) is ClusterMatch.SAME
+    if rebootstrap is None and has_stored_data and revision >= revision_of(last_verified):
+        return None
     return (
         last_verified
         if is_from_reset_cluster(last_verified, rebootstrap, cluster_id=cluster_id, revision=revision, entries=entries)

@@ -57,6 +57,8 @@ def plan_record_reads(inputs: AssessmentInput, assessment: Assessment) -> dict[s
         members = [member for member in members if member not in serving[1:]]
     revisions = {member.revision or 0 for member in members}
     snapshots = _snapshots_to_compare(inputs, assessment.cluster_id)
+    if inputs.catalog.value is not None and (latest := inputs.catalog.value.newest_verified) is not None:
+        snapshots.append(latest)  # A manual restore can have changed the cluster ID.
     fingerprints = [snapshot.content for snapshot in snapshots if snapshot.content is not None]
     reads = {}
     for member in members:
@@ -93,11 +95,11 @@ def classify_histories(
 
 
 def _compare_with_snapshots(records: RecordSample, snapshots: Sequence[Snapshot]) -> ClusterMatch:
-    matches = [_compare_with_snapshot(records, snapshot) for snapshot in snapshots]
+    matches = [compare_with_snapshot(records, snapshot) for snapshot in snapshots]
     return ClusterMatch.DIFFERENT if ClusterMatch.DIFFERENT in matches else matches[-1]
 
 
-def _compare_with_snapshot(records: RecordSample, snapshot: Snapshot) -> ClusterMatch:
+def compare_with_snapshot(records: RecordSample, snapshot: Snapshot) -> ClusterMatch:
     if not records or snapshot.content is None:
         return ClusterMatch.UNKNOWN
     return snapshot.content.compare_history(records, cluster=snapshot.summary.cluster)

@@ -42,7 +42,7 @@ from etcd_dr.domain.recovery.candidate import (
     PlanOptions,
     Preconditions,
 )
-from etcd_dr.domain.recovery.history_choice import plausible_histories, uses_change_log
+from etcd_dr.domain.recovery.history_choice import plausible_histories
 from etcd_dr.domain.recovery.plan import SourceChoice
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -173,7 +173,7 @@ def restores_end_of_log(assessment: Assessment, catalog: Catalog, options: PlanO
     That is the default, unless the cluster is still running with all its data. The end of the log would then only
     reproduce the current state.
     """
-    newest = catalog.newest
+    newest = next((s for s in reversed(catalog.snapshots) if not catalog.timeline.is_irrelevant(s)), None)
     cluster_id = assessment.cluster_id
     is_running_intact = assessment.has_quorum and assessment.regression is None and cluster_id is not None
     is_rollback = is_running_intact and newest is not None and not is_foreign(newest, (cluster_id or 0,))
@@ -192,7 +192,7 @@ def select_log_restore_point(
         return _select_latest(catalog, history, options.selector)
     if options.selector is not None:
         return select_restore_point(catalog, log, options.selector, now=assessment.assessed_at)
-    if not restores_end_of_log(assessment, catalog, options) or not uses_change_log(history):
+    if not restores_end_of_log(assessment, catalog, options) or not history.uses_change_log:
         return None
     has_several_clusters = bool(group_backups_by_cluster(catalog))
     usable = [
@@ -259,11 +259,10 @@ def _explain_unexpected_data(
     has_changes = choice.restore_point is not None and choice.restore_point.changes > 0
     if isinstance(selector, ById) or has_changes or snapshot in history.snapshots:
         return ""
-    rollback = catalog.timeline.aborted_rollback
-    if snapshot.summary.is_safety_snapshot and rollback is not None and rollback.precedes(snapshot):
+    if snapshot in catalog.timeline.discarded_by_rollback and history.newest_verified is not None:
         return (
             f"snapshot {snapshot.id} has the data that an unfinished rollback was about to discard. The last snapshot "
-            f"before that rollback is {rollback.last.id}"
+            f"before that rollback is {history.newest_verified.id}"
         )
     if isinstance(selector, AtTime | AtRevision):
         return ""

@@ -1,6 +1,6 @@
 """Decide whether the stores belong to the cluster that is being recovered.
 
-A store is linked to the nodes if their data has one of its cluster IDs, or if they have a peer URL of its newest regular
+A store is linked to the nodes if their data has one of its cluster IDs, or if they have an address of its newest regular
 snapshot. A common history is not a link, because a clone also has one. Member names are not a link either, because
 installers use the same names for every cluster.
 
@@ -16,9 +16,11 @@ from collections.abc import Collection, Sequence
 
 from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
+from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.members.urls import same_host_port
-from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, StoreOwnership
+from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, NodeInspection, StoreOwnership
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.machines import MachineMatch, MemberUrls, is_generic_url, match_machines
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_timestamp
@@ -80,8 +82,12 @@ def _is_linked(inputs: AssessmentInput, catalog: Catalog, *, first_ids: Collecti
     cluster_ids = _observed_cluster_ids(inputs)
     if {*cluster_ids, inputs.talos_ca_id} & {*first_ids, *stored_ids} - {None}:
         return True
-    stored_urls = [url for member in snapshots[-1].manifest.topology for url in member.peer_urls]
-    if any(same_host_port(stored, observed) for stored in stored_urls for observed in _observed_peer_urls(inputs)):
+    topology = snapshots[-1].manifest.topology
+    stored_urls = [url for member in topology for url in member.peer_urls]
+    members = observed_members(inputs.inspections, inputs.observation)
+    has_peer_url = any(same_host_port(stored, url) for stored in stored_urls for m in members for url in m.peer_urls)
+    has_default_urls = all(map(is_generic_url, stored_urls))  # after a manual restore with only --data-dir
+    if has_peer_url or (has_default_urls and match_machines(topology, members) is MachineMatch.CLIENT_URL):
         return True
     has_old_node = any(node.launch and node.launch.peer_urls and not node.is_new_machine for node in inputs.inspections)
     return False if cluster_ids or (stored_urls and has_old_node) else None
@@ -103,12 +109,13 @@ def _observed_cluster_ids(inputs: AssessmentInput) -> tuple[int, ...]:
     return tuple(dict.fromkeys(cluster_ids))
 
 
-def _observed_peer_urls(inputs: AssessmentInput) -> Collection[str]:
-    urls = {url for node in inputs.inspections if node.launch is not None for url in node.launch.peer_urls}
-    for endpoint in inputs.observation.endpoints:
+def observed_members(inspections: Sequence[NodeInspection], observation: Observation) -> list[MemberUrls]:
+    """Return the members according to the nodes' settings and the live member lists."""
+    members: list[MemberUrls] = [node.launch for node in inspections if node.launch is not None]
+    for endpoint in observation.endpoints:
         if endpoint.members.value is not None:
-            urls.update(url for member in endpoint.members.value.members for url in member.peer_urls)
-    return urls
+            members += endpoint.members.value.members
+    return members
 
 
 def _describe_choice(store: str, catalog: Catalog) -> str:

@@ -12,14 +12,12 @@ These snapshots are kept regardless of the policy:
 - Pinned snapshots, and snapshots whose manifest belongs to a different cluster.
 - The snapshot with the history of a mass deletion, while the pin of that deletion exists.
 - Future-dated snapshots, and imported snapshots with an incorrect date. They do not count toward any limit.
-- Snapshots with an earlier timestamp but a higher revision than the latest verified snapshot of the same etcd cluster,
-  which indicates a slow clock.
-- The snapshots on both sides of a break in the cluster's history, and the snapshot that resolved it (`timeline.py`).
-  While a break is open, the policy is applied separately to each side.
+- The last snapshot of each earlier history, and the target of each recovery that did not finish (`histories.py`).
 - Snapshots that the change log depends on (`domain/changes/retention.py`).
 
 A policy can keep the last N snapshots, all snapshots up to a given age, and one snapshot per hour, day, ISO week, month
-or year in the policy's time zone. An empty policy keeps everything.
+or year in the policy's time zone. An empty policy keeps everything. The policy applies separately to each clone, and to
+each side of an open break between histories.
 
 - Within a period, verified snapshots are preferred, then unverified, then damaged. Ties go to the newest snapshot. Only
   verified snapshots count toward the limit, so repeated failures never cause good snapshots to be deleted.
@@ -39,20 +37,23 @@ Unreadable entries are never removed.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta, tzinfo
 from enum import StrEnum
-from itertools import groupby, islice, takewhile
+from functools import partial
+from itertools import groupby, islice
 
 from etcd_dr.domain.changes.change_log import is_usable_base
 from etcd_dr.domain.changes.retention import RetainedLog, bases_to_keep
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry, find_misdated
+from etcd_dr.domain.retention.histories import needed_for_inference, protected_by_history
+from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
 from etcd_dr.domain.snapshots.file_sources import snapshots_with_needed_files
+from etcd_dr.domain.snapshots.ordering import find_misdated
+from etcd_dr.domain.snapshots.recovery_facts import HISTORY_PROTECTION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.timeline import BreakCause, Timeline
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.domain.snapshots.version_changes import last_before_version_changes
 from etcd_dr.domain.text import format_duration
@@ -84,7 +85,6 @@ class RetentionReasonCode(StrEnum):
     OTHER_CLUSTER = "safety.other_cluster"
     FUTURE = "safety.future"
     MISDATED = "safety.misdated"
-    CLOCK_BEHIND = "safety.clock_behind"
     HISTORY_BREAK = "safety.new_beginning"
     LAST = "keep.last"
     HOURLY = "keep.hourly"
@@ -102,12 +102,7 @@ class RetentionReasonCode(StrEnum):
 
 _REMOVAL_CODES = (RetentionReasonCode.REPRESENTED, RetentionReasonCode.BEYOND)
 _UNRELIABLE_CODES = {RetentionReasonCode.FUTURE, RetentionReasonCode.MISDATED, RetentionReasonCode.OTHER_CLUSTER}
-_SELF_REPORTED_CODES = (
-    RetentionReasonCode.FUTURE,
-    RetentionReasonCode.MISDATED,
-    RetentionReasonCode.CLOCK_BEHIND,
-    RetentionReasonCode.EVIDENCE,
-)
+_SELF_REPORTED_CODES = (RetentionReasonCode.FUTURE, RetentionReasonCode.MISDATED, RetentionReasonCode.EVIDENCE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +114,10 @@ class RetentionReason:
         return self.detail
 
 
+_OTHER_MACHINES = RetentionReason(RetentionReasonCode.OTHER_CLUSTER, "a clone prunes only its own snapshots")
+_EXPIRED_CLONE = RetentionReason(
+    RetentionReasonCode.BEYOND, f"from a clone that has saved nothing for {HISTORY_PROTECTION.days} days"
+)
 _Rule = Callable[[Snapshot], RetentionReason | None]
 _BucketOf = Callable[[Snapshot], str]
 
@@ -215,27 +214,28 @@ def decide_retention(
     If `reserve_for_next` is true, the policy is applied as if the next snapshot already existed. This frees space for
     that snapshot when the store is full.
     """
-    timeline = catalog.timeline
-    groups = timeline.split_at_open_breaks()
-    decisions = []
-    for group in groups:
-        decisions += _decide_group(
-            group,
-            policy,
-            cluster=catalog.cluster,
-            now=now,
-            changes=changes,
-            reserve_for_next=reserve_for_next and group is groups[-1],
-        )
-    reasons = _timeline_reasons(timeline, [decision.snapshot for decision in decisions if decision.is_kept])
-    decisions = [_with_reason(decision, reasons.get(decision.snapshot.summary.id)) for decision in decisions]
+    decide = partial(_decide_timeline, policy=policy, now=now, changes=changes)
+    decisions = decide(catalog, reserve_for_next=reserve_for_next)
+    newest_at = _newest_verified_at(catalog, now)
+    for clone in dict.fromkeys(map(catalog.clone_of, catalog.elsewhere)):
+        other = catalog.of_clone(clone)
+        if catalog.clone is not None:
+            decisions += [_decision(snapshot, [_OTHER_MACHINES]) for snapshot in other.snapshots]
+        elif not policy.is_empty and all(newest_at - s.taken_at > HISTORY_PROTECTION for s in other.snapshots):
+            exemptions = partial(_exemptions, cluster=catalog.cluster, now=now)
+            decisions += [_decision(snapshot, [*exemptions(snapshot), _EXPIRED_CLONE]) for snapshot in other.snapshots]
+        else:
+            decisions += decide(other)
+    kept_ids = {decision.snapshot.summary.id for decision in decisions if decision.is_kept}
+    decisions = _with_history_reasons(decisions, dict(needed_for_inference(catalog, kept_ids)))
 
     if catalog.unsigned:
         unsigned_ids = {snapshot.summary.id for snapshot in catalog.unsigned}
-        combined = _decide_group(catalog.all_snapshots, policy, cluster=catalog.cluster, now=now)
+        combined = decide_retention(catalog.with_trusted(unsigned_ids), policy, now=now).decisions
+        by_policy = {d.id: d for d in _decide_group(catalog.all_snapshots, policy, cluster=catalog.cluster, now=now)}
         newest = catalog.newest_verified
         decisions += [
-            _expire_unsigned_protection(decision, newest)
+            _expire_unsigned_protection(decision, by_policy[decision.id], newest)
             for decision in combined
             if decision.snapshot.summary.id in unsigned_ids
         ]
@@ -244,29 +244,43 @@ def decide_retention(
     return RetentionPlan(cluster=catalog.cluster, decisions=tuple(decisions), unreadable=catalog.unreadable)
 
 
-def _timeline_reasons(timeline: Timeline, kept: Sequence[Snapshot]) -> dict[str, RetentionReason]:
-    """Return the reasons to keep the snapshots without which "latest" would mean other data, by snapshot ID."""
-    details: dict[Snapshot, str] = {}
-    for entry in timeline.breaks:
-        if entry.cause is BreakCause.ROLLBACK:
-            details[entry.last] = "last snapshot before a rollback that was not finished"
-            details[entry.first] = "safety snapshot of a rollback that was not finished"
-        elif entry.resolved_by is not entry.first:
-            details[entry.last] = "last snapshot before a break in the cluster's history"
-            details[entry.first] = "first snapshot after a break in the cluster's history"
-    oldest_kept = min((snapshot.order for snapshot in (*kept, *details)), default=None)
-    for entry in timeline.breaks:
-        if entry.resolved_by is not None and oldest_kept is not None and oldest_kept < entry.first.order:
-            details.setdefault(entry.resolved_by, "shows which history was chosen after a break")
+def _decide_timeline(
+    catalog: Catalog,
+    *,
+    policy: RetentionPolicy,
+    now: datetime,
+    changes: RetainedLog | None,
+    reserve_for_next: bool = False,
+) -> list[RetentionDecision]:
+    groups = catalog.timeline.split_at_open_breaks()
+    decisions = []
+    for group in groups:
+        reserves = reserve_for_next and group is groups[-1]
+        decisions += _decide_group(
+            group, policy, cluster=catalog.cluster, now=now, changes=changes, reserve_for_next=reserves
+        )
+    latest = RetentionReason(RetentionReasonCode.NEWEST_VERIFIED, "has the cluster's newest verified data")
+    decisions = [
+        _with_reason(decision, latest)
+        if decision.snapshot is catalog.newest_verified and not decision.is_kept
+        else decision
+        for decision in decisions
+    ]
+    return _with_history_reasons(
+        decisions, dict(protected_by_history(catalog, newest_at=_newest_verified_at(catalog, now)))
+    )
 
-    reasons = {
-        snapshot.summary.id: RetentionReason(RetentionReasonCode.HISTORY_BREAK, detail)
-        for snapshot, detail in details.items()
-    }
-    if timeline.latest is not None and timeline.latest not in kept:
-        reason = RetentionReason(RetentionReasonCode.NEWEST_VERIFIED, "has the cluster's newest verified data")
-        reasons.setdefault(timeline.latest.summary.id, reason)
-    return reasons
+
+def _newest_verified_at(catalog: Catalog, now: datetime) -> datetime:
+    times = (snapshot.taken_at for snapshot in reversed(catalog.snapshots) if snapshot.is_verified)
+    return next((at for at in times if not is_in_future(at, now=now)), datetime.min.replace(tzinfo=UTC))
+
+
+def _with_history_reasons(
+    decisions: Iterable[RetentionDecision], details: Mapping[str, str]
+) -> list[RetentionDecision]:
+    reasons = {name: RetentionReason(RetentionReasonCode.HISTORY_BREAK, detail) for name, detail in details.items()}
+    return [_with_reason(decision, reasons.get(decision.snapshot.summary.id)) for decision in decisions]
 
 
 def _with_reason(decision: RetentionDecision, reason: RetentionReason | None) -> RetentionDecision:
@@ -331,14 +345,17 @@ def _decision(snapshot: Snapshot, reasons: Sequence[RetentionReason]) -> Retenti
     return RetentionDecision(snapshot, is_kept=bool(keeping), reasons=keeping or tuple(reasons))
 
 
-def _expire_unsigned_protection(decision: RetentionDecision, newest: Snapshot | None) -> RetentionDecision:
+def _expire_unsigned_protection(
+    decision: RetentionDecision, by_policy: RetentionDecision, newest: Snapshot | None
+) -> RetentionDecision:
+    """`by_policy` is the decision without regard to histories, which an unsigned manifest could invent."""
     if (
         not decision.is_kept
         or newest is None
         or newest.taken_at - decision.snapshot.taken_at <= MAX_UNSIGNED_PROTECTION
     ):
         return decision
-    reasons = [reason for reason in decision.reasons if reason.code not in _SELF_REPORTED_CODES]
+    reasons = [reason for reason in by_policy.reasons if reason.code not in _SELF_REPORTED_CODES]
     expired = RetentionReason(
         RetentionReasonCode.BEYOND,
         f"unsigned snapshot is more than {MAX_UNSIGNED_PROTECTION.days} days older than the newest verified snapshot",
@@ -394,35 +411,13 @@ def _safety_rules(eligible: Sequence[Snapshot], policy: RetentionPolicy) -> Iter
             RetentionReasonCode.NEWER_THAN_VERIFIED, f"newer than the newest verified snapshot, {newest.summary.id}"
         )
 
-    def slow_clock(snapshot: Snapshot) -> RetentionReason | None:
-        summary = snapshot.summary
-        newest_summary = newest.summary
-        if summary.cluster_id is None or summary.cluster_id != newest_summary.cluster_id:
+    def safety_snapshot(snapshot: Snapshot) -> RetentionReason | None:
+        if not snapshot.summary.is_safety_snapshot or newest.taken_at - snapshot.taken_at > SAFETY_SNAPSHOT_PROTECTION:
             return None
-        if summary.revision <= newest_summary.revision or snapshot.order > newest.order:
-            return None
-        return RetentionReason(
-            RetentionReasonCode.CLOCK_BEHIND,
-            f"possible clock error: has a higher revision ({summary.revision}) than the newest verified snapshot",
-        )
+        detail = f"safety snapshot of a rollback, kept for {SAFETY_SNAPSHOT_PROTECTION.days} days"
+        return RetentionReason(RetentionReasonCode.ROLLBACK, detail)
 
-    yield from (restore_point, newer_than_verified, slow_clock)
-    yield from (_evidence_rule(eligible), _upgrade_rule(verified), _rollback_rule(eligible, newest))
-
-
-def _rollback_rule(eligible: Sequence[Snapshot], newest: Snapshot) -> _Rule:
-    """Also keep the next snapshot whose data the user chose. Without it, the rollback could appear unfinished."""
-    reasons = {}
-    chosen = None
-    for snapshot in takewhile(lambda s: newest.taken_at - s.taken_at <= SAFETY_SNAPSHOT_PROTECTION, eligible):
-        if snapshot.summary.is_safety_snapshot:
-            detail = f"safety snapshot of a rollback, kept for {SAFETY_SNAPSHOT_PROTECTION.days} days"
-            reasons[snapshot.summary.id] = RetentionReason(RetentionReasonCode.ROLLBACK, detail)
-            if chosen is not None:
-                reasons[chosen.summary.id] = RetentionReason(RetentionReasonCode.ROLLBACK, "shows how a rollback ended")
-        elif snapshot.summary.is_confirmed:
-            chosen = snapshot
-    return lambda snapshot: reasons.get(snapshot.summary.id)
+    yield from (restore_point, newer_than_verified, _evidence_rule(eligible), _upgrade_rule(verified), safety_snapshot)
 
 
 def _upgrade_rule(verified: Sequence[Snapshot]) -> _Rule:
@@ -501,9 +496,10 @@ def _policy_rules(
             RetentionReasonCode.EVERYTHING, "no retention policy is configured, so all snapshots are kept"
         )
         return
+    by_time = sorted(eligible, key=lambda snapshot: snapshot.taken_at, reverse=True)
     for counted in _counted_rules(policy):
         if counted.count:
-            yield counted.bind([*simulated, *eligible])
+            yield counted.bind([*simulated, *(eligible if counted.code is RetentionReasonCode.LAST else by_time)])
     if policy.keep_within is not None:
         yield _keep_within_rule([*simulated, *eligible], policy.keep_within)
 
@@ -639,7 +635,7 @@ def forecast_retention(
     newest = catalog.newest_verified
     if newest is None or policy is None or not interval:
         return None
-    catalog = replace(catalog, unsigned=())  # Unsigned snapshots do not affect the others.
+    catalog = replace(catalog, unsigned=(), elsewhere=())  # These snapshots do not affect the others.
     present = tuple(decision.snapshot for decision in decide_retention(catalog, policy, now=now, changes=changes).kept)
 
     def plan_after(days: int) -> RetentionPlan:

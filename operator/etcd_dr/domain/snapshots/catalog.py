@@ -13,13 +13,12 @@ can be detected only by a process that has already seen those snapshots.
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import cached_property
-from itertools import accumulate
+from itertools import takewhile
 from operator import attrgetter
 from typing import Literal
 
@@ -33,25 +32,26 @@ from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.cautions import find_cautions
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
+from etcd_dr.domain.snapshots.history_tree import HistoryBranch, HistoryTree
+from etcd_dr.domain.snapshots.machines import MachineMatch, MemberUrls, match_machines
 from etcd_dr.domain.snapshots.manifest import (
     EarlierSnapshot,
     LatePeriod,
     TopologyMember,
     have_no_member_in_common,
 )
+from etcd_dr.domain.snapshots.ordering import oldest_first
 from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.snapshots.recovery_facts import RecordedRecovery, RecoveryEnd
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.timeline import Timeline, build_timeline
+from etcd_dr.domain.snapshots.timeline import Timeline
+from etcd_dr.domain.snapshots.tree_reader import read_tree
 from etcd_dr.domain.snapshots.verification import (
     Verification,
     VerificationLevel,
     VerificationResult,
 )
 from etcd_dr.errors import Failure
-
-TIME_LABEL = "import.taken_at"
-"""The label that records the source of an imported snapshot's timestamp."""
-_UNRELIABLE_TIME_SOURCES = ("file", "present")
 
 
 class Attestation(StoredRecord):
@@ -75,50 +75,6 @@ class ClusterMarker(StoredRecord):
     etcd_cluster_ids: tuple[str, ...]
     created_at: AwareDatetime
     created_by: str
-
-
-def find_misdated(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> Mapping[str, Snapshot]:
-    """Find snapshots whose dates are inconsistent with their revisions.
-
-    Only unreliable dates are checked: future dates, and modification times of imported files (which copying can
-    change). A snapshot is misdated if an older, reliably dated snapshot has a higher revision. The result maps each
-    misdated snapshot's ID to the oldest conflicting snapshot.
-    """
-    ordered = sorted(snapshots, key=attrgetter("order"))
-    unreliable = [snapshot for snapshot in ordered if _has_unreliable_date(snapshot, now)]
-    if not unreliable:
-        return {}
-    reliable = [snapshot for snapshot in ordered if not _has_unreliable_date(snapshot, now)]
-    highest = list(accumulate((snapshot.summary.revision for snapshot in reliable), max))
-    conflicts = {}
-    for snapshot in unreliable:
-        index = bisect_right(highest, snapshot.summary.revision)
-        if index < len(reliable) and reliable[index].order < snapshot.order:
-            conflicts[snapshot.summary.id] = reliable[index]
-    return conflicts
-
-
-def _has_unreliable_date(snapshot: Snapshot, now: datetime | None) -> bool:
-    is_future = now is not None and is_in_future(snapshot.summary.taken_at, now=now)
-    return is_future or snapshot.summary.labels.get(TIME_LABEL) in _UNRELIABLE_TIME_SOURCES
-
-
-def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> tuple[Snapshot, ...]:
-    """Sort snapshots from oldest to newest.
-
-    A snapshot with an incorrect date (see `find_misdated`) is placed before the first reliably dated snapshot that has
-    a higher revision.
-    """
-    listed = tuple(snapshots)
-    conflicts = find_misdated(listed, now=now)
-    if not conflicts:
-        return tuple(sorted(listed, key=attrgetter("order")))
-
-    def sort_key(snapshot: Snapshot) -> tuple[tuple[datetime, datetime, str], bool, tuple[datetime, datetime, str]]:
-        other = conflicts.get(snapshot.summary.id)
-        return (other or snapshot).order, other is None, snapshot.order
-
-    return tuple(sorted(listed, key=sort_key))
 
 
 def expired_external_backups(snapshots: Sequence[Snapshot]) -> tuple[Snapshot, ...]:
@@ -253,7 +209,8 @@ class Catalog:
     """The snapshots of one cluster, oldest first, and the other entries stored under the cluster's prefix.
 
     If trusted signers are configured, snapshots without a trusted signature are listed separately in `unsigned`, so
-    that they are never used by accident. The class does not use `__slots__`, because it has cached properties.
+    that they are never used by accident. For the same reason, the snapshots of clones are in `elsewhere`. The class does
+    not use `__slots__`, because it has cached properties.
     """
 
     cluster: str
@@ -269,10 +226,59 @@ class Catalog:
     hidden_check_failure: HiddenCheckFailure | None = None
     stores: tuple[StoreCatalog, ...] = ()
     """The stores that this catalog combines, starting with the main store. It is empty for a single store."""
+    recoveries: tuple[RecordedRecovery, ...] = ()
+    elsewhere: tuple[Snapshot, ...] = ()
+    """The trusted snapshots from other machines than those of `snapshots`."""
+    clone: str | None = None
+    """The clone that `snapshots` belong to, or None for the cluster itself."""
+    is_located: bool = False
+    """Whether the machines in question have determined `clone`."""
+
+    @cached_property
+    def trusted(self) -> tuple[Snapshot, ...]:
+        return oldest_first((*self.snapshots, *self.elsewhere)) if self.elsewhere else self.snapshots
 
     @cached_property
     def all_snapshots(self) -> tuple[Snapshot, ...]:
-        return oldest_first((*self.snapshots, *self.unsigned)) if self.unsigned else self.snapshots
+        return oldest_first((*self.trusted, *self.unsigned)) if self.unsigned else self.trusted
+
+    def of_clone(self, clone: str | None) -> Catalog:
+        """Return the catalog of a clone, or with None, of the cluster itself."""
+        if not any(snapshot.summary.is_clone for snapshot in self.trusted):
+            return self
+        own = tuple(snapshot for snapshot in self.trusted if self.clone_of(snapshot) == clone)
+        elsewhere = tuple(snapshot for snapshot in self.trusted if self.clone_of(snapshot) != clone)
+        if not own and self.tree.heads:
+            return self.of_clone(self.tree.heads[0].clone)
+        return replace(self, snapshots=own, elsewhere=elsewhere, clone=clone)
+
+    def seen_from(self, members: Sequence[MemberUrls]) -> Catalog:
+        """Return the catalog of the cluster or clone on these machines, or this catalog if they are unknown."""
+        head = self.tree.head_on(members) if self.elsewhere else None
+        if head is None or match_machines(head.tip.manifest.topology, members) is MachineMatch.UNKNOWN:
+            return self
+        return replace(self.of_clone(head.clone), is_located=True)
+
+    def around(self, snapshot_id: str) -> Catalog:
+        """Return the catalog of the cluster or clone that has this snapshot."""
+        snapshot = next((entry for entry in self.elsewhere if entry.summary.id == snapshot_id), None)
+        return self if snapshot is None else self.of_clone(self.clone_of(snapshot))
+
+    def clone_of(self, snapshot: Snapshot) -> str | None:
+        origin = self.tree.branch_of.get(snapshot.summary.id) or snapshot.summary.ancestry
+        return origin.clone if origin is not None else None
+
+    @property
+    def unused_cluster_ids(self) -> set[str | None]:
+        """The cluster IDs that only other machines and aborted recoveries have."""
+        aborted = (recovery.cluster_id for recovery in self.recoveries if recovery.end is RecoveryEnd.ABORTED)
+        ids = {*aborted, *(snapshot.summary.cluster_id for snapshot in self.elsewhere)}
+        return ids - {branch.tip.summary.cluster_id for branch in self.timeline.plausible_branches}
+
+    @property
+    def possible_moves(self) -> list[HistoryBranch]:
+        """The clones that were backed up after the cluster itself, which may therefore have moved there."""
+        return list(takewhile(lambda head: head.clone != self.clone, self.tree.heads)) if self.elsewhere else []
 
     @property
     def has_unchecked_signatures(self) -> bool:
@@ -309,7 +315,7 @@ class Catalog:
         if not trusted:
             return self
         rest = tuple(snapshot for snapshot in self.unsigned if str(snapshot.id) not in snapshot_ids)
-        return replace(self, snapshots=oldest_first((*self.snapshots, *trusted)), unsigned=rest)
+        return replace(self, snapshots=oldest_first((*self.snapshots, *trusted)), unsigned=rest).of_clone(self.clone)
 
     def with_pin(self, snapshot_id: SnapshotId, pin: Pin) -> Catalog:
         """Return a copy of the catalog in which the given snapshot is pinned.
@@ -327,12 +333,16 @@ class Catalog:
         return self.snapshots[-1] if self.snapshots else None
 
     @cached_property
+    def tree(self) -> HistoryTree:
+        return read_tree(self.trusted, self.recoveries)
+
+    @cached_property
     def timeline(self) -> Timeline:
-        return build_timeline(self.snapshots)
+        return Timeline(self.snapshots, self.tree, self.tree.current(self.clone))
 
     @cached_property
     def cautions(self) -> Mapping[str, Finding]:
-        return find_cautions(self.timeline)
+        return find_cautions(self.trusted, self.tree)
 
     def has_cluster_data(self, snapshot: Snapshot) -> bool:
         return not self.timeline.is_after_loss(snapshot)
@@ -347,10 +357,8 @@ class Catalog:
 
         Snapshots dated in the future are ignored, because they would delay the next scheduled snapshot.
         """
-        times = (snapshot.taken_at for snapshot in reversed(self.snapshots))
-        return next(
-            (taken_at for taken_at in times if not is_in_future(taken_at, now=now, skew=MAX_SYNCED_CLOCK_SKEW)), None
-        )
+        times = (snapshot.taken_at for snapshot in self.snapshots)
+        return max((at for at in times if not is_in_future(at, now=now, skew=MAX_SYNCED_CLOCK_SKEW)), default=None)
 
     @cached_property
     def drills(self) -> tuple[tuple[Snapshot, Verification], ...]:
@@ -382,5 +390,5 @@ class Catalog:
         Two members are considered the same if their ID, name or peer URL matches, because a recovery changes IDs but
         keeps names or addresses. Returns False if `topology` is empty or the snapshots list no members.
         """
-        known = (member for snapshot in self.snapshots for member in snapshot.manifest.topology)
+        known = (member for snapshot in self.trusted for member in snapshot.manifest.topology)
         return have_no_member_in_common(known, topology)

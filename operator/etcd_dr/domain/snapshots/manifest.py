@@ -16,11 +16,12 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, AwareDatetime, Field, NonNegativeInt
 
-from etcd_dr.domain.cluster import format_etcd_id, parse_etcd_id
+from etcd_dr.domain.cluster import Member, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import StoredRecord, share_if_equal
+from etcd_dr.domain.snapshots.ancestry import Ancestry, StoredSnapshotId, validate_year
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.domain.usage import StoredUsage
 
@@ -296,34 +297,20 @@ class ComparedChanges(StoredRecord):
         return self.after if self.agrees else None
 
 
-def _validate_snapshot_id(text: str) -> str:
-    try:
-        return str(SnapshotId.parse(text))
-    except ValueError as error:
-        raise ValueError(f"must be a snapshot ID, not {text[:80]!r}") from error
-
-
-def _validate_year(time: datetime) -> datetime:
-    """Reject extreme years, which could overflow in date arithmetic or time zone conversions."""
-    if not 1000 <= time.year < 3000:
-        raise ValueError(f"has an invalid year: {time.year}")
-    return time
-
-
 class Manifest(StoredRecord):
     """The manifest describes a committed snapshot. It contains all the metadata needed for recovery and retention, so
     etcd-dr can look up this information without reading the snapshot's data."""
 
     version: Literal[1] = 1
-    id: Annotated[str, AfterValidator(_validate_snapshot_id)]
+    id: StoredSnapshotId
     cluster: str
-    taken_at: Annotated[AwareDatetime, AfterValidator(_validate_year)]
-    finished_at: Annotated[AwareDatetime, AfterValidator(_validate_year)]
+    taken_at: Annotated[AwareDatetime, AfterValidator(validate_year)]
+    finished_at: Annotated[AwareDatetime, AfterValidator(validate_year)]
     taken_by: str
     """The `user@host` that took the snapshot, or the user who requested it from the operator."""
     tool_version: str
     reason: str
-    """Why the snapshot was taken, such as `scheduled`, `on-demand`, `mass-deletion` or `import`."""
+    """Why the snapshot was taken, such as `scheduled`, `on-demand`, `cluster-changed`, `mass-deletion` or `import`."""
     duration_seconds: float
     source: SourceFacts
     topology: Annotated[tuple[TopologyMember, ...], AfterValidator(share_if_equal)]
@@ -359,8 +346,10 @@ class Manifest(StoredRecord):
     is_confirmed: bool = Field(default=False, exclude_if=lambda value: not value)
     """Whether a user confirmed that this data belongs to the cluster, with `--accept-new-cluster-id` or by choosing it
     in a recovery."""
+    ancestry: Ancestry | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Where the data comes from, or None for an imported file or if an earlier release took the snapshot."""
     diverges_from: str | None = Field(default=None, exclude_if=lambda value: value is None)
-    """The ID of the preceding snapshot, if this snapshot was found to have other writes at the same revisions."""
+    """The ID of the parent, if this snapshot forks from it. Earlier releases read this field instead of `ancestry`."""
     may_lag: bool = Field(default=False, exclude_if=lambda value: not value)
     """Whether the snapshot is known to come from a member that had no quorum or was behind the cluster."""
     previous: tuple[EarlierSnapshot, ...] = ()
@@ -386,6 +375,14 @@ class Manifest(StoredRecord):
     @property
     def is_encrypted(self) -> bool:
         return any(stage.name == "age" for stage in self.stages)
+
+    @property
+    def members(self) -> tuple[Member, ...]:
+        return tuple(
+            Member(member_id, row.name, row.peer_urls, row.client_urls, row.is_learner)
+            for row in self.topology
+            if (member_id := parse_etcd_id(row.id)) is not None
+        )
 
     @property
     def is_safety_snapshot(self) -> bool:

@@ -69,6 +69,9 @@ class Pin(StoredRecord):
     by: str
     reason: str = ""
     fall: KeyCountDrop | None = None
+    accepts_history: bool | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Whether the pin also accepts the snapshot's history, as `snapshot pin` does. If the field is missing, any pin does
+    so unless it was set for a mass deletion or an upgrade."""
 
     @property
     def history_id(self) -> str | None:

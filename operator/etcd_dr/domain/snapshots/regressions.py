@@ -9,7 +9,7 @@ from datetime import UTC, timedelta
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.timeline import build_timeline
+from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT, Timeline
 from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
@@ -35,7 +35,6 @@ def find_regressions(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
     )
     recent = snapshots[first:]
     yield from _check_alarms(newest.manifest)
-    yield from _check_history(snapshots)
     yield from _check_companions(recent, newest)
     yield from _check_fault_tolerance(recent, newest)
     yield from _check_authentication(recent[0].manifest, newest.manifest)
@@ -65,19 +64,10 @@ def _check_alarms(newest: Manifest) -> Iterator[Finding]:
         )
 
 
-def _check_history(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
-    history_break = build_timeline(snapshots).unexplained_break
-    if history_break is not None:
-        yield Finding(
-            "cluster.began_anew",
-            Severity.WARNING,
-            history_break.description,
-            hint(
-                "To get the earlier data back, run:",
-                ShellCommand(f"etcd-dr restore {history_break.last.id} --allow-data-loss"),
-                history_break.accept_hint,
-            ),
-        )
+def find_history_break(timeline: Timeline) -> Iterator[Finding]:
+    if (entry := timeline.unexplained_break) is not None:
+        next_step = hint("To get the earlier data back, run:", entry.restore_command, ACCEPT_HINT)
+        yield Finding("cluster.began_anew", Severity.WARNING, entry.description, next_step)
 
 
 def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[Finding]:

@@ -155,21 +155,16 @@ def is_restored(revision: int, *, entries: int | None) -> bool:
     return written_range(revision, entries=entries).after > INITIAL_REVISION
 
 
-def may_be_restored_from(snapshot: Snapshot, revision: int) -> bool:
-    """Return whether the snapshot's Raft log may have started at `revision` or later."""
-    written = written_range(revision_of(snapshot), entries=snapshot.summary.consistent_index)
-    return revision <= written.after + _slack(written)
-
-
 def share_restore(older: Snapshot, newer: Snapshot) -> bool:
     """Return whether the Raft logs of two snapshots appear to have been started by the same restore."""
     before = older.summary
     after = newer.summary
+    earlier = written_range(before.revision, entries=before.consistent_index)
     started_at = written_range(after.revision, entries=after.consistent_index).after
     return (
         before.cluster_id == after.cluster_id
         and is_restored(before.revision, entries=before.consistent_index)
-        and may_be_restored_from(older, started_at)
+        and started_at <= earlier.after + _slack(earlier)
     )
 
 

@@ -23,6 +23,7 @@ from etcd_dr.domain.backup_names import MONTHS, ZONE_OFFSET_HOURS, time_in_name
 from etcd_dr.domain.layout import format_compact_time, parse_compact_time
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
+from etcd_dr.domain.snapshots.clones import describe_machines
 from etcd_dr.domain.snapshots.relative_time import parse_relative_time
 from etcd_dr.domain.snapshots.revision_bump import (
     RevisionHistory,
@@ -32,6 +33,7 @@ from etcd_dr.domain.snapshots.revision_bump import (
     written_ranges,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT
 from etcd_dr.domain.text import common_prefix, format_count, format_duration, format_timestamp, singular_or_plural
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import (
@@ -248,7 +250,7 @@ def trust_snapshots(catalog: Catalog, ids: Iterable[str]) -> Catalog:
 
 
 def _by_id(catalog: Catalog, text: str, *, uses_content: bool, has_options: bool = True) -> Snapshot:
-    matches = _match_prefix(catalog.snapshots, text)
+    matches = _match_prefix(catalog.trusted, text)
     if not matches or not uses_content:  # A forged snapshot must not make the ID of a trusted one ambiguous.
         matches += _match_prefix(catalog.unsigned, text)
     if len(matches) == 1 and uses_content and matches[0] in catalog.unsigned:
@@ -428,12 +430,15 @@ def describe_skipped(catalog: Catalog, *, after: Snapshot, until: datetime | Non
 
 def _timeline_notes(catalog: Catalog, selected: Snapshot, until: datetime | None) -> Iterator[str]:
     loss = catalog.timeline.loss
-    if loss is not None and not loss.precedes(selected) and (until is None or loss.first.taken_at <= until):
+    if loss is not None and catalog.has_cluster_data(selected) and (until is None or loss.first.taken_at <= until):
         yield hint(
             f"{loss.description}.",
             "Snapshots taken after the loss are skipped unless you specify an ID.",
-            loss.accept_hint,
+            ACCEPT_HINT,
         )
+    if until is None and not catalog.is_located:
+        for clone in catalog.possible_moves:
+            yield f"skipped the newer snapshot {clone.tip.id}, which is from a clone on {describe_machines(clone.tip)}"
     newest = catalog.newest
     is_skipped = until is None and newest is not None and newest is not selected and catalog.has_cluster_data(newest)
     if newest is not None and is_skipped and newest.summary.is_safety_snapshot:
@@ -450,6 +455,8 @@ def _at_time(catalog: Catalog, timestamp: datetime, assumption: str) -> Snapshot
             near=catalog.snapshots[:1],
         )
     selected = candidates[-1]
+    if selected.corrected_order is not None:  # Its date may be too early.
+        selected = max(reversed(candidates), key=lambda snapshot: snapshot.taken_at)
     earlier = timestamp - selected.taken_at
     notes = [f"interpreted the time as {format_rfc3339(timestamp)} (assuming {assumption})"] if assumption else []
     if earlier:

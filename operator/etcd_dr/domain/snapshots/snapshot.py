@@ -32,6 +32,9 @@ from etcd_dr.domain.snapshots.verification import (
 )
 from etcd_dr.errors import Failure
 
+SnapshotOrder = tuple[datetime, datetime, str]
+UPGRADE_REASON = "before-upgrade"
+
 
 class DataPresence(StrEnum):
     """Whether a snapshot's data object exists and its size matches the manifest."""
@@ -94,7 +97,8 @@ class Snapshot:
     """
     companions_failure: Failure | None = None
     """Why the control-plane files for this snapshot cannot be read. They may be stored with another snapshot."""
-    """The same for the control-plane files."""
+    corrected_order: SnapshotOrder | None = None
+    """The sort key, if the snapshot's time contradicts its ancestry (see `ordering.py`)."""
 
     @classmethod
     def of(
@@ -153,13 +157,13 @@ class Snapshot:
     def id(self) -> SnapshotId:
         return SnapshotId.parse(self.summary.id)
 
-    @property
+    @cached_property
     def taken_at(self) -> datetime:
-        return self.order[0]
+        return self.summary.taken_at - self.clock_lead
 
     @property
     def finished_at(self) -> datetime:
-        return self.order[1]
+        return self.summary.finished_at - self.clock_lead
 
     @property
     def non_event_keys(self) -> int | None:
@@ -175,14 +179,20 @@ class Snapshot:
     def is_pinned(self) -> bool:
         return self.pin is not None
 
-    @cached_property
-    def order(self) -> tuple[datetime, datetime, str]:
-        """The chronological sort key. `taken_at` has a resolution of one second, so `finished_at` breaks ties."""
+    @property
+    def accepts_history(self) -> bool:
+        """Whether the user has confirmed or pinned the snapshot. Pinning a safety snapshot only preserves it."""
         summary = self.summary
-        lead = self.clock_lead
-        if not lead:
-            return summary.taken_at, summary.finished_at, summary.id
-        return summary.taken_at - lead, summary.finished_at - lead, summary.id
+        if summary.is_confirmed or self.pin is None or summary.is_safety_snapshot:
+            return summary.is_confirmed
+        if self.pin.accepts_history is None:
+            return self.pin.fall is None and summary.reason != UPGRADE_REASON
+        return self.pin.accepts_history
+
+    @cached_property
+    def order(self) -> SnapshotOrder:
+        """The chronological sort key. `taken_at` has a resolution of one second, so `finished_at` breaks ties."""
+        return self.corrected_order or (self.taken_at, self.finished_at, self.summary.id)
 
     @property
     def stored_bytes(self) -> int:

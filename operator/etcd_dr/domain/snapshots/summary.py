@@ -16,6 +16,7 @@ from pydantic import AwareDatetime
 
 from etcd_dr.domain.kubernetes_version import sorted_versions
 from etcd_dr.domain.nodes.expectations import Expectations
+from etcd_dr.domain.snapshots.ancestry import Ancestry
 from etcd_dr.domain.snapshots.file_coverage import machine_config_hosts, rate_files
 from etcd_dr.domain.snapshots.manifest import (
     SAFETY_LABEL,
@@ -86,6 +87,7 @@ class SnapshotSummary(NamedTuple):
     recipients: tuple[str, ...]
     companions_recipients: tuple[str, ...]
     is_confirmed: bool
+    ancestry: Ancestry | None
     diverges_from: str | None
     previous: tuple[EarlierSnapshot, ...] | None
     """The manifest's links to earlier snapshots, or None if it was written by a release without such links."""
@@ -130,6 +132,7 @@ class SnapshotSummary(NamedTuple):
             recipients=tuple(sorted(recipients_of(manifest.stages))),
             companions_recipients=tuple(sorted(recipients_of(companions.stages))) if companions else (),
             is_confirmed=manifest.is_confirmed,
+            ancestry=manifest.ancestry,
             diverges_from=manifest.diverges_from,
             previous=manifest.previous if "previous" in manifest.model_fields_set else None,
             changes=manifest.changes,
@@ -146,6 +149,11 @@ class SnapshotSummary(NamedTuple):
     @property
     def is_imported(self) -> bool:
         return self.source_kind == "import" and self.external_file is None
+
+    @property
+    def is_clone(self) -> bool:
+        """Whether the machines counted as a clone when the snapshot was taken."""
+        return self.ancestry is not None and self.ancestry.clone is not None
 
     @property
     def is_safety_snapshot(self) -> bool:

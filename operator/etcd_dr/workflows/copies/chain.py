@@ -44,7 +44,7 @@ class ChainKeeper:
         self._outcome = outcome
         self.awaited = AwaitedSnapshots(destination)
         self._newest_ids = _read_newest_ids(self._archive)
-        self.expected_ids = self._newest_ids | _predecessor_ids(destination.catalog.snapshots)
+        self.expected_ids = self._newest_ids | _predecessor_ids(destination.catalog.trusted)
         """The snapshots that the destination referred to before this run."""
 
     def copy_removals_before(self, snapshot: Snapshot) -> None:
@@ -105,7 +105,7 @@ def copy_removal_history(sources: Sequence[Archive], destination: CopyDestinatio
     archive = destination.archive
     sources = usable_sources(sources, destination, outcome)
     catalog = read_catalog(archive, with_verifications=False)
-    excluded = _read_newest_ids(archive) | _predecessor_ids(catalog.snapshots)
+    excluded = _read_newest_ids(archive) | _predecessor_ids(catalog.trusted)
     excluded |= {snapshot.summary.id for snapshot in catalog.all_snapshots}
     excluded |= {hidden.snapshot_id for hidden in catalog.hidden}
     excluded |= {str(removal.snapshot_id) for removal in list_removal_records(archive)}

@@ -21,7 +21,9 @@ from dataclasses import replace
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.retention import RetainedLog
 from etcd_dr.domain.retention.policy import decide_retention
-from etcd_dr.domain.snapshots.catalog import Catalog, oldest_first
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.ordering import oldest_first
+from etcd_dr.domain.snapshots.recovery_facts import merge_recoveries
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ManifestInvalid, ObjectMissing, StoreError
 from etcd_dr.hints import ShellCommand, hint
@@ -203,7 +205,10 @@ class _SnapshotCopyRun:
             cluster=self._archive.cluster,
             snapshots=tuple(snapshot for snapshot in snapshots if snapshot.signature.is_acceptable),
             unsigned=tuple(snapshot for snapshot in snapshots if not snapshot.signature.is_acceptable),
-        )
+            recoveries=merge_recoveries(
+                r for store in (self._current, *self._sources) for r in store.catalog.recoveries
+            ),
+        ).of_clone(None)
         plan = decide_retention(catalog, self._destination.policy, now=now, changes=retained_log)
         removed_ids = {decision.snapshot.summary.id for decision in plan.removed}
         return {snapshot.summary.id: snapshot for snapshot in candidates if snapshot.summary.id in removed_ids}

@@ -39,9 +39,10 @@ from etcd_dr.domain.external_backups.imported_time import (
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.protobuf import MalformedProtobuf, parse_protobuf
 from etcd_dr.domain.signatures import sign_elsewhere_hint
-from etcd_dr.domain.snapshots.catalog import TIME_LABEL, Catalog
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.manifest import Manifest, SourceFacts, StageFacts
+from etcd_dr.domain.snapshots.ordering import TIME_LABEL
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.stream import TRAILER_BYTES
 from etcd_dr.domain.snapshots.verification import Verification, VerificationOrigin, VerificationResult

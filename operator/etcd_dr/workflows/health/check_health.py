@@ -6,7 +6,7 @@ history is limited to about 80 observations, which the health rules use to detec
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Protocol
@@ -17,6 +17,7 @@ from etcd_dr.domain.health.findings.evaluation import build_health_report, shoul
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import NOT_PROBED, Observation, PeerCertificate
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.ports.context import Clock, EventSink, Level, Pause
 from etcd_dr.workflows.health.observe_pods import PodsObserver
@@ -97,6 +98,8 @@ class HealthMonitor:
     peer_probe_interval: timedelta = timedelta(hours=1)
     platform: str = ""
     pods: PodsObserver | None = None
+    has_data_of: Callable[[Snapshot, int], bool] = lambda _snapshot, _revision: False
+    """Checks whether the cluster, which is at the given revision, has a snapshot's writes."""
     last_round: ClusterCheck | None = field(default=None, init=False)
     """The data from which the last report was computed, or None before the first round.
 
@@ -119,7 +122,7 @@ class HealthMonitor:
             platform=self.platform,
             pods=wait_for_pods() if wait_for_pods is not None else NOT_PROBED,
         )
-        report = build_health_report(cluster_round, cluster=self.cluster)
+        cluster_round, report = self._evaluate(cluster_round)
         self.last_round = replace(cluster_round, history=())
         self._history = add_to_history(self._history, observation)
         self._log(report)
@@ -142,7 +145,20 @@ class HealthMonitor:
         if self.last_round is None:
             raise RuntimeError("no health check has run")
         cluster_round = replace(self.last_round, history=self._history[:-1], snapshots=snapshots)
-        return build_health_report(cluster_round, cluster=self.cluster)
+        return self._evaluate(cluster_round)[1]
+
+    def _evaluate(self, check: ClusterCheck) -> tuple[ClusterCheck, HealthReport]:
+        """Apply the rules. If only the Raft index suggests a loss, compare the data, because a restore resets it too."""
+        facts = check.snapshots
+        report = build_health_report(check, cluster=self.cluster)
+        if facts is None or not report.by_code("data.older_than_snapshot") or facts.catalog.timeline.loss is not None:
+            return check, report
+        revision = max(status.revision for _, status in check.view.statuses)
+        baseline = facts.baseline
+        if baseline is None or revision < baseline.summary.revision or not self.has_data_of(baseline, revision):
+            return check, report
+        check = replace(check, snapshots=replace(facts, has_baseline_data=True))
+        return check, build_health_report(check, cluster=self.cluster)
 
     def _observe(self) -> Observation:
         is_due = (

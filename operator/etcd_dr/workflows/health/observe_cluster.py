@@ -252,7 +252,9 @@ class ClusterObserver:
     options: ObserveOptions = field(default_factory=ObserveOptions)
     tasks: UniqueTasks = field(default_factory=lambda: UniqueTasks(_MAX_RUNNING_TASKS))
 
-    def observe(self, *, probe_peers: bool = True, known_failures: _Failures | None = None) -> Observation:
+    def observe(
+        self, *, probe_peers: bool = True, known_failures: _Failures | None = None, extra_endpoints: Sequence[str] = ()
+    ) -> Observation:
         """Probe the members. An endpoint whose host and port are in `known_failures` is not contacted."""
         taken_at = self.clock.now()
         started = self.clock.monotonic()
@@ -264,6 +266,7 @@ class ClusterObserver:
             probes += self._start_probes(
                 self.connector.endpoints, peers, known_failures, is_configured=True, deadline=deadline
             )
+            probes += self._start_probes(extra_endpoints, peers, known_failures, is_configured=False, deadline=deadline)
             identities = [probe.tasks.get("identity") for probe in probes]
             self._wait(identities, until=started + deadline + _GRACE_SECONDS)
             unconfigured = self._unconfigured_urls(Observation(taken_at, tuple(probe.collect() for probe in probes)))

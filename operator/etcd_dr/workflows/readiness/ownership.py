@@ -5,7 +5,7 @@ The data is compared because clusters with the same member URLs have the same cl
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, suppress
 from typing import Protocol
 
@@ -122,6 +122,19 @@ def _compare(
                 with suppress(*_CONNECTION_ERRORS, LocalStorageFull, SnapshotDamaged):
                     match = _compare_download(snapshot, endpoint, status, dependencies)
     return RunningCluster(cluster_id, [url for member in members for url in member.peer_urls], is_registered, match)
+
+
+def has_snapshot_data(
+    snapshot: Snapshot, revision: int, *, open_client: Callable[[], AbstractContextManager[KeyClient]]
+) -> bool:
+    """Return whether the running cluster, which is at `revision`, is known to descend from the snapshot."""
+    match = ClusterMatch.UNKNOWN
+    if (fingerprint := snapshot.content) is not None:
+        with suppress(*_CONNECTION_ERRORS), open_client() as client:
+            match = _compare_history(client, snapshot, fingerprint, current_revision=revision)
+            if match is ClusterMatch.UNKNOWN:
+                match = _compare_kube_system(client, fingerprint, cluster=snapshot.summary.cluster)
+    return match is ClusterMatch.SAME
 
 
 def _compare_download(

@@ -54,7 +54,7 @@ from etcd_dr.workflows.recovery.promises import (
 from etcd_dr.workflows.recovery.registration import register_cluster_id
 from etcd_dr.workflows.recovery.source_data import reverted_password_hint, save_snapshot
 from etcd_dr.workflows.recovery.talos_steps import inspect_talos_node
-from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
+from etcd_dr.workflows.snapshots.take import RECOVERY_REASON, SnapshotOutcome, TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.store_writes import write_to_each_store
 
 _PROCESS_CHECK_INTERVAL_SECONDS = 5.0
@@ -709,7 +709,7 @@ def take_fresh_snapshot(step: steps.TakeSnapshot, execution: RecoveryExecution) 
         labels[SAFETY_LABEL] = "true"
     request = TakeSnapshotRequest(
         cluster_id=parse_etcd_id(step.cluster_id) if step.cluster_id else execution.cluster_id,
-        reason="recovery",
+        reason=RECOVERY_REASON,
         taken_by=execution.recorder.by,
         labels=labels,
         accept_new_cluster_id=True,  # The user confirmed the plan, including any change of cluster ID.

@@ -68,7 +68,7 @@ def list_newer_states(
 
 def _stored_states(execution: RecoveryExecution, revision: int) -> Iterator[NewerState]:
     archive = execution.archive()
-    catalog = read_catalog(archive)
+    catalog = read_catalog(archive).around(execution.plan.facts.snapshot_id)
     usable = [s for s in catalog.snapshots if not s.is_damaged and not catalog.timeline.is_after_loss(s)]
     ids = [str(snapshot.id) for snapshot in usable]
     if execution.plan.facts.snapshot_id not in ids:

@@ -239,8 +239,11 @@ def revert_files(step: steps.ReplaceFiles, execution: RecoveryExecution) -> Step
 
 
 def trusted_snapshots(execution: RecoveryExecution) -> tuple[Snapshot, ...]:
-    catalog = read_catalog(execution.archive())
-    return catalog.with_trusted(execution.plan.trusted_unsigned).snapshots
+    """Return the snapshots that a step may use. The last one is the newest from the machines being recovered."""
+    plan = execution.plan
+    catalog = read_catalog(execution.archive()).with_trusted(plan.trusted_unsigned)
+    catalog = catalog.seen_from(plan.expected.members if plan.expected is not None else ())
+    return (*catalog.elsewhere, *catalog.snapshots)
 
 
 def _companion_sources(execution: RecoveryExecution) -> list[Snapshot]:

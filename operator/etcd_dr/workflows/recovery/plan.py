@@ -57,11 +57,13 @@ from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.past_failures import PastRecovery, find_member_faults, with_recorded_damage
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.planner import build_plan, choose_candidate, propose_candidates
+from etcd_dr.domain.recovery.possible_peers import lists_any_node, possible_peer_endpoints
 from etcd_dr.domain.recovery.regressions import is_store_ahead, is_unresponsive_member_ahead
 from etcd_dr.domain.recovery.source_choice import (
     LogReadResult,
     select_log_restore_point,
 )
+from etcd_dr.domain.recovery.store_ownership import observed_members
 from etcd_dr.domain.recovery.talos_machines import plan_moves, with_moves
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
@@ -136,6 +138,10 @@ class AssessmentResult:
     def catalog(self) -> ProbeResult[Catalog]:
         return self.gathered.catalog
 
+    def snapshots_for(self, plan: Plan) -> tuple[Snapshot, ...]:
+        """Return the snapshots of the cluster or clone whose data the plan restores."""
+        return self.catalog.value.around(plan.facts.snapshot_id).snapshots if self.catalog.value else ()
+
 
 def assess_cluster(
     ports: AssessPorts,
@@ -172,18 +178,14 @@ def assess_cluster(
 
     node_timeout = get_platform(control_plane.platform if control_plane else "").inspection_timeout_seconds
     timeout_failure = Failure("etcd-dr.silent", f"no response within {node_timeout:g} s")
-    node_queries: list[tuple[InspectableNode, Callable[[], ProbeResult[NodeReport]]]] = []
-    for node in control_plane.nodes if control_plane else ():
+
+    def query_node(node: InspectableNode) -> Callable[[], ProbeResult[NodeReport]]:
         if node.name in absent.logins:
-            node_queries.append((node, partial(ProbeResult.failed, absent.logins[node.name])))
-            continue
+            return partial(ProbeResult.failed, absent.logins[node.name])
         inspect = partial(node.inspect, deadline=node_timeout)
-        node_queries.append(
-            (
-                node,
-                _start_query(inspect, timeout_failure=timeout_failure, until=started_at + node_timeout, clock=clock),
-            )
-        )
+        return _start_query(inspect, timeout_failure=timeout_failure, until=started_at + node_timeout, clock=clock)
+
+    node_queries = [(node, query_node(node)) for node in (control_plane.nodes if control_plane else ())]
     wait_for_marker = query_store(_read_registered_cluster_ids)
     wait_for_lock = query_store(_unfinished_recovery_hint)
     wait_for_log = query_store(read_change_log)
@@ -200,6 +202,8 @@ def assess_cluster(
         NodeInspection(node.name, node.location, wait(), is_new=node.name in ports.new_nodes)
         for node, wait in node_queries
     )
+    if peers := _find_unlisted_peers(ports, absent, inspected_nodes, observation):
+        observation = _observe(ports, absent, peers)
     marker = wait_for_marker()
     in_progress = wait_for_lock()
     catalog = wait_for_catalog()
@@ -211,7 +215,7 @@ def assess_cluster(
         log = query_store(read_change_log)()
     past_recoveries = wait_for_recoveries().value or ()
     if catalog.value is not None and archive is not None:
-        trusted = apply_trust(catalog.value)
+        trusted = apply_trust(catalog.value).seen_from(observed_members(inspected_nodes, observation))
         catalog = replace(catalog, value=with_recorded_damage(trusted, past_recoveries, store_urls=archive.root_urls))
     inspected_nodes = with_stored_configs(
         [replace(node, given_name=ports.given_names.get(node.node, "")) for node in inspected_nodes],
@@ -225,7 +229,7 @@ def assess_cluster(
         view, inspected_nodes
     )
     if must_observe_again:
-        observation = _observe(ports, absent)
+        observation = _observe(ports, absent, peers)
     observation = _without_hosts(observation, {node.maintenance.host for node in inspected_nodes if node.maintenance})
 
     gathered = AssessmentInput(
@@ -251,6 +255,16 @@ def assess_cluster(
         gathered = _with_static_addresses(gathered, moves or plan_moves(assess(gathered)))
     gathered, assessment = _assess_with_member_data(ports, gathered)
     return AssessmentResult(assessment, gathered, past_recoveries)
+
+
+def _find_unlisted_peers(
+    ports: AssessPorts, absent: AbsentMachines, nodes: Sequence[NodeInspection], observation: Observation
+) -> list[str]:
+    urls = possible_peer_endpoints(nodes, observation)
+    if not urls or ports.observer is None or not ports.observer.options.probe_unconfigured:
+        return []
+    probed = ports.observer.observe(probe_peers=False, known_failures=absent.ports, extra_endpoints=urls).endpoints
+    return [endpoint.endpoint for endpoint in probed if endpoint.endpoint in urls and lists_any_node(endpoint, nodes)]
 
 
 def _read_api_servers(ports: AssessPorts, view: ClusterView) -> tuple[str, ...]:
@@ -339,11 +353,11 @@ def _unfinished_recovery_hint(archive: Archive) -> str:
     )
 
 
-def _observe(ports: AssessPorts, absent: AbsentMachines) -> Observation:
+def _observe(ports: AssessPorts, absent: AbsentMachines, peers: Sequence[str] = ()) -> Observation:
     clock = ports.context.clock
     expires_at = clock.monotonic() + _ELECTION_WAIT_SECONDS
     while ports.observer is not None:
-        observation = ports.observer.observe(known_failures=absent.ports)
+        observation = ports.observer.observe(known_failures=absent.ports, extra_endpoints=peers)
         if ports.pause is None or not may_be_electing(ClusterView.of(observation)) or clock.monotonic() >= expires_at:
             return observation
         ports.pause(_POLL_INTERVAL_SECONDS)
@@ -467,7 +481,7 @@ def plan_recovery(
 
 def snapshot_with_companions(result: AssessmentResult, candidate: Candidate) -> Snapshot | None:
     catalog = result.catalog.value
-    for snapshot in catalog.timeline.by_preference if catalog else ():
+    for snapshot in catalog.around(candidate.target).timeline.by_preference if catalog else ():
         is_eligible = candidate.way is not RecoveryMethod.RESTORE or str(snapshot.id) == candidate.target
         if is_eligible and snapshot.manifest.companions is not None:
             return snapshot
@@ -483,7 +497,7 @@ def current_plan_facts(plan: Plan, result: AssessmentResult) -> PlanFacts:
     snapshot_id = plan.facts.snapshot_id
     catalog = result.catalog.value
     if catalog is not None and snapshot_id:
-        usable = {str(snapshot.id) for snapshot in catalog.snapshots if not snapshot.is_damaged}
+        usable = {str(snapshot.id) for snapshot in catalog.trusted if not snapshot.is_damaged}
         snapshot_id = snapshot_id if snapshot_id in usable else ""
     assessment = result.assessment
     if plan.expected is not None:

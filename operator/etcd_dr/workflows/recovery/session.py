@@ -227,7 +227,7 @@ class PlanDraft:
 
 def _restored_snapshot(candidates: Sequence[Candidate], result: AssessmentResult) -> Snapshot | None:
     targets = {candidate.target for candidate in candidates if candidate.way is RecoveryMethod.RESTORE}
-    snapshots = result.catalog.value.snapshots if result.catalog.value else ()
+    snapshots = result.catalog.value.trusted if result.catalog.value else ()
     return next((snapshot for snapshot in snapshots if str(snapshot.id) in targets), None)
 
 
@@ -437,7 +437,7 @@ class RecoverySession:
         return PlanDraft(plan, result, compare_versions(plan, result, self.ports))
 
     def complete_plan(self, draft: PlanDraft, options: PlanOptions) -> Plan:
-        plan = with_version_choice(draft.plan, draft.versions, options, draft.result.gathered.snapshots)
+        plan = with_version_choice(draft.plan, draft.versions, options, draft.result.snapshots_for(draft.plan))
         planned_files: dict[str, dict[str, bytes]] = {}
         if draft.versions is not None and options.match_snapshot_version:
             for node, manifests in draft.versions.manifests.items():
@@ -509,7 +509,7 @@ class RecoverySession:
     def _with_environment_differences(
         self, plan: Plan, result: AssessmentResult, planned_files: Mapping[str, Mapping[str, bytes]]
     ) -> Plan:
-        snapshots = result.catalog.value.snapshots if result.catalog.value else ()
+        snapshots = result.snapshots_for(plan)
         snapshot = next((stored for stored in snapshots if str(stored.id) == plan.facts.snapshot_id), None)
         restores = snapshot is not None
         if plan.method in (RecoveryMethod.REBUILD, RecoveryMethod.REPLACE):

@@ -70,7 +70,7 @@ def _expected_secrets(plan: Plan, ports: RecoveryPorts, configs: Mapping[str, by
         # The data comes from the members. In a replacement, the first node is one that serves it.
         return ExpectedSecrets(config=next(iter(configs.values())) if plan.source is None else b"")
     archive = ports.tools.archive
-    snapshots = read_catalog(archive).with_trusted(plan.trusted_unsigned).snapshots
+    snapshots = read_catalog(archive).with_trusted(plan.trusted_unsigned).around(plan.facts.snapshot_id).snapshots
     for snapshot in snapshots:
         if snapshot.summary.id == plan.facts.snapshot_id:
             return read_expected_secrets(snapshot, snapshots, archive, decoder=lambda: ports.tools.decoder)

@@ -47,7 +47,7 @@ def compare_versions(
     plan: Plan, result: AssessmentResult, open_ports: Callable[[], RecoveryPorts]
 ) -> VersionComparison | None:
     """Return the comparison, or None if the plan does not restore Kubernetes data on a known control plane."""
-    snapshot = next((s for s in result.gathered.snapshots if s.summary.id == plan.facts.snapshot_id), None)
+    snapshot = next((s for s in result.snapshots_for(plan) if s.summary.id == plan.facts.snapshot_id), None)
     if snapshot is None or (snapshot.expects is not None and snapshot.expects.is_kubernetes is False):
         return None
     return _VersionSurvey(plan, snapshot, result, open_ports).compare()
@@ -134,7 +134,9 @@ class _VersionSurvey:
         expects = self.snapshot.expects
         if expects is None or expects.kubernetes_versions is None:
             return True
-        later = (s.summary.kubernetes_versions for s in self.result.gathered.snapshots if s.order > self.snapshot.order)
+        later = (
+            s.summary.kubernetes_versions for s in self.result.snapshots_for(self.plan) if s.order > self.snapshot.order
+        )
         versions = self.snapshot.summary.kubernetes_versions
         return self.plan.chosen.moment is not None and not are_same_versions(next(later, versions), versions)
 
@@ -174,7 +176,7 @@ class _VersionSurvey:
             return {}
         if live := self._read_live_components(b"/registry").kubernetes_versions:
             return {"according to etcd's current data": {API_SERVER: live[-1]}}
-        newest = next(s for s in reversed(self.result.gathered.snapshots) if s.summary.kubernetes_versions)
+        newest = next(s for s in reversed(self.result.snapshots_for(self.plan)) if s.summary.kubernetes_versions)
         if newest is self.snapshot:
             return {}
         return {f"according to snapshot {newest.id}": {API_SERVER: newest.summary.kubernetes_versions[-1]}}

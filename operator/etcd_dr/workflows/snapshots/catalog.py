@@ -33,9 +33,9 @@ from etcd_dr.domain.snapshots.catalog import (
     StoreCatalog,
     VanishedSnapshot,
     expired_external_backups,
-    oldest_first,
 )
 from etcd_dr.domain.snapshots.manifest import EarlierSnapshot
+from etcd_dr.domain.snapshots.ordering import oldest_first
 from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotLocation
 from etcd_dr.errors import (
     Failure,
@@ -58,6 +58,7 @@ from etcd_dr.workflows.snapshots.folders import (
 )
 from etcd_dr.workflows.snapshots.hidden import with_hidden_snapshots
 from etcd_dr.workflows.snapshots.index import extend_index, find_index_entries
+from etcd_dr.workflows.snapshots.recoveries import read_recorded_recoveries
 
 _THIS_PROCESS = "an earlier listing of the store"
 
@@ -76,7 +77,7 @@ def read_catalog(
 ) -> Catalog:
     """Read a cluster's snapshot catalog from its archive.
 
-    - `newest` limits the number of snapshots to read, and skips the check for missing snapshots.
+    - `newest` limits the number of snapshots to read, and skips the recoveries and the check for missing snapshots.
     - `choose` receives all committed folders in chronological order and returns the folders to read.
     - `with_verifications=False` omits verification results, so all snapshots appear unverified.
     - `with_expired` includes external backups that the backup tool has deleted.
@@ -145,10 +146,18 @@ def read_catalog(
         if detects_vanished
         else (),
         recovered=_read_last_recovery(archive) if with_recoveries else None,
-    )
+        recoveries=read_recorded_recoveries(records, newest_at=min(all_snapshots[-1].taken_at, now))
+        if all_snapshots and newest is None
+        else (),
+    ).of_clone(None)
+    catalog = _of_running_cluster(archive, catalog)
     if checks_access:
         catalog = with_access_checked(archive, catalog)
     return with_hidden_snapshots(archive, catalog, folders) if with_hidden else catalog
+
+
+def _of_running_cluster(archive: Archive, catalog: Catalog) -> Catalog:
+    return catalog.seen_from(archive.list_members()) if catalog.elsewhere else catalog
 
 
 def _with_archive_hint(error: StoreError, newest: SnapshotFolder) -> StoreError:
@@ -168,7 +177,7 @@ def _read_combined(archive: Archive, read: Callable[[Archive], Catalog], *, newe
         store = result.archive
         failure = Failure.of(result.error) if result.error is not None else None
         stores.append(StoreCatalog(store.name, store.store.url(store.layout.root), result.value, failure))
-    catalog = combine_catalogs(stores, now=archive.context.clock.now())
+    catalog = _of_running_cluster(archive, combine_catalogs(stores, now=archive.context.clock.now()))
     for store, listed in zip(archive.per_store, catalog.stores, strict=True):
         if listed.failure is not None:
             report_skipped(store, listed.failure)

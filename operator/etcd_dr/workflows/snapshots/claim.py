@@ -12,25 +12,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import cached_property
-from pathlib import Path
 
-from etcd_dr import boltdb
 from etcd_dr.domain.cluster import format_etcd_id
-from etcd_dr.domain.cluster_fingerprint import EMPTY_FINGERPRINT, ClusterFingerprint, ClusterMatch, RecordLookup
+from etcd_dr.domain.cluster_fingerprint import EMPTY_FINGERPRINT, ClusterMatch
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
-from etcd_dr.errors import ConfigError, ForeignCluster, LocalStorageFull, ObjectExists, ObjectLocked, StoreError
+from etcd_dr.errors import ConfigError, ForeignCluster, LocalStorageFull, ObjectExists, ObjectLocked
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import load_marker_record, read_marker
 from etcd_dr.workflows.health.observe_members import LiveCluster
 from etcd_dr.workflows.markers import read_combined_marker, write_marker_extension
-from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.ancestry import NewDatabase, Predecessors
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies, verify_snapshot
 
 
@@ -133,24 +130,16 @@ def claim_by_id(
     """
     claim = PrefixClaim(dependencies, cluster_id, claimed_by, accept_new_cluster_id)
     try:
-        marker = _claim_and_log(dependencies.archive, cluster_id, claimed_by=claimed_by, accept=accept_new_cluster_id)
+        _claim_and_log(dependencies.archive, cluster_id, claimed_by=claimed_by, accept=accept_new_cluster_id)
     except ForeignCluster as rejection:
         return replace(claim, rejection=rejection)
-    current_id = format_etcd_id(cluster_id)
-    newest_id = marker.etcd_cluster_ids[-1]
-    if newest_id == current_id:
-        return claim
-    warning = (
-        f"the endpoints point to cluster {current_id}, but the store prefix was last used by cluster {newest_id}. "
-        "If you ran a recovery, check whether the endpoints still point to the old cluster"
-    )
-    return replace(claim, warnings=(warning,))
+    return claim
 
 
 def _claim_and_log(
     archive: Archive, cluster_id: int, *, claimed_by: str, accept: bool, matching_snapshot: str | None = None
-) -> ClusterMarker:
-    marker, change = claim_prefix(
+) -> None:
+    _, change = claim_prefix(
         archive,
         etcd_cluster_id=cluster_id,
         claimed_by=claimed_by,
@@ -158,7 +147,6 @@ def _claim_and_log(
     )
     if change:
         archive.emit("prefix.claimed", change=change, cluster_id=format_etcd_id(cluster_id), same_as=matching_snapshot)
-    return marker
 
 
 @dataclass(frozen=True)
@@ -173,25 +161,22 @@ class PrefixClaim:
     claimed_by: str
     accept_new_cluster_id: bool
     rejection: ForeignCluster | None = None
-    warnings: tuple[str, ...] = ()
 
-    def confirm(self, plain: Path, content: ClusterFingerprint | None) -> tuple[str, ...]:
+    def confirm(self, database: NewDatabase, stored: Predecessors) -> tuple[str, ...]:
         """Confirm that the cluster owns the store prefix by comparing its database with the stored snapshots.
 
-        The database must be intact. Returns any warnings. Raises ForeignCluster if ownership cannot be confirmed.
+        Returns any warnings. Raises ForeignCluster if ownership cannot be confirmed.
         """
         if self.accept_new_cluster_id:
             return ()
-        if self.rejection is not None and content == EMPTY_FINGERPRINT:
+        if self.rejection is not None and database.content == EMPTY_FINGERPRINT:
             raise self._rejection_error("The cluster is empty")
-        try:
-            with boltdb.open_versions(plain, in_place=False) as versions:
-                likeness, snapshot = self._compare(content or EMPTY_FINGERPRINT, versions.records_at)
-        except StoreError as error:
+        if stored.error is not None:
             if self.rejection is not None:
-                raise
-            self.dependencies.context.events.emit("cluster.not_compared", level="warning", error_code=error.code)
+                raise stored.error
+            self.dependencies.context.events.emit("cluster.not_compared", level="warning", error_code=stored.error.code)
             return ()  # write-only credentials are sufficient if the ID is known
+        likeness, snapshot = self._compare(database, [s for s in stored.catalog.trusted if s.signature.is_acceptable])
         if likeness is ClusterMatch.DIFFERENT:
             raise self._rejection_error(f"The cluster's data does not match snapshot {snapshot}")
         if self.rejection is None:
@@ -221,39 +206,15 @@ class PrefixClaim:
         )
         return (f"{message}. It is treated as the same cluster",)
 
-    def find_divergence(self, plain: Path, content: ClusterFingerprint | None) -> str | None:
-        """Return the ID of the newest stored snapshot if the database has other writes at the same revisions.
-
-        Revisions do not reveal that after the cluster has overtaken the data that it lost.
-        """
-        newest, _ = self._newest_stored
-        if newest is None or newest.content is None or content is None:
-            return None
-        with boltdb.open_versions(plain, in_place=False) as versions:
-            cluster = newest.summary.cluster
-            is_forked = newest.content.is_forked_by(content, cluster=cluster, records_at=versions.records_at)
-        return newest.summary.id if is_forked else None
-
-    @cached_property
-    def _newest_stored(self) -> tuple[Snapshot | None, StoreError | None]:
-        """The newest snapshot in the store, or the error that prevented reading it."""
-        try:
-            catalog = read_catalog(self.dependencies.archive, newest=1, with_verifications=False, with_hidden=False)
-        except StoreError as error:
-            return None, error
-        return catalog.newest, None
-
-    def _compare(self, content: ClusterFingerprint, records_at: RecordLookup) -> tuple[ClusterMatch, str]:
+    def _compare(self, database: NewDatabase, snapshots: Sequence[Snapshot]) -> tuple[ClusterMatch, str]:
         """Compare a database's fingerprint with the stored snapshots, and return (result, snapshot ID).
 
         The ID identifies the matching or conflicting snapshot. If the result is `UNKNOWN`, it identifies a snapshot
         that could not be compared because it is encrypted, or is empty if there is none.
         """
         mismatch_id = encrypted_id = ""
-        for snapshot in self._stored_snapshots():
-            stored_content = snapshot.content or EMPTY_FINGERPRINT
-            cluster = snapshot.summary.cluster
-            likeness = stored_content.compare(content, cluster=cluster, records_at=records_at)
+        for snapshot in self._newest_first(snapshots):
+            likeness = database.compare_identity(snapshot)
             if likeness is ClusterMatch.SAME:
                 return likeness, str(snapshot.id)
             if likeness is ClusterMatch.DIFFERENT:
@@ -264,26 +225,13 @@ class PrefixClaim:
                 encrypted_id = str(snapshot.id) if snapshot.content is None and snapshot.is_encrypted else ""
         return (ClusterMatch.DIFFERENT, mismatch_id) if mismatch_id else (ClusterMatch.UNKNOWN, encrypted_id)
 
-    def _stored_snapshots(self) -> Iterator[Snapshot]:
-        """Yield the stored snapshots, newest first.
-
-        The full catalog is read only if the caller iterates past the newest snapshot. Snapshots taken before 2026-12-23
-        have no content fingerprint. If no snapshot has a fingerprint, this method tries to compute one by downloading
-        the newest snapshot.
-        """
-        dependencies = self.dependencies
-        archive = self.dependencies.archive
-        newest, error = self._newest_stored
-        if error is not None:
-            raise error
-        if newest is not None:
-            yield newest
-        snapshots = read_catalog(archive, with_hidden=False).snapshots
+    def _newest_first(self, snapshots: Sequence[Snapshot]) -> Iterator[Snapshot]:
+        """Yield the snapshots. If none has a fingerprint, download the newest one to compute it."""
         yield from reversed(snapshots)
         if snapshots and all(snapshot.content is None for snapshot in snapshots):
             with suppress(ConfigError, LocalStorageFull):
                 yield verify_snapshot(
-                    snapshots[-1], up_to=VerificationLevel.INTACT, dependencies=dependencies, record=False
+                    snapshots[-1], up_to=VerificationLevel.INTACT, dependencies=self.dependencies, record=False
                 ).snapshot
 
     def _rejection_error(self, reason: str) -> ForeignCluster:

@@ -103,7 +103,9 @@ def _content(plain: Path, uids: set[str], cluster: str) -> ClusterFingerprint:
     with boltdb.open_versions(plain, in_place=False) as versions:
         # A UID already identifies the cluster. The records then only have to reveal a fork of its history.
         sample = versions.spread_records if uids - {""} else versions.sample_records
-        records = sample(MAX_SAMPLE_RECORDS)
+        records = sample(MAX_SAMPLE_RECORDS - 1)
+        if records:  # The last write, which may be a deletion, proves that a later snapshot continues this one.
+            records |= versions.spread_records(1)
     return ClusterFingerprint.of(uids, records, cluster=cluster)
 
 

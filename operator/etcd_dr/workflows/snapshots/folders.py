@@ -315,11 +315,16 @@ class FolderReader:
         except ObjectMissing:
             return None
         except _READ_ERRORS as error:
-            return Pin(at=stored.modified_at, by="unknown", reason=f"cannot read the pin: {error.message}")
+            return Pin(
+                at=stored.modified_at,
+                by="unknown",
+                reason=f"cannot read the pin: {error.message}",
+                accepts_history=False,
+            )
         if pin.fall is None:
             return pin
         if not loaded.signature.is_acceptable:  # An untrusted pin protects the snapshot but must not trigger an alert.
-            return pin.replace(fall=None)
+            return pin.replace(fall=None, accepts_history=False)
         at = self._corrected_time(pin.fall.at, stored)
         return pin if at == pin.fall.at else pin.replace(fall=pin.fall.replace(at=at))
 

@@ -137,7 +137,7 @@ def with_stored_rebuild_check(
 def _find_files(snapshot: Snapshot, archive: Archive) -> Snapshot:
     if snapshot.summary.file_coverage == FileCoverage.COMPLETE or snapshot.summary.source_kind == "import":
         return snapshot
-    return find_files_snapshot(snapshot, read_catalog(archive, with_hidden=False).snapshots)
+    return find_files_snapshot(snapshot, read_catalog(archive, with_hidden=False).around(snapshot.summary.id).snapshots)
 
 
 def _check_machine_configs(

@@ -101,7 +101,7 @@ def apply_retention(
     archive.require_single_store()
     if catalog.stores:
         raise AssertionError("retention requires the catalog of a single store")
-    listed = list_changes(archive) if changes is not None else []
+    listed = list_changes(archive) if changes is not None and catalog.clone is None else []
     retained_log = (
         RetainedLog(ChangeLog.of(listed), changes.retention) if changes is not None and changes.enabled else None
     )

@@ -61,7 +61,7 @@ def find_unsigned(archive: Archive, catalog: Catalog) -> tuple[Snapshot, ...]:
         return tuple(
             snapshot for snapshot in catalog.unsigned if snapshot.signature.status is not SignatureStatus.BROKEN
         )
-    return tuple(snapshot for snapshot in catalog.snapshots if not _has_signature(archive, snapshot))
+    return tuple(snapshot for snapshot in catalog.trusted if not _has_signature(archive, snapshot))
 
 
 def _has_signature(archive: Archive, snapshot: Snapshot) -> bool:
@@ -78,8 +78,8 @@ def find_removed(archive: Archive, catalog: Catalog, *, by: str) -> tuple[Remove
     """
     if archive.store.signatures.are_required:
         return ()
-    existing_ids = {entry.summary.id for entry in catalog.snapshots} | {entry.name for entry in catalog.unreadable}
-    referenced_ids = {entry.id for snapshot in catalog.snapshots for entry in snapshot.manifest.previous}
+    existing_ids = {entry.summary.id for entry in catalog.trusted} | {entry.name for entry in catalog.unreadable}
+    referenced_ids = {entry.id for snapshot in catalog.trusted for entry in snapshot.manifest.previous}
     referenced_ids |= {entry.id for entry in read_unreferenced_snapshots(archive)}
     removals = (_unsigned_removal(archive, missing_id, by=by) for missing_id in sorted(referenced_ids - existing_ids))
     return tuple(removal for removal in removals if removal is not None)

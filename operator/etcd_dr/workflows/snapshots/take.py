@@ -1,7 +1,7 @@
 """Takes a snapshot, from choosing a member to committing the manifest.
 
 1. Remove scratch files left by killed processes.
-2. Collect the control-plane files, if any are configured (companions.py).
+2. Collect the control-plane files, if any are configured (companions.py), and read the earlier backups (ancestry.py).
 3. Query the members and choose the source member (domain/snapshots/member_choice.py).
 4. Use the cluster ID to check that the store prefix belongs to this cluster (claim.py). Before step 6, ownership is
    also checked against the content of the database.
@@ -26,7 +26,7 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
-from etcd_dr import __version__
+from etcd_dr import __version__, boltdb
 from etcd_dr.domain.cluster import MemberList, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.membership import membership_advice
@@ -34,6 +34,8 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.signatures import sign_elsewhere_hint
+from etcd_dr.domain.snapshots.ancestry import Relation
+from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone
 from etcd_dr.domain.snapshots.key_files import find_key_file_problem
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate_error
@@ -62,6 +64,7 @@ from etcd_dr.workflows.companions import CompanionRequest, gather_companions, st
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
 from etcd_dr.workflows.dependencies import ensure_configured
 from etcd_dr.workflows.health.observe_members import LiveCluster, observe_members
+from etcd_dr.workflows.snapshots.ancestry import NewDatabase, Predecessors
 from etcd_dr.workflows.snapshots.attempt import (
     NO_HOOKS,
     AttemptDependencies,
@@ -82,6 +85,7 @@ from etcd_dr.workflows.snapshots.key_files import try_key_files
 from etcd_dr.workflows.snapshots.rebuild_check import with_rebuild_check
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
 
+RECOVERY_REASON = "recovery"
 _MAX_DAMAGED_ATTEMPTS = 2
 
 
@@ -186,7 +190,8 @@ class _SnapshotRun:
     misrecorded: tuple[MisrecordedMember, ...] = ()
     expects: Expectations | None = None
     claim: PrefixClaim | None = None
-    diverges_from: str | None = None
+    predecessors: Predecessors = field(init=False)
+    claim_warnings: tuple[str, ...] = ()
     endpoints: Mapping[int, str] = field(default_factory=dict)
     """The configured endpoint of each member that responded."""
 
@@ -196,6 +201,7 @@ class _SnapshotRun:
         for name in self.dependencies.scratch.sweep():  # 1
             self.dependencies.archive.emit("scratch.swept", level="warning", file=name)
         self.companion_files = self._gather_companions()  # 2
+        self.predecessors = Predecessors.read(self.dependencies.archive)
         choice, member_list, received = self._receive()  # 3 to 5
         self.warnings += received.source.warnings
         snapshot = self._commit(received, member_list, quorum_revision=choice.quorum_revision)  # 6
@@ -237,7 +243,6 @@ class _SnapshotRun:
                 if not has_waited and await_defragmentation(self.dependencies.archive, self.dependencies.pause):
                     has_waited = True
                     continue
-                self.warnings += self.claim.warnings
                 if connection_error is None:
                     self.phases.append(Phase("choosing", self._seconds_since(self.started)))
                 try:
@@ -334,10 +339,11 @@ class _SnapshotRun:
     def _inspect_database(self, plain: Path, *, etcd_version: str) -> None:
         cluster = self.dependencies.archive.cluster
         self.expects = find_expectations(plain, cluster=cluster, login=None, context=self.dependencies.context)
-        if self.claim is not None:
-            self.warnings += self.claim.confirm(plain, self.expects.content)
-            if not self.request.confirms_data:
-                self.diverges_from = self.claim.find_divergence(plain, self.expects.content)
+        with boltdb.open_versions(plain, in_place=False) as versions:
+            database = NewDatabase(plain, versions, self.expects.content)
+            if self.claim is not None:
+                self.claim_warnings = self.claim.confirm(database, self.predecessors)
+            self.predecessors.compare(database)
         if self.hooks.inspect is not None:
             self.hooks.inspect(plain)
         if self.dependencies.key_files is not None:
@@ -461,7 +467,7 @@ class _SnapshotRun:
         may_lag = quorum_revision is None or received.status.current_revision < quorum_revision
         snapshot = commit_snapshot(
             dependencies.archive,
-            self._manifest(received, member_list, companions, may_lag=may_lag),
+            self._with_ancestry(self._manifest(received, member_list, companions, may_lag=may_lag)),
             received.verifications,
             confirm=self.hooks.confirm,
         )
@@ -472,6 +478,7 @@ class _SnapshotRun:
                 "key_files.do_not_open", level="warning", file=key_problem.about, reason=key_problem.summary
             )
         self._warn_of_rebuild_problems(snapshot)
+        self._warn_of_ancestry(snapshot)
         manifest = snapshot.manifest
         if not snapshot.signature.is_acceptable:
             self.warnings.append(sign_elsewhere_hint(manifest.cluster, manifest.id))
@@ -488,6 +495,21 @@ class _SnapshotRun:
             )
         self._log_commit(snapshot, received.source.observed.label)
         return snapshot
+
+    def _with_ancestry(self, manifest: Manifest) -> Manifest:
+        ancestry = self.predecessors.decide(manifest, by_recovery=self.request.reason == RECOVERY_REASON)
+        is_unintended = ancestry.fork is not None and ancestry.fork.cause.is_unintended and not manifest.is_confirmed
+        has_diverged = is_unintended and ancestry.relation is Relation.FORKS
+        return manifest.replace(ancestry=ancestry, diverges_from=ancestry.parent if has_diverged else None)
+
+    def _warn_of_ancestry(self, snapshot: Snapshot) -> None:
+        if snapshot.summary.is_clone:
+            self.warnings.append(hint(f"{describe_clone(snapshot)}.", CLONE_HINT))
+            return
+        self.warnings += self.claim_warnings
+        if (parent := snapshot.summary.diverges_from) is not None:
+            problem = f"this snapshot lacks data that is in snapshot {parent} or its change log. Check the cluster:"
+            self.warnings.append(hint(problem, ShellCommand("etcd-dr status")))
 
     def _warn_of_rebuild_problems(self, snapshot: Snapshot) -> None:
         """Warn if the control-plane files are insufficient. If there are none, the readiness check reports it."""
@@ -557,7 +579,6 @@ class _SnapshotRun:
             commit="conditional" if self.dependencies.archive.store.guarantees().put_if_absent else "unconditional",
             fencing=request.fencing,
             is_confirmed=request.confirms_data,
-            diverges_from=self.diverges_from,
             may_lag=may_lag,
             labels=dict(request.labels),
             companions=companions,

@@ -18,6 +18,7 @@ from etcd_dr.domain.members.member_records import DATABASE
 from etcd_dr.domain.nodes.platforms import Platform
 from etcd_dr.domain.nodes.releases import UpgradeTarget
 from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.snapshots.snapshot import UPGRADE_REASON
 from etcd_dr.domain.upgrades.inspection import UpgradeInspection
 from etcd_dr.domain.upgrades.report import UpgradeReport
 from etcd_dr.errors import (
@@ -155,7 +156,7 @@ def take_rollback_snapshot(
         )
     programs = {f"{PROGRAM_LABEL_PREFIX}{member.label}": member.program for member in survey.members if member.program}
     request = TakeSnapshotRequest(
-        reason="before-upgrade",
+        reason=UPGRADE_REASON,
         taken_by=taken_by,
         labels={**labels, **programs},
         platform=platform,
@@ -174,6 +175,7 @@ def take_rollback_snapshot(
         at=dependencies.context.clock.now(),
         by=taken_by,
         reason=f"rollback snapshot for the upgrade to etcd {survey.target}",
+        accepts_history=False,
     )
     pin_snapshot(dependencies.archive, outcome.snapshot.id, pin)
     return UpgradeReport.of(replace(survey, rollback_snapshot=rollback_snapshot), cluster=report.cluster)

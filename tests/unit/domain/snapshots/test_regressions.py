@@ -90,22 +90,6 @@ def test_reports_a_lasting_drop_below_three_voters(voter_counts: list[int], code
     assert regression_codes(*snapshots) == codes
 
 
-def test_reports_a_new_cluster_id_with_a_lower_revision() -> None:
-    last_good = snapshot(TIMES[1], keys=3000)
-    recreated = snapshot(TIMES[2], keys=4000, revision=5000, cluster_id="aa")
-
-    [finding] = find_regressions([snapshot(TIMES[0], keys=2000), last_good, recreated])
-
-    assert finding.code == "cluster.began_anew"
-    assert str(last_good.id) in finding.next_step
-
-
-def test_ignores_a_new_cluster_id_after_a_recovery() -> None:
-    recovered = snapshot(TIMES[2], keys=2900, cluster_id="aa")
-
-    assert regression_codes(snapshot(TIMES[0], keys=2000), snapshot(TIMES[1], keys=3000), recovered) == []
-
-
 def test_reports_that_authentication_was_disabled() -> None:
     assert regression_codes(with_database(FIRST, auth_enabled=True), SECOND) == ["auth.switched_off"]
 

@@ -24,8 +24,9 @@ from etcd_dr.domain.retention.policy import (
 )
 from etcd_dr.domain.retention.policy import RetentionReasonCode as Reason
 from etcd_dr.domain.signatures import UNSIGNED
-from etcd_dr.domain.snapshots.catalog import TIME_LABEL, Catalog, UnreadableEntry
+from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
 from etcd_dr.domain.snapshots.manifest import SourceFacts, StageFacts
+from etcd_dr.domain.snapshots.ordering import TIME_LABEL
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import DrillRecord, VerificationLevel, VerificationOrigin, VerificationResult
 from fakes.catalog import (
@@ -354,17 +355,12 @@ def test_keeps_a_higher_revision_after_the_user_has_accepted_a_lower_one() -> No
 
     plan = decide(KEEP_ONE, backdated, with_manifest(snapshot("2026-08-20", revision=8), is_confirmed=True))
 
-    assert reasons(plan, backdated) == {Reason.CLOCK_BEHIND}
+    assert reasons(plan, backdated) == {Reason.HISTORY_BREAK}
 
 
-@pytest.mark.parametrize(
-    "older",
-    [
-        pytest.param(snapshot("2026-08-01", revision=8), id="same revision"),
-        pytest.param(snapshot("2026-08-01", revision=9, cluster_id="aaaa"), id="higher revision, other cluster ID"),
-    ],
-)
-def test_removes_an_older_snapshot_whose_revision_does_not_contradict_its_date(older: Snapshot) -> None:
+def test_confirming_a_snapshot_without_a_loss_protects_no_older_one() -> None:
+    older = snapshot("2026-08-01", revision=8)
+
     plan = decide(KEEP_ONE, older, with_manifest(snapshot("2026-08-20", revision=8), is_confirmed=True))
 
     assert ids(plan.removed) == [older.id]

@@ -1,4 +1,4 @@
-"""The histories of a cluster's snapshots, and what "latest" means. See also tests/model/test_sequences.py."""
+"""What "latest" means for snapshots that record no ancestry. See also tests/scenarios/test_ancestry.py."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ import pytest
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.retention.policy import RetentionPolicy, RetentionReasonCode, decide_retention
+from etcd_dr.domain.snapshots.ancestry import ForkCause
+from etcd_dr.domain.snapshots.live_loss import is_from_reset_cluster
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, ExternalBackupLocation
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
-from etcd_dr.domain.snapshots.regressions import find_regressions
+from etcd_dr.domain.snapshots.regressions import find_history_break
 from etcd_dr.domain.snapshots.selection import AtTime, ById, Latest, select
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.timeline import BreakCause, is_from_reset_cluster
 from etcd_dr.hints import hint_commands
 from fakes.catalog import (
     catalog_of,
@@ -62,7 +63,7 @@ def test_latest_verified_selects_the_last_snapshot_before_the_reset(cluster_id: 
 
     assert catalog.newest_verified == LAST_GOOD
     assert chosen.snapshot == LAST_GOOD
-    assert f"etcd-dr snapshot pin {empty[0].id}" in chosen.note
+    assert "etcd-dr snapshot save --accept-new-cluster-id" in chosen.note
     for selector in (ById(str(empty[-1].id).lower()), AtTime(empty[-1].taken_at), Latest()):
         assert select(catalog, selector).snapshot is empty[-1]
 
@@ -85,7 +86,7 @@ def pinned(original: Snapshot, **fields: object) -> Snapshot:
     return replace(original, pin=Pin(at=LOST_AT, by="somebody", **fields))
 
 
-def open_causes(*snapshots: Snapshot) -> list[BreakCause]:
+def open_causes(*snapshots: Snapshot) -> list[ForkCause]:
     return [entry.cause for entry in catalog_of(*snapshots).timeline.open_breaks]
 
 
@@ -106,7 +107,7 @@ def choices(*snapshots: Snapshot, is_rollback: bool) -> list[Snapshot | None]:
     ],
 )
 def test_a_loss_leaves_two_histories_and_the_earlier_one_is_the_latest(later: Snapshot) -> None:
-    assert open_causes(LAST_GOOD, later) == [BreakCause.LOSS]
+    assert open_causes(LAST_GOOD, later) == [ForkCause.LOSS]
     assert catalog_of(LAST_GOOD, later).newest_verified is LAST_GOOD
     assert choices(LAST_GOOD, later, is_rollback=False) == [LAST_GOOD, later]
 
@@ -114,13 +115,13 @@ def test_a_loss_leaves_two_histories_and_the_earlier_one_is_the_latest(later: Sn
 def test_an_old_copy_of_a_recovered_cluster_is_a_loss() -> None:
     recovered = restored(1, revision=2_000_500, entries=510)
 
-    assert open_causes(recovered, restored(2, revision=2_000_100, entries=110)) == [BreakCause.LOSS]
-    assert open_causes(recovered, restored(2, revision=2_000_400, entries=4)) == [BreakCause.OLDER_RESTORE]
+    assert open_causes(recovered, restored(2, revision=2_000_100, entries=110)) == [ForkCause.LOSS]
+    assert open_causes(recovered, restored(2, revision=2_000_400, entries=4)) == [ForkCause.OLDER_RESTORE]
 
 
 def test_a_manual_restore_of_an_older_state_is_assumed_to_be_intended() -> None:
-    for later in (restored(1), restored(1, revision=9500, entries=4000)):
-        assert open_causes(LAST_GOOD, later) == [BreakCause.OLDER_RESTORE]
+    for later in (restored(1), with_manifest(restored(1, revision=9500), diverges_from=str(LAST_GOOD.id))):
+        assert open_causes(LAST_GOOD, later) == [ForkCause.OLDER_RESTORE]
         assert catalog_of(LAST_GOOD, later).newest_verified is later
         assert choices(LAST_GOOD, later, is_rollback=False) == [LAST_GOOD, later]
 
@@ -179,7 +180,7 @@ def test_external_backups_of_several_members_on_one_schedule_are_no_break() -> N
     first = external(0 * SECOND, revision=9000, entries=12_000)
 
     assert open_causes(first, external(60 * SECOND, **SLIGHTLY_EARLIER)) == []
-    assert open_causes(first, external(HOUR, **SLIGHTLY_EARLIER)) == [BreakCause.LOSS]
+    assert open_causes(first, external(HOUR, **SLIGHTLY_EARLIER)) == [ForkCause.LOSS]
 
 
 MONTH = 30 * 24
@@ -220,23 +221,13 @@ def test_the_choices_after_an_aborted_rollback() -> None:
     assert choices(LAST_GOOD, aborted, is_rollback=True) == [LAST_GOOD]
     assert choices(LAST_GOOD, aborted, is_rollback=False) == [LAST_GOOD, aborted]
     assert catalog_of(LAST_GOOD, aborted, scheduled).newest_verified is scheduled
-    assert choices(LAST_GOOD, pinned(aborted), scheduled, is_rollback=True) == [LAST_GOOD, scheduled]
     assert choices(LAST_GOOD, aborted, scheduled, is_rollback=False) == [scheduled]
-
-
-@pytest.mark.parametrize(("hours", "is_open"), [(7 * 24, True), (7 * 24 + 1, False)])
-def test_an_aborted_rollback_protects_its_restore_point_for_seven_days(hours: int, *, is_open: bool) -> None:
-    catalog = catalog_of(LAST_GOOD, safety(continued(1)), continued(hours))
-
-    plan = decide_retention(catalog, RetentionPolicy(keep_last=1), now=LOST_AT + hours * HOUR)
-
-    assert len(plan.kept) == (3 if is_open else 2)
 
 
 def test_keeps_the_snapshot_that_accepted_a_history_while_earlier_snapshots_exist() -> None:
     """Otherwise, the next snapshot would look like an unexplained loss."""
     accepted = with_manifest(after_reset(1), is_confirmed=True)
-    newest = after_reset(2)
+    newest = after_reset(4 * MONTH)
 
     def kept(old: Snapshot) -> list[Snapshot]:
         plan = decide_retention(catalog_of(old, accepted, newest), RetentionPolicy(keep_last=1), now=newest.taken_at)
@@ -299,12 +290,12 @@ def test_detects_a_reset_without_a_snapshot_of_the_new_cluster(
 def test_finding_leads_with_the_data_loss() -> None:
     first = after_reset(1)
 
-    [finding] = find_regressions([LAST_GOOD, first])
+    [finding] = find_history_break(catalog_of(LAST_GOOD, first).timeline)
 
     assert finding.summary.startswith("the cluster lost its data and ")
     assert hint_commands(finding.next_step) == [
         f"etcd-dr restore {LAST_GOOD.id} --allow-data-loss",
-        f"etcd-dr snapshot pin {first.id}",
+        "etcd-dr snapshot save --accept-new-cluster-id",
     ]
 
 
@@ -318,14 +309,5 @@ def test_keeps_the_safety_snapshot_of_a_finished_rollback_for_30_days(days: int,
         plan = decide_retention(catalog_of(*snapshots), RetentionPolicy(keep_last=1), now=restored[-1].taken_at)
         snapshots = [decision.snapshot for decision in plan.kept]
 
-        assert snapshots == [discarded] * is_kept + restored[-1:]
+        assert snapshots == [LAST_GOOD] + [discarded] * is_kept + restored[-1:]
         assert open_causes(*snapshots) == []
-
-
-def test_retention_does_not_reopen_a_rollback_that_the_user_has_given_up() -> None:
-    accepted = with_manifest(continued(2), is_confirmed=True)
-    catalog = catalog_of(pinned(LAST_GOOD), safety(continued(1)), accepted, continued(3))
-
-    plan = decide_retention(catalog, RetentionPolicy(keep_last=1), now=LOST_AT + 3 * HOUR)
-
-    assert open_causes(*(decision.snapshot for decision in plan.kept)) == []

@@ -26,12 +26,13 @@ from etcd_dr.domain.readiness.dry_runs import unresolved_failure, valid_passes
 from etcd_dr.domain.readiness.ownership import MISMATCH_HINT
 from etcd_dr.domain.readiness.redundancy import SnapshotPresence, evaluate_redundancy
 from etcd_dr.domain.retention.policy import forecast_retention
+from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone
 from etcd_dr.domain.snapshots.deletion_advice import restore_hint
 from etcd_dr.domain.snapshots.evaluation import evaluate_drills, evaluate_newest, with_external_hint
 from etcd_dr.domain.snapshots.keys import needed_keys, unavailable_next_recipients
 from etcd_dr.domain.snapshots.manifest import recipients_of
 from etcd_dr.domain.snapshots.mass_deletion import describe_deletion, drop_between_snapshots
-from etcd_dr.domain.snapshots.regressions import find_regressions
+from etcd_dr.domain.snapshots.regressions import find_history_break, find_regressions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import PassedDryRun, VerificationLevel
 from etcd_dr.domain.text import escape_unprintable, format_count, format_duration
@@ -643,7 +644,8 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
         "warning",
         "The newest snapshots lack data that an earlier snapshot has. The cluster was bootstrapped again, continues "
         "from an old copy of its data, or was restored to an older state outside etcd-dr.",
-        "Restore the last snapshot from before the loss, or pin the first new snapshot to accept the new history.",
+        "Restore the last snapshot from before the loss, or accept the new history with "
+        "`etcd-dr snapshot save --accept-new-cluster-id`.",
     ),
     FindingCode(
         "companions.fewer",
@@ -672,7 +674,27 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
     ),
 )
 def regressions(facts: ReadinessFacts) -> Iterator[Finding]:
+    yield from find_history_break(facts.catalog.timeline)
     yield from find_regressions(facts.catalog.snapshots)
+
+
+@rule.readiness(
+    FindingCode(
+        "cluster.cloned",
+        "warning, info",
+        "The newest snapshot has the cluster's data, but is from other machines. The severity is `info` if the original "
+        "cluster is known to be running.",
+        "Give the clone its own cluster name or store, or confirm that the cluster has moved. See `etcd-dr docs histories`.",
+    )
+)
+def cloned(facts: ReadinessFacts) -> Iterator[RuleMatch]:
+    catalog = facts.catalog
+    head = catalog.timeline.head if catalog.clone is not None else next(iter(catalog.possible_moves), None)
+    if head is not None:
+        is_original = catalog.is_located and catalog.clone is None
+        yield RuleMatch(
+            describe_clone(head.tip), CLONE_HINT, severity=Severity.INFO if is_original else Severity.WARNING
+        )
 
 
 @rule.readiness(
@@ -764,7 +786,7 @@ def no_trusted_signer(facts: ReadinessFacts) -> Iterator[RuleMatch]:
         "cluster.mismatch",
         "unknown",
         "The snapshot may be a backup of another cluster. No data loss or recovery time is stated.",
-        "See `etcd-dr docs cluster-identity`.",
+        "See `etcd-dr docs histories`.",
     ),
     FindingCode(
         "cluster.not_compared",
@@ -810,6 +832,7 @@ ORDERED_RULES: tuple[Rule, ...] = (
     server_token,
     companion_files,
     regressions,
+    cloned,
     damaged_pins,
     store.undecryptable_secrets,
     verification_level,

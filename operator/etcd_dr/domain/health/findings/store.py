@@ -38,8 +38,9 @@ from etcd_dr.domain.snapshots.evaluation import (
     with_external_hint,
 )
 from etcd_dr.domain.snapshots.key_files import newest_key_file_problem
+from etcd_dr.domain.snapshots.live_loss import is_from_reset_cluster
 from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
-from etcd_dr.domain.snapshots.timeline import is_from_reset_cluster
+from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT
 from etcd_dr.domain.text import format_duration
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint
@@ -402,7 +403,7 @@ def older_than_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     applied_index = leading.raft_applied_index
     last_good = facts.baseline
     rebootstrap = facts.catalog.timeline.loss
-    was_rebootstrapped = is_from_reset_cluster(
+    was_rebootstrapped = not facts.has_baseline_data and is_from_reset_cluster(
         last_good, rebootstrap, cluster_id=cluster_id, revision=revision, entries=applied_index
     )
     snapshot = (
@@ -417,25 +418,14 @@ def older_than_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     # A very recent snapshot can be ahead of the member statuses. A gap of more than half of all revisions is too large
     # to be explained that way.
     may_lag = revision <= snapshot_revision <= 2 * revision and snapshot.cluster_id == format_etcd_id(cluster_id)
-    if may_lag and age is not None and age < _MAX_FOLLOWER_LAG:
+    if may_lag and rebootstrap is None and age is not None and age < _MAX_FOLLOWER_LAG:
         return
     if was_rebootstrapped or revision < snapshot_revision:
-        pin_hint = hint(
-            "Pin the snapshot so that retention does not delete it:",
-            ShellCommand(f"etcd-dr snapshot pin {snapshot.id}"),
-            "If the cluster was restored intentionally, take and pin a new snapshot to acknowledge the restore:",
-            ShellCommand("etcd-dr snapshot save"),
-            ShellCommand("etcd-dr snapshot pin latest"),
-        )
-        if rebootstrap is not None:  # Retention already protects the old snapshot in this case.
-            pin_hint = hint(
-                "If the cluster was emptied intentionally, acknowledge the data loss by pinning the first snapshot "
-                "taken afterward:",
-                ShellCommand(f"etcd-dr snapshot pin {rebootstrap.first.id}"),
-            )
+        backup = f"snapshot {snapshot.id} (revision {snapshot_revision})"
+        if rebootstrap is not None and rebootstrap.fork.logged_until and revision >= snapshot_revision:
+            backup = f"the change log after {backup}"
         yield RuleMatch(
-            f"data loss: the cluster (revision {revision}) is missing data that is in snapshot {snapshot.id} (revision "
-            f"{snapshot_revision})",
+            f"data loss: the cluster (revision {revision}) is missing data that is in {backup}",
             hint(
                 "The cluster was bootstrapped again with empty data, lost its data, or was restored without a "
                 "revision bump.",
@@ -443,7 +433,7 @@ def older_than_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
                 "an unmounted disk or may have been moved aside.",
                 "List the recovery methods and the data that each would lose. Nothing changes until you confirm:",
                 ShellCommand("etcd-dr restore"),
-                pin_hint,
+                ACCEPT_HINT,
             ),
             evidence={
                 "store": facts.store,

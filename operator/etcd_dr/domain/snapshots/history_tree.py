@@ -1,0 +1,146 @@
+"""The histories of a cluster and its clones. Each history is a branch that forks from an earlier one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+
+from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.snapshots.ancestry import Ancestry, Fork
+from etcd_dr.domain.snapshots.machines import MachineMatch, MemberUrls, match_machines
+from etcd_dr.domain.snapshots.recovery_facts import RecordedRecovery, RecoveryEnd
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+
+_ACCEPT_AFTER = timedelta(days=30)
+
+
+@dataclass(eq=False)
+class HistoryBranch:
+    """One history. See `Ancestry` for the fields with the same names.
+
+    - `snapshots` are ordered oldest first, and omit any snapshot that is behind an earlier one.
+    - `before` is the best snapshot of `parent` at the time of the fork.
+    - `wanted_from` is the first snapshot that shows that the user wants this history.
+    """
+
+    id: str
+    fork: Fork | None = None
+    parent: HistoryBranch | None = field(default=None, repr=False)
+    before: Snapshot | None = field(default=None, repr=False)
+    clone: str | None = None
+    is_inferred: bool = False
+    snapshots: list[Snapshot] = field(default_factory=list, repr=False)
+    accepted_by: str | None = None
+    wanted_from: Snapshot | None = field(default=None, repr=False)
+
+    @property
+    def tip(self) -> Snapshot:
+        return self.snapshots[-1]
+
+    @property
+    def best(self) -> Snapshot:
+        """The newest snapshot, preferring verified ones, and then those that are not safety snapshots."""
+        return max(reversed(self.snapshots), key=lambda s: (s.is_verified, not s.summary.is_safety_snapshot))
+
+    @property
+    def started_at(self) -> datetime:
+        """The time of the first snapshot, even if it was pruned or taken with a slow clock."""
+        return SnapshotId.parse(max(self.id, self.fork.after) if self.fork is not None else self.id).taken_at
+
+    @property
+    def lacks_data(self) -> bool:
+        """Whether the history lacks data of its parent, and no recovery explains that."""
+        return self.fork is not None and self.fork.cause.is_unintended and self.parent is not None
+
+    @property
+    def is_disputed(self) -> bool:
+        return self.lacks_data and self.wanted_from is None
+
+    def lineage(self) -> Iterator[HistoryBranch]:
+        """Yield this history and its ancestors, newest first."""
+        branch: HistoryBranch | None = self
+        while branch is not None:
+            yield branch
+            branch = branch.parent
+
+    def plausible(self) -> list[HistoryBranch]:
+        """Return this history and the ancestors that the user may want instead, oldest first."""
+        branches = []
+        for branch in self.lineage():
+            branches.append(branch)
+            if not branch.is_disputed:
+                break
+        return branches[::-1]
+
+    def continued(self) -> Ancestry:
+        """Return the ancestry that the history's next snapshot inherits."""
+        return Ancestry(
+            parent=self.tip.summary.id, history=self.id, fork=self.fork, accepted_by=self.accepted_by, clone=self.clone
+        )
+
+
+@dataclass
+class HistoryTree:
+    """`branches` are ordered by their newest snapshots, and `branch_of` is keyed by snapshot ID."""
+
+    recoveries: Sequence[RecordedRecovery] = ()
+    branches: list[HistoryBranch] = field(default_factory=list)
+    branch_of: dict[str, HistoryBranch] = field(default_factory=dict)
+    outdated_ids: set[str] = field(default_factory=set)
+
+    def current(self, clone: str | None = None) -> HistoryBranch | None:
+        """Return the history that the cluster, or the given clone, last had."""
+        return next((b for b in reversed(self.branches) if b.clone == clone and not self._is_aborted(b)), None)
+
+    @property
+    def heads(self) -> list[HistoryBranch]:
+        """The current histories of the cluster and of each clone, starting with the one that was saved last."""
+        clones = dict.fromkeys(branch.clone for branch in reversed(self.branches))
+        return [head for head in map(self.current, clones) if head is not None]
+
+    def head_on(self, members: Sequence[MemberUrls]) -> HistoryBranch | None:
+        """Return the current history of these machines, or None if they are known to be other machines."""
+        matches = {head: match_machines(head.tip.manifest.topology, members) for head in self.heads}
+        best = max(matches.values(), default=MachineMatch.NONE)
+        if best is MachineMatch.UNKNOWN:
+            return next((head for head in matches if head.clone is None and matches[head] is best), None)
+        return next((head for head in matches if matches[head] is best), None) if best else None
+
+    def start(self, history: str, ancestry: Ancestry, *, is_inferred: bool) -> HistoryBranch:
+        parent = self._find_parent(ancestry)
+        return HistoryBranch(
+            history, ancestry.fork, parent, parent.best if parent else None, ancestry.clone, is_inferred
+        )
+
+    def add(self, snapshot: Snapshot, branch: HistoryBranch, ancestry: Ancestry) -> None:
+        summary = snapshot.summary
+        self.branch_of[summary.id] = branch
+        if ancestry.clone is None:
+            branch.clone = None
+        branch.accepted_by = ancestry.accepted_by or branch.accepted_by
+        if branch.is_disputed and (
+            branch.accepted_by or snapshot.accepts_history or snapshot.taken_at - branch.started_at >= _ACCEPT_AFTER
+        ):
+            branch.wanted_from = snapshot
+        if branch.snapshots and summary.revision < branch.tip.summary.revision:
+            self.outdated_ids.add(summary.id)
+            return
+        branch.snapshots.append(snapshot)
+        if not self.branches or self.branches[-1] is not branch:
+            self.branches = [*(other for other in self.branches if other is not branch), branch]
+
+    def _find_parent(self, ancestry: Ancestry) -> HistoryBranch | None:
+        """If the last snapshot before the fork was deleted, use the newest history that existed at that time."""
+        if ancestry.fork is None:
+            return None
+        if (known := self.branch_of.get(ancestry.fork.after)) is not None:
+            return known
+        forked_at = SnapshotId.parse(ancestry.fork.after).taken_at
+        earlier = (b for b in reversed(self.branches) if b.clone == ancestry.clone and b.started_at <= forked_at)
+        return next((branch for branch in earlier if not self._is_aborted(branch)), None)
+
+    def _is_aborted(self, branch: HistoryBranch) -> bool:
+        return branch.fork is not None and any(
+            recovery.id == branch.fork.recovery and recovery.end is RecoveryEnd.ABORTED for recovery in self.recoveries
+        )

@@ -1,0 +1,91 @@
+"""Reads from the recovery journals which restores and rebuilds were started, and how they ended.
+
+Only the plan and the last entry of each journal are fetched. They are parsed with partial models, because loading the
+complete ones would slow down every command that lists snapshots.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+from functools import partial
+
+from pydantic import AwareDatetime
+
+from etcd_dr.domain.layout import format_compact_time
+from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.snapshots.recovery_facts import HISTORY_PROTECTION, RecordedRecovery, RecoveryEnd
+from etcd_dr.errors import ManifestInvalid, StoreError, StoreUnreachable
+from etcd_dr.workflows.archive import Archive, RecordReader
+
+_DATED_ID = re.compile(r"\d{8}T\d{6}Z[\w-]{0,64}", re.ASCII)
+_MAX_RECOVERIES = 50
+_MAX_RECORD_BYTES = 32 << 20
+_ENDS = {"aborted": RecoveryEnd.ABORTED, "finished": RecoveryEnd.FINISHED}
+
+
+class _PlannedSource(StoredRecord):
+    kind: str
+    name: str
+
+
+class _PlannedCluster(StoredRecord):
+    cluster_id: str
+
+
+class _PlanExcerpt(StoredRecord):
+    source: _PlannedSource | None = None
+    expected: _PlannedCluster | None = None
+
+
+class _EntryExcerpt(StoredRecord):
+    kind: str
+    at: AwareDatetime
+
+
+def read_recorded_recoveries(records: RecordReader, *, newest_at: datetime) -> tuple[RecordedRecovery, ...]:
+    """Return the recoveries that still matter for a store whose newest snapshot has this time, oldest first.
+
+    Raises StoreUnreachable. Other errors are ignored, because credentials may grant access only to the snapshots.
+    """
+    archive = records.archive
+    try:
+        names = filter(_DATED_ID.fullmatch, archive.store.list_folders(archive.layout.recoveries))
+        recent = sorted(name for name in names if name >= format_compact_time(newest_at - HISTORY_PROTECTION))
+    except StoreUnreachable:
+        raise
+    except StoreError:
+        return ()
+    return tuple(filter(None, records.read_all(partial(_try_read, archive), recent[-_MAX_RECOVERIES:])))
+
+
+def _try_read(archive: Archive, recovery_id: str) -> RecordedRecovery | None:
+    ended = archive.cache.ended_recoveries
+    if recovery_id in ended:
+        return ended[recovery_id]
+    folder = f"{archive.layout.recoveries}{recovery_id}/"
+    try:
+        entry_keys = [stored.key for stored in archive.store.list(f"{folder}journal/")]
+        if not entry_keys:
+            return None
+        plan = archive.read(_PlanExcerpt, f"{folder}plan.json", limit_bytes=_MAX_RECORD_BYTES)
+        entry = archive.read(_EntryExcerpt, max(entry_keys), limit_bytes=_MAX_RECORD_BYTES)
+        source = plan.record.source
+        end = _ENDS.get(entry.record.kind, RecoveryEnd.UNFINISHED)
+    except StoreUnreachable:
+        raise
+    except (StoreError, ManifestInvalid):
+        return None
+    recovery = None
+    if source is not None:
+        recovery = RecordedRecovery(
+            recovery_id,
+            end,
+            min(entry.record.at, archive.context.clock.now()),
+            snapshot_id=source.name if source.kind == "snapshot" else "",
+            cluster_id=plan.record.expected.cluster_id if plan.record.expected is not None else "",
+            is_trusted=plan.signature.is_acceptable and entry.signature.is_acceptable,
+        )
+    if end is not RecoveryEnd.UNFINISHED:
+        ended[recovery_id] = recovery
+    return recovery
