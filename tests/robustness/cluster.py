@@ -146,23 +146,27 @@ class Cluster:
     def __init__(self, names: list[str], directory: Path, *, etcd: Path, address: str, first_port: int) -> None:
         self.directory = directory
         self.members = [Member(name, directory, address, first_port + index) for index, name in enumerate(names)]
+        self._etcd = etcd
         self.quorum = len(names) // 2 + 1
         for member in self.members:
-            member.command = [
-                str(etcd),
-                f"--name={member.name}",
-                f"--data-dir={member.data_dir}",
-                f"--listen-client-urls={member.url}",
-                f"--advertise-client-urls={member.url}",
-                f"--listen-peer-urls={member.peer_url}",
-                f"--initial-advertise-peer-urls={member.peer_url}",
-                f"--initial-cluster={','.join(f'{peer.name}={peer.peer_url}' for peer in self.members)}",
-                "--initial-cluster-state=new",
-                f"--heartbeat-interval={ELECTION_SECONDS * 100:.0f}",
-                f"--election-timeout={ELECTION_SECONDS * 1000:.0f}",
-                "--logger=zap",
-            ]
-            member.set_accessible(True)
+            self.set_command(member, state="new")
+
+    def set_command(self, member: Member, *, state: str) -> None:
+        member.command = [
+            str(self._etcd),
+            f"--name={member.name}",
+            f"--data-dir={member.data_dir}",
+            f"--listen-client-urls={member.url}",
+            f"--advertise-client-urls={member.url}",
+            f"--listen-peer-urls={member.peer_url}",
+            f"--initial-advertise-peer-urls={member.peer_url}",
+            f"--initial-cluster={','.join(f'{peer.name}={peer.peer_url}' for peer in self.members)}",
+            f"--initial-cluster-state={state}",
+            f"--heartbeat-interval={ELECTION_SECONDS * 100:.0f}",
+            f"--election-timeout={ELECTION_SECONDS * 1000:.0f}",
+            "--logger=zap",
+        ]
+        member.set_accessible(True)
 
     def __getitem__(self, name: str) -> Member:
         return next(member for member in self.members if member.name == name)

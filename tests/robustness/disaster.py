@@ -66,10 +66,7 @@ def run_scheduled_jobs(env: Environment, jobs: list[str]) -> None:
 
 
 def _save_snapshot(program: Program) -> None:
-    for _ in range(3):  # On an overloaded machine, an election can interrupt the snapshot.
-        result = program.run("snapshot", "save")
-        if result.status == 0 or not result.error.get("retryable"):
-            break
+    result = program.save_snapshot()
     if result.status != 0:
         raise HarnessError(f"cannot save a snapshot of the healthy cluster: {result.summary}")
 

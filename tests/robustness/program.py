@@ -15,9 +15,11 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from etcd_dr.adapters.context import SystemClock
 from etcd_dr.cli import main
 from robustness.transcript import HarnessError, Transcript, Violation
 
@@ -70,8 +72,9 @@ class Result:
         return [shlex.split(line)[1:] for line in lines if line.startswith(shlex.join(["etcd-dr", *name]))]
 
 
-def _run_entry_point(args: Sequence[str], config: Path, output: Path) -> None:
+def _run_entry_point(args: Sequence[str], config: Path, output: Path, clock_offset: timedelta) -> None:
     os.setsid()
+    SystemClock.now = lambda _: datetime.now(UTC) + clock_offset
     os.chdir(config.parent)
     for descriptor, suffix in ((1, ".out"), (2, ".err")):
         with output.with_suffix(suffix).open("ab") as file:
@@ -90,13 +93,15 @@ def _run_entry_point(args: Sequence[str], config: Path, output: Path) -> None:
 class Command:
     """A running etcd-dr command."""
 
-    def __init__(self, args: Sequence[str], config: Path, output: Path, transcript: Transcript) -> None:
+    def __init__(
+        self, args: Sequence[str], config: Path, output: Path, transcript: Transcript, clock_offset: timedelta
+    ) -> None:
         self._line = shlex.join(["etcd-dr", *args])
         self._output = output
         self._transcript = transcript
         self._was_interrupted = False
         transcript.note(f"$ {self._line}")
-        self._process = _CONTEXT.Process(target=_run_entry_point, args=(args, config, output))
+        self._process = _CONTEXT.Process(target=_run_entry_point, args=(args, config, output, clock_offset))
         with _PROCESS_LOCK:
             self._process.start()
 
@@ -153,19 +158,30 @@ class Program:
 
     def __init__(self, directory: Path, config: dict[str, Any], transcript: Transcript, *, timeout: float) -> None:
         self.timeout = timeout
+        self.clock_offset = timedelta(0)
         self.global_options: list[str] = []
         self._transcript = transcript
         self._config = directory / "etcd-dr.yaml"
-        self._config.write_text(json.dumps(config))
+        self.configure(config)
         self._outputs = directory / "commands"
         self._outputs.mkdir()
         self._commands: list[Command] = []
+
+    def configure(self, config: dict[str, Any]) -> None:
+        self._config.write_text(json.dumps(config))
+
+    def save_snapshot(self) -> Result:
+        for _ in range(3):  # On an overloaded machine, an election can interrupt the snapshot.
+            result = self.run("snapshot", "save")
+            if result.status == 0 or not result.error.get("retryable"):
+                break
+        return result
 
     def start(self, *args: str) -> Command:
         output = self._outputs / str(len(self._commands))
         for suffix in (".out", ".err"):
             output.with_suffix(suffix).touch()
-        self._commands.append(Command(args, self._config, output, self._transcript))
+        self._commands.append(Command(args, self._config, output, self._transcript, self.clock_offset))
         return self._commands[-1]
 
     def run(self, *args: str, interruption: Interruption | None = None, on_wait: OnWait = None) -> Result:

@@ -13,6 +13,7 @@ from random import Random
 from robustness.cluster import bootstrap
 from robustness.disaster import inject
 from robustness.environment import Environment, Settings, open_environment
+from robustness.harmless import HARMLESS_EVENTS, HarmlessLife
 from robustness.properties import UndetectableDamage
 from robustness.scenario import Scenario, choose_scenario, choose_sequence
 from robustness.transcript import Transcript, Violation
@@ -20,6 +21,7 @@ from robustness.user import User
 
 _SEQUENCE_DIGITS = (2, 3, 5, 7)
 """The last digits of the rounds that play a sequence instead of a combination of faults."""
+_HARMLESS_REMAINDERS = (0, 11)
 
 
 @dataclass(frozen=True)
@@ -36,6 +38,16 @@ class RoundResult:
 
 
 def scenario_of(seed: int, number: int) -> Scenario:
+    if number % 20 in _HARMLESS_REMAINDERS:
+        random = Random(f"{seed}/{number}")
+        events = random.sample(list(HARMLESS_EVENTS), k=random.randint(4, len(HARMLESS_EVENTS)))
+        return Scenario(
+            random.choice([["m1"], ["m1", "m2", "m3"]]),
+            ["main"],
+            has_change_log=False,
+            disasters=[],
+            harmless_events=events,
+        )
     choose = choose_sequence if number % 10 in _SEQUENCE_DIGITS else choose_scenario
     return choose(Random(f"{seed}/{number}"))
 
@@ -59,7 +71,7 @@ def run_round(seed: int, number: int, parent: Path, settings: Settings) -> Round
         transcript.note(traceback.format_exc())
     transcript.count("rounds", failure.partition(":")[0] or "passed", failure)
     _delete_large_files(directory)
-    shapes = " and ".join(disaster.shape for disaster in scenario.disasters)
+    shapes = " and ".join(disaster.shape for disaster in scenario.disasters) or "harmless events"
     summary = f"{shapes}, cluster of {len(scenario.names)}"
     return RoundResult(
         seed, number, summary, failure, transcript.path, transcript.counts, time.monotonic() - started_at
@@ -73,6 +85,8 @@ def _play(env: Environment, scenario: Scenario, seed: str) -> None:
     if scenario.has_change_log:
         env.transcript.count("setups", "change log")
     bootstrap(env.cluster.members)
+    if scenario.harmless_events:
+        HarmlessLife(env, Random(f"{seed}/life")).play(scenario.harmless_events)
     for index, disaster in enumerate(scenario.disasters):
         if index:
             env.transcript.count("setups", "second disaster")

@@ -44,6 +44,7 @@ class Scenario:
     stores: list[str]
     has_change_log: bool
     disasters: list[Disaster]
+    harmless_events: list[str] = field(default_factory=list)
 
 
 def _any_fault(random: Random) -> list[str]:
@@ -128,7 +129,7 @@ def _continues_without_its_data(disaster: Disaster, names: list[str], random: Ra
     for name in names:
         disaster.members[name] = list(faults)
     disaster.new_cluster_size_ratio = random.choice([0.1, 0.2, 0.2, 1.4])
-    disaster.snapshots = 2  # The change log alone does not reveal a fork.
+    disaster.snapshots = 2
     disaster.rewrites_all_keys = True  # Otherwise, the store usually rejects the snapshots of the new history.
     disaster.aborts_first_attempt = random.random() < 0.4
     disaster.aftermath = ["snapshot", *random.choices(["snapshot", "prune"], k=random.randint(0, 2))]

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from real.peers.local_cluster import EtcdBinaries
+from robustness.harmless import HARMLESS_EVENTS
 from robustness.rounds import scenario_of
 
 SEED = 1
@@ -27,6 +28,13 @@ ROUNDS = {
     73: {"wipe", "foreign-store", "second-store"},  # Only the second store is the cluster's own.
     15: {"flip-value", "restart", "change-log"},  # Two survivors differ.
 }
+HARMLESS_ROUNDS = [40, 60]
+
+
+def test_the_harmless_rounds_have_every_event() -> None:
+    assert {event for number in HARMLESS_ROUNDS for event in scenario_of(SEED, number).harmless_events} == {
+        *HARMLESS_EVENTS
+    }
 
 
 @pytest.mark.parametrize(("number", "expected"), ROUNDS.items())
@@ -48,9 +56,10 @@ def test_a_fixed_round_has_the_faults_for_which_it_was_chosen(number: int, expec
 
 @pytest.mark.suite("crashes")
 @pytest.mark.timeout(1800)
-def test_recovers_from_the_disasters_of_the_fixed_rounds(etcd_binaries: EtcdBinaries) -> None:
+@pytest.mark.parametrize("rounds", [list(ROUNDS), HARMLESS_ROUNDS], ids=["disasters", "harmless events"])
+def test_fixed_rounds(etcd_binaries: EtcdBinaries, rounds: list[int]) -> None:
     tests = Path(__file__).parents[1]
-    options = ["--etcd", etcd_binaries.etcd, "--keep-going", "--seed", SEED, "--round", *ROUNDS]
+    options = ["--etcd", etcd_binaries.etcd, "--keep-going", "--seed", SEED, "--round", *rounds]
     command = [sys.executable, "-m", "robustness", *map(str, options)]
     environment = {**os.environ, "PYTHONPATH": f"{tests}:{tests.parent}"}
 
@@ -61,4 +70,4 @@ def test_recovers_from_the_disasters_of_the_fixed_rounds(etcd_binaries: EtcdBina
             process.terminate()  # Unlike SIGKILL, this lets the rounds stop their members after a timeout.
 
     assert process.returncode == 0, output
-    assert f"{len(ROUNDS)} of {len(ROUNDS)} rounds passed" in output
+    assert f"{len(rounds)} of {len(rounds)} rounds passed" in output
