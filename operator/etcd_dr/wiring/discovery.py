@@ -82,7 +82,7 @@ class ClusterDetector:
         self._ssh = target.ssh or SshSection.model_construct()
         self._shells: dict[str, Shell] = {}
         self._is_tunneled: dict[str, bool] = {}
-        self._tls: ClientTls | None = None
+        self._tls = ClientTls()
         self._stored_urls = stored_urls
         self.uncertain_local_node: DiscoveredNode | None = None
 
@@ -202,12 +202,13 @@ class ClusterDetector:
 
     def _client_tls(self, nodes: Sequence[DiscoveredNode]) -> ClientTls:
         for node in sorted(nodes, key=lambda node: not node.is_local):
-            if node.setup is not None and (self._tls is None or self._tls.cert is None):
+            if node.setup is not None and not self._tls.is_usable:
                 with suppress(NodeError):
                     now = self._context.clock.now()
                     files = node.setup.client_files
-                    self._tls = read_client_tls(self._start_session(node), files, is_local=node.is_local, now=now)
-        return self._tls or ClientTls()
+                    tls = read_client_tls(self._start_session(node), files, is_local=node.is_local, now=now)
+                    self._tls = self._tls.or_better(tls)
+        return self._tls
 
     def _with_tunnels(self, etcd: EtcdSection, nodes: Sequence[DiscoveredNode]) -> EtcdSection:
         needs_tunnel = run_all(self._needs_tunnel, nodes, limit=_PARALLEL_CONNECTIONS)

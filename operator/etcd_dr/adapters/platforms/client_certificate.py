@@ -25,6 +25,15 @@ class ClientTls:
     cacert: Path | None = None
     cert: Path | None = None
     key: Path | None = None
+    is_expired: bool = False
+
+    @property
+    def is_usable(self) -> bool:
+        return self.cert is not None and not self.is_expired
+
+    def or_better(self, other: ClientTls) -> ClientTls:
+        """Return the files of another node if they are more likely to work than these."""
+        return other if self.cert is None or (self.is_expired and other.is_usable) else self
 
 
 def read_client_tls(
@@ -59,9 +68,9 @@ def read_client_tls(
             is_expired = certificate.not_valid_after_utc <= now
             usable.append((is_expired, cert, files.key))
 
-    for _, cert, key_path in sorted(usable, key=lambda entry: entry[0]):
+    for is_expired, cert, key_path in sorted(usable, key=lambda entry: entry[0]):
         if (key := read(key_path)) is not None:
-            return ClientTls(reference(cacert), reference(cert), reference(key))
+            return ClientTls(reference(cacert), reference(cert), reference(key), is_expired)
     return ClientTls(reference(cacert))
 
 

@@ -63,3 +63,12 @@ def test_files_from_another_machine_are_held_in_memory(select: Callable[..., Cli
 
     assert str(key) == f"cp1:{tmp_path}/valid/client.key"
     assert key.body == (tmp_path / "valid/client.key").read_bytes()
+
+
+def test_prefers_the_valid_certificate_of_another_node_to_an_expired_one() -> None:
+    expired = ClientTls(cert=Path("cp1.crt"), is_expired=True)
+    valid = ClientTls(cert=Path("cp2.crt"))
+
+    assert ClientTls().or_better(expired).or_better(valid) is valid
+    assert expired.or_better(ClientTls()) is expired
+    assert valid.or_better(expired) is valid
