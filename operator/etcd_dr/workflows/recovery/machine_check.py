@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.nodes.etcd_service import SystemdEtcd
 from etcd_dr.domain.nodes.kubeadm import (
     PATCHES_DIRECTORY,
     KubeadmSettings,
@@ -26,14 +25,12 @@ from etcd_dr.domain.nodes.kubeadm import (
 )
 from etcd_dr.domain.nodes.kubelet_settings import CRICTL_CONFIG, KubeletSettings
 from etcd_dr.domain.nodes.manifest_edits import ManifestEdits, api_server_address, find_edits
-from etcd_dr.domain.nodes.node_objects import NodeMarks, NodeObject, find_old_nodes
+from etcd_dr.domain.nodes.node_objects import NodeObject, find_old_nodes
 from etcd_dr.domain.recovery import machine_checks
-from etcd_dr.domain.recovery.cluster_records import NODE_KEY, ClusterRecords
 from etcd_dr.domain.recovery.copied_files import find_mount_points, is_haproxy_config
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.machine_findings import describe_machines
 from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
-from etcd_dr.domain.recovery.webhook_deadlocks import predict_deadlocks
 from etcd_dr.domain.snapshots.rebuild_files import (
     API_SERVER_MANIFEST,
     ETCD_MANIFEST,
@@ -43,6 +40,7 @@ from etcd_dr.domain.snapshots.rebuild_files import (
 )
 from etcd_dr.errors import NodeFault
 from etcd_dr.hints import hint
+from etcd_dr.workflows.recovery.blueprint import Blueprint
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.cluster_reader import read_cluster
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
@@ -53,6 +51,7 @@ from etcd_dr.workflows.recovery.kubeadm_access import (
     run_kubeadm,
     shared_files,
 )
+from etcd_dr.workflows.recovery.lost_nodes import describe_nodes
 from etcd_dr.workflows.recovery.machine_files import (
     check_own_files,
     complete_stored_files,
@@ -67,29 +66,6 @@ _DRY_RUNS = [("phase", "etcd", "local"), ("phase", "control-plane", "all")]
 # kubeadm 1.25 has no dry run of the etcd phase alone. A dry run of all local phases also generates keys, which is slow.
 _API_PHASES = "upload-config,upload-certs,mark-control-plane,bootstrap-token,kubelet-finalize,addon"
 _DRY_RUNS_IN_1_25 = [(f"--skip-phases=preflight,{_API_PHASES}",)]
-
-
-@dataclass(frozen=True, slots=True)
-class _Blueprint:
-    """The settings that all new machines share.
-
-    `step` has the machines with the names of their Nodes. `old_address` belongs to the machine that had the old
-    manifests, and `lost_hosts` are the names and addresses of the lost machines.
-    """
-
-    step: CheckMachines
-    settings: KubeadmSettings
-    kubelet: KubeletSettings
-    etcd_service: SystemdEtcd | None
-    endpoint: str
-    old_address: str
-    port: int
-    lost_nodes: Sequence[NodeObject]
-    lost_hosts: frozenset[str]
-
-    @property
-    def data_directory(self) -> str:
-        return (self.etcd_service or self.settings).data_directory
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,13 +142,13 @@ def inspect_machines(step: CheckMachines, execution: RecoveryExecution) -> StepF
         "dropped_edits": _format_edits((component, edit.dropped) for component, edit in edits.items()),
         "registrations": json.dumps({entry.machine.node: entry.registration.model_dump() for entry in machines}),
         "dropped_kubelet_flags": ", ".join(dict.fromkeys(flag for entry in machines for flag in entry.dropped_flags)),
-        **_describe_nodes(blueprint, records),
+        **describe_nodes(blueprint, records),
     }
 
 
 def _make_blueprint(
     step: CheckMachines, settings: KubeadmSettings, nodes: Sequence[NodeObject], files: Files
-) -> _Blueprint:
+) -> Blueprint:
     selection, _ = shared_files(files)
     machine_checks.check_settings(step, settings, selection)
     if settings.external_etcd:
@@ -188,7 +164,7 @@ def _make_blueprint(
         "container-runtime-endpoint": next((node.cri_socket for node in lost_nodes), ""),
         "cloud-provider": "external" if settings.has_cloud_controller else "",
     }
-    return _Blueprint(
+    return Blueprint(
         step=step,
         settings=settings.without_addresses(lost_addresses).with_external_members(
             new_addresses, lost_hosts=lost_addresses
@@ -203,42 +179,18 @@ def _make_blueprint(
     )
 
 
-def _find_source_hosts(blueprint: _Blueprint, nodes: Sequence[NodeObject]) -> set[str]:
+def _find_source_hosts(blueprint: Blueprint, nodes: Sequence[NodeObject]) -> set[str]:
     """Return the name and the address of the node from which the joining machines get their files."""
     if not blueprint.step.donor:
         return {blueprint.step.machines[0].name, blueprint.step.machines[0].address}
     return {blueprint.old_address, *(node.name for node in nodes if blueprint.old_address in node.addresses)}
 
 
-def _describe_nodes(blueprint: _Blueprint, records: ClusterRecords) -> StepFacts:
-    """Return the facts about the old Nodes, and about the webhooks that depend on them."""
-    step = blueprint.step
-    lost = blueprint.lost_nodes
-    reused = next((node for node in lost if node.name == step.machines[0].name and not step.donor), None)
-    disconnects_workers = blueprint.endpoint != blueprint.settings.published_endpoint
-    exemptions = predict_deadlocks(
-        records,
-        lost_nodes={node.name for node in lost if node is not reused},
-        is_total_loss=not step.donor,
-        needs_network_pods=reused is None or (disconnects_workers and len(step.machines) > 1),
-    )
-    facts: StepFacts = {
-        "webhooks": json.dumps([exemption.model_dump() for exemption in exemptions]),
-        "location_labels": ", ".join(sorted({label for node in lost for label in node.location_labels})),
-        "lacks_cloud_provider": any(node.provider_id for node in lost)
-        and "cloud-provider" not in blueprint.kubelet.flags,
-    }
-    if reused is not None and reused.identifies_machine:
-        facts["first_node_key"] = f"{records.key_prefix}{NODE_KEY.decode()}{reused.name}"
-        facts["first_node_marks"] = NodeMarks.inherited_from(reused).model_dump_json()
-    return facts
-
-
 def _format_edits(edits: Iterable[tuple[str, Sequence[str]]]) -> str:
     return "; ".join(f"{component} ({', '.join(names)})" for component, names in edits if names)
 
 
-def _check_machine(machine: KubeadmMachine, blueprint: _Blueprint, execution: RecoveryExecution) -> _CheckedMachine:
+def _check_machine(machine: KubeadmMachine, blueprint: Blueprint, execution: RecoveryExecution) -> _CheckedMachine:
     node = execution.kubeadm_node(machine.node)
     deadline = execution.limits.node_deadline
     step = blueprint.step
@@ -269,7 +221,7 @@ def _check_machine(machine: KubeadmMachine, blueprint: _Blueprint, execution: Re
 
 
 def _generate_manifests(
-    machine: KubeadmMachine, registration: NodeRegistration, blueprint: _Blueprint, execution: RecoveryExecution
+    machine: KubeadmMachine, registration: NodeRegistration, blueprint: Blueprint, execution: RecoveryExecution
 ) -> dict[str, bytes]:
     """Save the machine's configuration, run kubeadm's preflight checks, and return the manifests of a dry run."""
     node = execution.kubeadm_node(machine.node)
@@ -307,7 +259,7 @@ def _check_no_data(machine: KubeadmMachine, data_dir: str, execution: RecoveryEx
 
 
 def _save_patches(
-    checked: _CheckedMachine, old_manifests: Mapping[str, bytes], blueprint: _Blueprint, execution: RecoveryExecution
+    checked: _CheckedMachine, old_manifests: Mapping[str, bytes], blueprint: Blueprint, execution: RecoveryExecution
 ) -> dict[str, ManifestEdits]:
     machine = checked.machine
     generated = checked.manifests
