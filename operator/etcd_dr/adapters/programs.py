@@ -159,11 +159,18 @@ class _ProcessGuard:
 
 def _feed_stdin(process: subprocess.Popen[bytes], feed: StdinFeed | None, *, kill: Callable[[], None]) -> None:
     """Write a program's stdin. Call this in the background, so that the program's output can be read concurrently."""
-    if process.stdin is None or feed is None:
+    stdin = process.stdin
+    if stdin is None or feed is None:
         return
+
+    def write(chunk: bytes) -> int:
+        size = stdin.write(chunk)
+        stdin.flush()  # the feed may wait for the program's response
+        return size
+
     try:
-        feed(process.stdin.write)
-        process.stdin.close()
+        feed(write)
+        stdin.close()
     except BrokenPipeError:
         pass  # the program exited early, and its status reports the cause
     except BaseException:
