@@ -24,6 +24,8 @@ from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
 COPIED_FILES = "node.copied_files"
+KMS_PLUGIN = "node.kms_plugin"
+EXTERNAL_CA = "rebuild.external_ca"
 WEBHOOK_DEADLOCK = "kubernetes.webhook_deadlock"
 _PROGRAMS = "node.programs"
 _READ_ONLY = "node.read_only"
@@ -39,7 +41,7 @@ _CODES_BY_REPAIR: Mapping[str, tuple[str, ...]] = {
 _COMPONENTS_BY_FINDING = {"log.flag_unknown": "etcd", "log.address": "etcd", "apiserver.flags": "kube-apiserver"}
 """The findings about a component's flags, which no longer apply if its manifest is replaced."""
 IGNORABLE_CHECKS = CHECKED_FINDINGS.union(
-    (_PROGRAMS, _READ_ONLY, _IMAGES, COPIED_FILES, WEBHOOK_DEADLOCK, DATA_DESTRUCTION_CHECK),
+    (_PROGRAMS, _READ_ONLY, _IMAGES, COPIED_FILES, KMS_PLUGIN, EXTERNAL_CA, WEBHOOK_DEADLOCK, DATA_DESTRUCTION_CHECK),
     _UNREADABLE_DATA,
     BLOCKING_CODES,
     *_CODES_BY_REPAIR.values(),
