@@ -262,7 +262,7 @@ class TalosNodeContract:
 
     def test_uploading_a_snapshot_requires_the_admin_role(self, talos: TalosDriver) -> None:
         with _raises_missing_role(ADMIN):
-            talos.open(OPERATOR).upload_snapshot([b"x"], deadline=TIMEOUT_SECONDS)
+            talos.open(OPERATOR).upload_snapshot([b"x"], stall_deadline=TIMEOUT_SECONDS)
 
     def test_reading_a_file_requires_the_admin_role(self, talos: TalosDriver) -> None:
         with _raises_missing_role(ADMIN):
@@ -347,7 +347,7 @@ class DisruptiveContract:
         self.wipe(node)
         with pytest.raises(MemberTimeout):
             node.etcd_status(deadline=0.3)
-        node.upload_snapshot([snapshot], deadline=TIMEOUT_SECONDS)
+        node.upload_snapshot([snapshot], stall_deadline=TIMEOUT_SECONDS)
         _bootstrap(node)
 
         assert _wait_for_etcd(node, lambda etcd: etcd.is_healthy).state == "Running"
@@ -360,7 +360,7 @@ class DisruptiveContract:
 
         _bootstrap(node)
         without_upload = _wait_for_etcd(node, lambda etcd: etcd.state == "Failed")
-        node.upload_snapshot([snapshot[:-1], bytes([snapshot[-1] ^ 1])], deadline=TIMEOUT_SECONDS)
+        node.upload_snapshot([snapshot[:-1], bytes([snapshot[-1] ^ 1])], stall_deadline=TIMEOUT_SECONDS)
         _bootstrap(node)
         with_wrong_digest = _wait_for_etcd(node, lambda etcd: etcd.state == "Failed")
 

@@ -289,7 +289,7 @@ class FakeTalosNode:
             raise self.api_error("Read", "not-found", f"stat {path}: no such file or directory")
         return bodies.pop(0) if len(bodies) > 1 else bodies[0]
 
-    def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
+    def upload_snapshot(self, chunks: Iterable[bytes], *, stall_deadline: float) -> None:
         self._start_call("EtcdRecover")
         self.files[UPLOAD_PATH] = [b"".join(chunks)]
 

@@ -90,8 +90,11 @@ class TalosNode(Protocol):
 class TalosAdmin(TalosNode, Protocol):
     """The operations that modify a Talos node. They require the os:admin role unless noted otherwise."""
 
-    def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
-        """Upload a snapshot for `bootstrap`. It remains on the node until a restore consumes it."""
+    def upload_snapshot(self, chunks: Iterable[bytes], *, stall_deadline: float) -> None:
+        """Upload a snapshot for `bootstrap`. It remains on the node until a restore consumes it.
+
+        The upload times out only if the node accepts no data for `stall_deadline` seconds.
+        """
 
     def bootstrap(self, *, recover: bool, deadline: float) -> None:
         """Bootstrap an etcd cluster on this node, from the uploaded snapshot if `recover` is true.

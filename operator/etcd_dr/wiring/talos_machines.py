@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from etcd_dr.config.connections import TalosSection
@@ -13,6 +15,7 @@ from etcd_dr.domain.nodes.talos_config import StoredConfig
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.talos_machines import NO_STORED_CONFIG_HINT
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError, StoreError, UsageError
 from etcd_dr.ports.context import Context
@@ -36,6 +39,8 @@ def stored_configs(
     target: Target, context: Context, archive: Archive | None, catalog: Catalog | None
 ) -> Sequence[StoredConfig]:
     """Return the machine configurations that have the same CA as the target's credentials."""
+    from etcd_dr.adapters.member_probe import resolve_addresses
+
     if not target.machine_config_paths and (archive is None or catalog is None):
         raise StoreError("the store is unavailable", next_step=NO_STORED_CONFIG_HINT)
     authority = talos_nodes(target.require_talos(), context).cluster_id()
@@ -45,7 +50,9 @@ def stored_configs(
             "they have another Talos CA than the talosconfig",
             next_step="Specify the talosconfig of this cluster, or its current configurations with --machine-config.",
         )
-    return configs
+    hosts = {config.settings.endpoint_host for config in configs}
+    resolved = {host: resolve_addresses(f"//{node_at(host)}") for host in hosts}
+    return [replace(config, resolved_endpoint=resolved[config.settings.endpoint_host]) for config in configs]
 
 
 def connect_for_recovery(
@@ -53,7 +60,7 @@ def connect_for_recovery(
 ) -> Target:
     """Return the target with usable Talos credentials, and with a fixed list of nodes that includes the new machines.
 
-    `nodes` replaces the configured nodes.
+    `nodes` replaces the configured nodes. Snapshot streams time out only if they stall.
     """
     from etcd_dr.adapters.talos.members import TalosWithCredentials
 
@@ -78,7 +85,8 @@ def connect_for_recovery(
         is_encrypted = store.snapshots and all(snapshot.summary.is_encrypted for snapshot in store.snapshots)
         if target.encryption.enabled and is_encrypted:
             update["machine_configs"] = True  # The next disaster needs the configurations of the new machines.
-    return _with_etcd_endpoints(target.replace(talos=section.model_copy(update=update)), new_hosts)
+    snapshot = target.snapshot.model_copy(update={"total_timeout": timedelta(seconds=UNLIMITED_SECONDS)})
+    return _with_etcd_endpoints(target.replace(talos=section.model_copy(update=update), snapshot=snapshot), new_hosts)
 
 
 def _find_old_nodes(fleet: TalosNodes, stored_hosts: Sequence[str], new_hosts: Sequence[str]) -> Sequence[str]:

@@ -80,6 +80,10 @@ _TLS_MESSAGES = {
         ),
     ),
     "expired": ("the node's certificate has expired", CLOCK_SKEW_HINT),
+    "not-yet-valid": (
+        "the node's clock is ahead of this machine's clock, or was ahead when the node booted",
+        CLOCK_SKEW_HINT,
+    ),
     "client-authority": ("the node does not trust the CA that signed the client certificate", _WRONG_CLUSTER_HINT),
     "client-certificate": ("the node rejected the client certificate", _WRONG_CLUSTER_HINT),
     "not-tls": (
@@ -184,6 +188,8 @@ def _translate_tls_error(error: ssl.SSLError, call: str, address: str) -> TlsRef
     context: dict[str, str | bool] = {"call": call, "reason": reason, "detail": detail[:_MAX_DETAIL_LENGTH]}
     if reason in EXPIRY_FAULTS:
         context["certificate_expired"] = True
+    if reason in (*EXPIRY_FAULTS, "not-yet-valid"):
+        context["clock_skew"] = True
     return TlsRefused(
         f"{call} request failed: {message} ({detail})", subject=address, next_step=next_step, context=context
     )

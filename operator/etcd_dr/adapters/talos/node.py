@@ -34,9 +34,10 @@ from etcd_dr.domain.nodes.talos import (
     TalosResource,
     TalosVersion,
 )
+from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.domain.yaml_loader import load_yaml
-from etcd_dr.errors import AccessDenied, EtcdError
+from etcd_dr.errors import AccessDenied, EtcdError, MemberTimeout
 from etcd_dr.hints import ShellCommand, hint
 
 NONCE_KEY = "etcd-dr-call"
@@ -49,6 +50,7 @@ The limit is high because Talos logs three lines per API call, and `etcd-dr doct
 
 _LOG_TIMESTAMP = re.compile(r"(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d)(\.\d{1,6})?")
 _UPLOAD_MESSAGE_BYTES = 64 << 10
+_FLUSH_TIMEOUT_FACTOR = 10  # Talos syncs the entire upload to disk before it responds.
 _MAX_MESSAGE_LENGTH = 300
 _MAX_KUBECONFIG_BYTES = 1 << 20
 _MAX_LOG_BYTES = 2 << 20  # twice the node's log buffer (runtime/logging/circular.go), so no new line is lost
@@ -249,7 +251,7 @@ class GrpclibTalosNode:
     def read_stream(self, path: str, *, stall_deadline: float, total_deadline: float) -> TalosStream:
         return self._stream("Read", machine_pb2.ReadRequest(path=path), stall_deadline, total_deadline)
 
-    def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
+    def upload_snapshot(self, chunks: Iterable[bytes], *, stall_deadline: float) -> None:
         # These messages are large enough to be efficient, and far below the 32 MiB limit in Talos.
         pieces = (
             chunk[offset : offset + _UPLOAD_MESSAGE_BYTES]
@@ -260,17 +262,31 @@ class GrpclibTalosNode:
         async def upload(channel: Channel) -> Any:
             method = machine_grpc.MachineServiceStub(channel).EtcdRecover
             loop = asyncio.get_running_loop()
-            async with method.open(timeout=deadline, metadata=self._connection.metadata) as stream:
+            async with (
+                asyncio.timeout(stall_deadline) as timeout,
+                method.open(metadata=self._connection.metadata) as stream,
+            ):
                 try:
                     while (piece := await loop.run_in_executor(None, next, pieces, None)) is not None:
                         await stream.send_message(common_pb2.Data(bytes=piece))
+                        timeout.reschedule(loop.time() + stall_deadline)
+                    timeout.reschedule(loop.time() + _FLUSH_TIMEOUT_FACTOR * stall_deadline)
                     await stream.end()
                 except ProtocolError as error:
                     # The node has responded and closed its side. Exiting the stream's context raises the node's error.
                     raise StreamTerminatedError(f"the node closed the stream: {error}") from error
                 return await stream.recv_message()
 
-        self._unwrap_response("EtcdRecover", self._connection.invoke("EtcdRecover", upload, seconds=deadline))
+        try:
+            response = self._connection.invoke("EtcdRecover", upload, seconds=UNLIMITED_SECONDS)
+        except MemberTimeout as error:
+            raise MemberTimeout(
+                f"the upload of the snapshot stalled for at least {stall_deadline:g} s",
+                subject=self.address,
+                next_step=hint("Check the network and the node's disk:", ShellCommand("etcd-dr doctor")),
+                context={"call": "EtcdRecover", "reason": "stalled"},
+            ) from error
+        self._unwrap_response("EtcdRecover", response)
 
     def bootstrap(self, *, recover: bool, deadline: float) -> None:
         self._call_machine("Bootstrap", machine_pb2.BootstrapRequest(recover_etcd=recover), deadline)

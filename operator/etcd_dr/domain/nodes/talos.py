@@ -204,11 +204,27 @@ ETCD_SPEC = ResourceKind("etcd", "EtcdSpecs.etcd.talos.dev")
 MACHINE_STATUS = ResourceKind("runtime", "MachineStatuses.runtime.talos.dev")
 TIME_STATUS = ResourceKind("runtime", "TimeStatuses.v1alpha1.talos.dev")
 CLUSTER_MEMBERS = ResourceKind("cluster", "Members.cluster.talos.dev")
+ENDPOINTS = ResourceKind("controlplane", "Endpoints.kubernetes.talos.dev")
 STATIC_PODS = ResourceKind("k8s", "StaticPods.kubernetes.talos.dev")
 STATIC_POD_STATUSES = ResourceKind("k8s", "StaticPodStatuses.kubernetes.talos.dev")
 NODE_STATUSES = ResourceKind("k8s", "NodeStatuses.kubernetes.talos.dev")
 MANIFEST_STATUSES = ResourceKind("controlplane", "ManifestStatuses.kubernetes.talos.dev")
 VOLUME_STATUSES = ResourceKind("runtime", "VolumeStatuses.block.talos.dev")
+
+
+@dataclass(frozen=True, slots=True)
+class PeerSources:
+    """The addresses at which a node without data looks for etcd, and at which other nodes can find this node.
+
+    Attributes:
+        endpoint: The addresses to which the node has resolved the Kubernetes endpoint.
+        discovered_nodes: The number of nodes that it has discovered, including itself.
+        own: The node's current addresses, which may include a virtual IP.
+    """
+
+    endpoint: frozenset[str] = frozenset()
+    discovered_nodes: int = 0
+    own: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,6 +237,7 @@ class TalosReport:
     - `status`, `members`, `quorum_read` and `alarms` are the etcd member's responses to a health check.
     - `data_directory` describes /var/lib/etcd, and `etcd_volume` is its VolumeStatus.
     - `kubernetes_authority` is the key identifier of the CA that signed the certificate on port 6443.
+    - `peer_sources` is queried only for a recovery.
     """
 
     address: str
@@ -249,6 +266,7 @@ class TalosReport:
     controllers_log: ProbeResult[str] = NOT_PROBED
     kubernetes_authority: ProbeResult[str] = NOT_PROBED
     trustd: ProbeResult[bool] = NOT_PROBED
+    peer_sources: ProbeResult[PeerSources] = NOT_PROBED
 
     @property
     def host(self) -> str:
@@ -267,6 +285,11 @@ class TalosReport:
     @property
     def has_data(self) -> bool | None:
         return None if self.data_directory.value is None else not self.data_directory.value.is_empty
+
+    @property
+    def has_stopped_joining(self) -> bool:
+        """Whether the node has no data, and needs a reboot to look for a cluster again."""
+        return self.has_data is False and self.etcd.state in ("Failed", "Finished")
 
     @property
     def wipe_labels(self) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_interface
 
+from etcd_dr.domain.kubernetes_version import image_version
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.talos import TalosVersion, forces_new_cluster, items_or_empty, mapping_or_empty
@@ -20,6 +21,12 @@ _MAC_ADDRESS = re.compile(r"""==\s*["']((?:[0-9a-f]{2}:){5}[0-9a-f]{2})["']""", 
 _IMAGE_TAG = re.compile(r":(v\d+\.\d+\.\d+)")
 _DISK_PATH = re.compile(r"""disk\.dev_path\s*==\s*["']([^"']+)["']|["']([^"']+)["']\s+in\s+disk\.symlinks""")
 _INSTALL_KIND = "UnattendedInstallConfig"
+_COMPONENT_SETTINGS = {
+    "kube-apiserver": ("cluster.apiServer", "KubeAPIServerConfig"),
+    "kube-controller-manager": ("cluster.controllerManager", "KubeControllerManagerConfig"),
+    "kube-scheduler": ("cluster.scheduler", "KubeSchedulerConfig"),
+    "kubelet": ("machine.kubelet", "KubeletConfig"),
+}
 _SETTINGS_BY_RELEASE = {
     (1, 8): ("TrustedRootsConfig", "VolumeConfig", "machine.nodeAnnotations"),
     (1, 9): ("cluster.apiServer.authorizationConfig", "machine.features.imageCache", "machine.network.searchDomains"),
@@ -58,6 +65,8 @@ class MachineConfig:
         has_disk_expression: Whether an expression selects the disk. Talos validates only its syntax.
         required_release: The major and minor version of the oldest Talos that may be able to read the configuration.
         endpoint_host: The host in the URL of the Kubernetes API.
+        kubernetes_versions: The version of each Kubernetes component whose image is specified.
+        uses_discovery_service: Whether the node registers with a discovery service, which works without Kubernetes.
     """
 
     machine_type: str = ""
@@ -73,11 +82,13 @@ class MachineConfig:
     has_disk_expression: bool = False
     install_image: str = ""
     etcd_image: str = ""
-    api_server_image: str = ""
+    kubernetes_versions: Mapping[str, str] = field(default_factory=dict)
     required_release: tuple[int, int] | None = None
     firewall: IngressFirewall = field(default_factory=IngressFirewall)
     forces_new_cluster: bool = False
     endpoint_host: str = ""
+    virtual_ips: frozenset[str] = frozenset()
+    uses_discovery_service: bool = False
 
     @property
     def is_generic(self) -> bool:
@@ -93,7 +104,8 @@ class MachineConfig:
 class StoredConfig:
     """A machine configuration in the control-plane files of a snapshot, or in the user's file at `path`.
 
-    `host` and `member` identify the node that a snapshot's configuration was read from.
+    `host` and `member` identify the node that a snapshot's configuration was read from. `resolved_endpoint` has the
+    addresses of the Kubernetes endpoint according to this machine.
     """
 
     snapshot_id: str
@@ -103,6 +115,11 @@ class StoredConfig:
     is_in_newest_snapshot: bool = True
     member: str = ""
     path: str = ""
+    resolved_endpoint: tuple[str, ...] = ()
+
+    @property
+    def endpoint_addresses(self) -> tuple[str, ...]:
+        return self.resolved_endpoint or tuple(_parse_addresses([self.settings.endpoint_host]))
 
     @property
     def file(self) -> str:
@@ -155,14 +172,32 @@ def parse_machine_config(body: bytes) -> MachineConfig:
         has_disk_expression=bool(disk_expression),
         install_image=str(image or ""),
         etcd_image=str(get(main, "cluster.etcd.image") or ""),
-        api_server_image=str(
-            get(main, "cluster.apiServer.image") or get_from_kind(others, "KubeAPIServerConfig", "image") or ""
-        ),
+        kubernetes_versions=_kubernetes_versions(main, others),
         required_release=_required_release(main, kinds),
         firewall=parse_firewall(main, others),
         forces_new_cluster=forces_new_cluster(get(main, "cluster.etcd")),
         endpoint_host=url_host_port(str(endpoint or ""))[0],
+        virtual_ips=frozenset(_parse_addresses(_virtual_ips(devices, others))),
+        uses_discovery_service="DiscoveryServiceConfig" in kinds
+        or bool(
+            get(main, "cluster.discovery.enabled") and not get(main, "cluster.discovery.registries.service.disabled")
+        ),
     )
+
+
+def _kubernetes_versions(main: Document, others: Sequence[Document]) -> dict[str, str]:
+    versions = {}
+    for component, (section, kind) in _COMPONENT_SETTINGS.items():
+        image = get(main, f"{section}.image") or get_from_kind(others, kind, "image")
+        if version := image_version(str(image or "")):
+            versions[component] = version
+    return versions
+
+
+def _virtual_ips(devices: Sequence[Document], documents: Sequence[Document]) -> Iterator[object]:
+    for device in devices:
+        yield from (get(link, "vip.ip") for link in (device, *items_or_empty(device.get("vlans"))))
+    yield from (document.get("name") for document in documents if str(document.get("kind")).endswith("VIPConfig"))
 
 
 def _install_disk(main: Document, expression: str) -> str:

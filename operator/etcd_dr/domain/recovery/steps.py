@@ -752,10 +752,18 @@ class TalosCompareConfigs(PlanStep):
     """Compare the current or planned machine configurations with each other and the data. This step is read-only."""
 
     kind: Literal["talos-compare-configs"] = "talos-compare-configs"
-    title: str = "check the secrets and the firewall in the machine configurations"
+    title: str = "check the machine configurations"
     why: str = "with other secrets, etcd would be healthy, but Kubernetes could not use its data"
-    check: str = "every node has the cluster's CAs and keys, and admits the other nodes to etcd's ports"
+    check: str = "every node has the cluster's CAs and keys, and can find and reach the other members"
     peer_addresses: dict[str, tuple[str, ...]] = Field(description="the addresses of the member on each node")
+    lost_addresses: tuple[str, ...] = Field(
+        default=(), exclude_if=lambda value: not value, description="the addresses of the machines that are lost"
+    )
+    endpoint_addresses: dict[str, tuple[str, ...]] = Field(
+        default_factory=dict,
+        exclude_if=lambda value: not value,
+        description="the addresses of the Kubernetes endpoint in the configuration for each new machine",
+    )
 
 
 class TalosCopyData(NodeStep):

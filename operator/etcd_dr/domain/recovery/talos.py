@@ -90,6 +90,7 @@ _NO_COMPACTION = (
     "the Talos API does not support compaction. To remove old revisions, etcd-dr needs etcd client certificates in "
     "its configuration. Without certificates, only space that is already unused is freed"
 )
+_REBOOT_TO_JOIN = "reboot the node, which has stopped trying to join"
 IN_CONTAINER = "Talos is running in a container and cannot wipe or reboot the node"
 REPLACE_CONTAINER = "recreate the node's container with the same address and machine configuration"
 SAVE_AND_REPLACE_CONTAINERS = hint(
@@ -189,6 +190,8 @@ def _replacement_candidates(assessment: Assessment, options: PlanOptions) -> Ite
     for candidate in replacement_candidates(replace(assessment, members=members), RestoreRates(), options):
         wiped = [m for m in members if m.name == candidate.target and m.has_data]
         effect = "".join(f"{_describe_wipe(m)}. " for m in wiped) + "Talos then adds the node as a learner"
+        if any(m.name == candidate.target and _has_stopped_joining(m) for m in members):
+            effect = f"{_REBOOT_TO_JOIN}. {effect}"
         terms = Preconditions(candidate.obstacle) + Preconditions(cluster_obstacle) + _check_can_wipe(wiped)
         effects = tuple(NodeEffect(node=e.node, effect=effect) for e in candidate.effects[:1])
         if new := [m.node for m in assessment.new_machines if m.name in candidate.target.split(",")]:
@@ -260,10 +263,13 @@ def choose_bootstrap_member(
 ) -> tuple[NewMember | None, str]:
     """Choose the member on which to bootstrap the new cluster.
 
+    The node at the Kubernetes endpoint is preferred, because without discovery the others can find no other node.
+
     Returns the member and an empty string. If no member is suitable, returns None and the reason.
     """
     problems = []
-    for member in _sort_for_bootstrap(planned.members):
+    references = talos_machines.count_endpoint_references(assessment)
+    for member in sorted(_sort_for_bootstrap(planned.members), key=lambda member: -references[member.node]):
         talos = member_on_node(assessment, member.node).talos
         problem = bootstrap_obstacle(talos, source_bytes=source_bytes) if talos is not None else ""
         if not problem:
@@ -302,6 +308,8 @@ def new_cluster_effects(assessment: Assessment, planned: NewMembers) -> tuple[No
     for new_member in planned.members:
         member = member_on_node(assessment, new_member.node)
         effect = "start etcd with the recovered data (no wipe is needed, because the node has no etcd data)"
+        if _has_stopped_joining(member):
+            effect += f". Unless the cluster is bootstrapped on it, {_REBOOT_TO_JOIN}"
         if member.has_data:
             effect = (
                 f"copy the etcd data to this machine, then {_describe_wipe(member)}. The member then starts with the "
@@ -313,6 +321,10 @@ def new_cluster_effects(assessment: Assessment, planned: NewMembers) -> tuple[No
             effect += f". If the node joins the old cluster first, {_describe_wipe(member)}"
         effects.append(NodeEffect(node=new_member.node, effect=effect))
     return tuple(effects)
+
+
+def _has_stopped_joining(member: MemberAssessment) -> bool:
+    return member.talos is not None and member.talos.has_stopped_joining
 
 
 def _describe_wipe(member: MemberAssessment) -> str:

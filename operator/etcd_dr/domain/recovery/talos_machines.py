@@ -11,8 +11,10 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import permutations
 from pathlib import PurePosixPath
 
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
@@ -381,10 +383,35 @@ def add_comparison(plan: StepList, nodes: Sequence[str]) -> None:
     """Add the step that compares the configurations of the nodes that will be members."""
     members = plan.assessment.members
     addresses: dict[str, Sequence[str]] = {m.node: m.talos.advertised_addresses for m in members if m.talos is not None}
+    endpoints = {}
     for setup in plan_setups(plan.assessment):
         if setup.config is not None:
+            endpoints[setup.node] = setup.config.endpoint_addresses
             addresses[setup.node] = predict_peer_addresses(setup.config.settings, setup.machine, address=setup.address)
-    plan.add(steps.TalosCompareConfigs, peer_addresses={node: addresses.get(node, ()) for node in nodes})
+    lost = (member for member in members if _is_lost(member) or member.verdict is MemberVerdict.SAID_LOST)
+    plan.add(
+        steps.TalosCompareConfigs,
+        peer_addresses={node: addresses.get(node, ()) for node in nodes},
+        lost_addresses=sorted({host for member in lost for host in _hosts(member)}),
+        endpoint_addresses={node: endpoints[node] for node in nodes if endpoints.get(node)},
+    )
+
+
+def count_endpoint_references(assessment: Assessment) -> Counter[str]:
+    """Return, for each node, the number of other nodes whose Kubernetes endpoint refers to it."""
+    own: dict[str, set[str]] = {}
+    endpoints: dict[str, Collection[str]] = {}
+    for member in assessment.members:
+        if member.talos is not None and (sources := member.talos.peer_sources.value) is not None:
+            own[member.node] = {member.node.strip("[]"), *member.talos.advertised_addresses, *sources.own}
+            endpoints[member.node] = sources.endpoint
+    for setup in plan_setups(assessment):
+        if setup.config is not None:
+            settings = setup.config.settings
+            own[setup.node] = {setup.address, *setup.machine.addresses, *settings.addresses, settings.hostname} - {""}
+            # This machine may be unable to resolve a name of the nodes' network.
+            endpoints[setup.node] = setup.config.endpoint_addresses or [settings.endpoint_host.partition(".")[0]]
+    return Counter(node for node, other in permutations(own, 2) if not own[node].isdisjoint(endpoints[other]))
 
 
 def add_steps(
@@ -424,7 +451,9 @@ def _abandoned_endpoints(assessment: Assessment) -> list[str]:
     abandoned = {host for member in assessment.members if _is_lost(member) for host in _hosts(member)}
     for setup in setups:
         abandoned -= {setup.address, *setup.machine.addresses}
-    return sorted(abandoned & {setup.config.settings.endpoint_host for setup in setups if setup.config is not None})
+    return sorted(
+        abandoned & {host for setup in setups if setup.config is not None for host in setup.config.endpoint_addresses}
+    )
 
 
 def _warnings(assessment: Assessment) -> Iterator[str]:

@@ -7,6 +7,8 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 _GIB = 1 << 30
+UNLIMITED_SECONDS = 7 * 24 * 3600.0
+"""The total timeout of a transfer that fails only if it stalls. gRPC cannot encode an infinite timeout."""
 
 
 @dataclass(frozen=True, slots=True)

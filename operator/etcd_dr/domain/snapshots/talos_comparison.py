@@ -26,6 +26,8 @@ from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.hints import ShellCommand, hint
 
 FIREWALL = "talos.firewall"
+ENDPOINT = "talos.endpoint"
+VERSION_SKEW = "talos.version_skew"
 BLOCKING_CODES = (
     "authority.changed",
     "authority.nodes_differ",
@@ -33,6 +35,8 @@ BLOCKING_CODES = (
     "tokens.nodes_differ",
     ENCRYPTION_KEYS_MISSING,
     FIREWALL,
+    ENDPOINT,
+    VERSION_SKEW,
 )
 """The differences that stop a recovery on Talos, where a wipe and a bootstrap cannot be undone."""
 _ETCD_PORTS = (2379, 2380)

@@ -8,7 +8,10 @@ from contextlib import closing, suppress
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
+from etcd_dr.domain.nodes.talos import CLUSTER_MEMBERS, ENDPOINTS, PeerSources
 from etcd_dr.domain.nodes.talos_config import companion_host, parse_machine_config
+from etcd_dr.domain.nodes.talos_documents import get, strings
+from etcd_dr.domain.nodes.talos_maintenance import ADDRESSES
 from etcd_dr.domain.nodes.talos_secrets import fingerprint_machine_config
 from etcd_dr.domain.snapshots.companions import CompanionFile
 from etcd_dr.domain.snapshots.file_coverage import machine_config_host
@@ -18,7 +21,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.talos_comparison import ExpectedSecrets
 from etcd_dr.errors import EtcdError, NodeFault
 from etcd_dr.ports.codec import Decoder
-from etcd_dr.ports.talos import TalosFleet
+from etcd_dr.ports.talos import TalosFleet, TalosNode
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import try_read_companions
 from etcd_dr.workflows.markers import read_combined_marker
@@ -40,6 +43,18 @@ def read_node_config(fleet: TalosFleet, name: str, *, deadline: float) -> bytes:
             next_step="Check the output of `talosctl get machineconfig`.",
         ) from None
     return body
+
+
+def read_peer_sources(node: TalosNode, deadline: float) -> PeerSources:
+    endpoint = node.resource(ENDPOINTS, "controlplane", deadline=deadline)
+    addresses = (row.spec for row in node.resources(ADDRESSES, deadline=deadline))
+    return PeerSources(
+        endpoint=frozenset(strings(get(endpoint.spec, "addresses")) if endpoint is not None else ()),
+        discovered_nodes=len(node.resources(CLUSTER_MEMBERS, deadline=deadline)),
+        own=frozenset(
+            str(get(spec, "address")).partition("/")[0] for spec in addresses if get(spec, "scope") == "global"
+        ),
+    )
 
 
 def read_control_plane_configs(fleet: TalosFleet, *, deadline: float) -> list[CompanionFile]:

@@ -41,6 +41,7 @@ from etcd_dr.ports.files import ScratchFile, ScratchSpace
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_segment
 from etcd_dr.workflows.pinning import connect_to_member
+from etcd_dr.workflows.reconnect import repeat_if_dropped
 from etcd_dr.workflows.transfer import read_plain, receive_stream
 
 _MAX_DIFFERENCES = 1000
@@ -109,7 +110,10 @@ class MemberComparer:
         has_deleted_files = member.data is not None and member.data.is_lost_on_exit  # A snapshot could crash etcd.
         if not member.is_live or has_deleted_files or member.id is None or self.connector is None:
             with self.context.phase(f"copying the database of {member.name}", total_bytes=member.database_bytes):
-                self._node(member).read_database(file.append, deadline=deadline)
+                repeat_if_dropped(
+                    lambda: self._node(member).read_database(file.append, deadline=deadline),
+                    before_retry=lambda _: file.clear(),
+                )
             return
         with (
             connect_to_member(self.connector, member.endpoint, member.id) as connection,

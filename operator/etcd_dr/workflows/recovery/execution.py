@@ -48,6 +48,7 @@ from etcd_dr.ports.talos import TalosAdmin, TalosFleet
 from etcd_dr.ports.volumes import Volumes
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import JournalRecorder
+from etcd_dr.workflows.reconnect import repeat_if_dropped
 from etcd_dr.workflows.snapshots.commit import StoreCheckDependencies
 from etcd_dr.workflows.snapshots.take import TakeSnapshotDependencies
 from etcd_dr.workflows.store_writes import with_more_stores
@@ -87,7 +88,7 @@ class RecoveryLimits:
     reboot_deadline: float = 1200.0
     """How long to wait for a Talos node to respond after a reset or reboot."""
     stall_deadline: float = 60.0
-    """How long a download from a Talos node may go without receiving data."""
+    """How long a transfer to or from a node may make no progress."""
     poll_interval_seconds: float = 0.25
     parallel_steps: int = 8
     snapshot: SnapshotLimits = field(default_factory=SnapshotLimits)
@@ -337,6 +338,24 @@ class RecoveryExecution:
         with closing(self.ports.require_talos().open(name)) as node:
             yield node
 
+    def talos_transfer(self, name: str, transfer: Callable[[TalosAdmin], ResultT]) -> ResultT:
+        """Run a transfer. If its connection drops, wait until the node responds, and start it again."""
+
+        def attempt() -> ResultT:
+            with self.talos(name) as node:
+                return transfer(node)
+
+        def contact() -> None:
+            with self.talos(name) as node:
+                node.version(deadline=self.limits.call_deadline)
+
+        def wait_for_node(error: EtcdError) -> None:
+            self.warn("recovery.transfer_broken", node=name, error=error)
+            self.ports.pause(self.limits.poll_interval_seconds)
+            self.retry(contact, seconds=self.limits.reboot_deadline)
+
+        return repeat_if_dropped(attempt, before_retry=wait_for_node)
+
     @contextmanager
     def member(self, endpoint: str) -> Iterator[EtcdMember]:
         with closing(self.ports.connector.connect(endpoint)) as connection:
@@ -386,15 +405,20 @@ class RecoveryExecution:
         does not report the reason.
 
         If the time limit is reached, MemberTimeout is raised and describes the last failure. AccessDenied, TlsRefused
-        and errors other than EtcdError propagate immediately.
+        and errors other than EtcdError propagate immediately, unless a clock difference causes them: Talos issues a
+        new certificate at each boot, before it synchronizes its clock (controllers/secrets/api.go).
         """
         clock = self.context.clock
         deadline = float("inf")
         while True:
+            next_step = ""
             try:
                 return action()
-            except (AccessDenied, TlsRefused):
-                raise
+            except (AccessDenied, TlsRefused) as error:
+                if not error.context.get("clock_skew"):
+                    raise
+                problem = str(error)
+                next_step = error.next_step
             except ConditionNotMet as missing:
                 problem = str(missing)
             except EtcdError as error:
@@ -404,7 +428,7 @@ class RecoveryExecution:
                 problem = f"{error.subject}: {error.message}" if error.subject else error.message
             deadline = min(deadline, clock.monotonic() + seconds)
             if clock.monotonic() >= deadline:
-                next_step = (
+                next_step = next_step or (
                     hint("Check the members:", ShellCommand("etcd-dr status health"))
                     if self.ports.talos is None
                     else hint("Check the nodes:", ShellCommand("etcd-dr doctor"))

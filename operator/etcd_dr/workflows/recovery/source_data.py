@@ -35,6 +35,7 @@ from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, SetDataAside, Step
+from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -309,11 +310,15 @@ def database_for_checks(execution: RecoveryExecution) -> Path:
 
 def _stream_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> Digest | None:
     """Save a snapshot of the surviving member and return its digest, or None if the etcd API fails."""
-    try:
+
+    def stream() -> Digest:
         with execution.member(step.endpoint) as member:
             pin_by_name(member, step.member, deadline=execution.limits.snapshot.call_deadline)
             size_bytes = member.status(deadline=execution.limits.snapshot.call_deadline).db_size_bytes
             return save_snapshot(execution, member, path, subject=step.endpoint, size_bytes=size_bytes)
+
+    try:
+        return stream() if execution.ports.talos is None else execution.talos_transfer(step.node, lambda _: stream())
     except EtcdError as error:
         execution.warn("recovery.survivor_api_failed", node=step.node or step.member, error=error)
         return None
@@ -386,8 +391,7 @@ def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path
     that case, the directory is moved back while the file is copied.
     """
     if execution.ports.talos is not None:
-        with execution.talos(step.node) as talos:
-            return save_talos_file(execution, talos, DATABASE_FILE, path)[0]
+        return save_talos_file(execution, step.node, DATABASE_FILE, path)[0]
     node = execution.node(step.node)
     limits = execution.limits
     data = node.inspect(deadline=limits.node_deadline).data
@@ -416,23 +420,22 @@ def save_snapshot(
     return checked.plain_digest
 
 
-def save_talos_file(
-    execution: RecoveryExecution, node: TalosAdmin, source: str, path: Path, *, min_bytes: int = 0
-) -> tuple[Digest, int]:
+def save_talos_file(execution: RecoveryExecution, name: str, source: str, path: Path) -> tuple[Digest, int]:
     """Download a file from a Talos node, and return its digest and size.
 
     The caller must check for truncation, because Talos reports a failed read as the end of the file.
     """
-    return execution.save(path, partial(read_talos_file, execution, node, source, min_bytes=min_bytes))
+    return execution.talos_transfer(
+        name, lambda node: execution.save(path, partial(read_talos_file, execution, node, source))
+    )
 
 
 def read_talos_file(
-    execution: RecoveryExecution, node: TalosAdmin, source: str, write: Callable[[bytes], object], *, min_bytes: int = 0
+    execution: RecoveryExecution, node: TalosAdmin, source: str, write: Callable[[bytes], object]
 ) -> None:
     limits = execution.limits
-    total_deadline = max(limits.copy_deadline(), limits.copy_deadline(min_bytes))
     with (
-        node.read_stream(source, stall_deadline=limits.stall_deadline, total_deadline=total_deadline) as stream,
+        node.read_stream(source, stall_deadline=limits.stall_deadline, total_deadline=UNLIMITED_SECONDS) as stream,
         execution.context.cancellation.on_cancel(stream.cancel),
     ):
         for chunk in stream:

@@ -20,7 +20,6 @@ from etcd_dr.errors import (
     NodeFault,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.talos import TalosAdmin
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.source_data import save_snapshot, save_talos_file
 
@@ -81,9 +80,11 @@ def _save_consistent_copy(name: str, folder: str, execution: RecoveryExecution) 
             status = node.etcd_status(deadline=execution.limits.call_deadline)
         except EtcdError:
             return  # etcd is not running, so the files are an exact copy.
-        if not status.is_learner:
-            path = execution.workspace.path("copies", folder, "snapshot.db")
-            save_snapshot(execution, node, path, subject=name, size_bytes=status.db_size_bytes)
+    if not status.is_learner:
+        path = execution.workspace.path("copies", folder, "snapshot.db")
+        execution.talos_transfer(
+            name, lambda node: save_snapshot(execution, node, path, subject=name, size_bytes=status.db_size_bytes)
+        )
 
 
 def _copy_files(name: str, folder: str, execution: RecoveryExecution) -> dict[str, int]:
@@ -92,19 +93,19 @@ def _copy_files(name: str, folder: str, execution: RecoveryExecution) -> dict[st
     The preallocated WAL file is skipped, because its 64 MB contain no entries (wal/file_pipeline.go).
     """
     sizes = {}
-    with execution.talos(name) as node:
-        for subdirectory in ("snap", "wal"):
+    for subdirectory in ("snap", "wal"):
+        with execution.talos(name) as node:
             listing = node.list_directory(
                 f"{DATA_DIRECTORY}/member/{subdirectory}", deadline=execution.limits.call_deadline
             )
-            for entry in listing or ():
-                file = f"{subdirectory}/{entry.name.rpartition('/')[2]}"
-                if not entry.is_directory and not _PREALLOCATED_WAL.fullmatch(file):
-                    sizes[file] = _copy_file(node, file, folder, execution, min_bytes=entry.size_bytes)
+        for entry in listing or ():
+            file = f"{subdirectory}/{entry.name.rpartition('/')[2]}"
+            if not entry.is_directory and not _PREALLOCATED_WAL.fullmatch(file):
+                sizes[file] = _copy_file(name, file, folder, execution, min_bytes=entry.size_bytes)
     return sizes
 
 
-def _copy_file(node: TalosAdmin, name: str, folder: str, execution: RecoveryExecution, *, min_bytes: int) -> int:
+def _copy_file(node: str, name: str, folder: str, execution: RecoveryExecution, *, min_bytes: int) -> int:
     """Download one file from the node's etcd data directory, and return its size.
 
     If fewer than `min_bytes` bytes are received, the download is retried, because Talos does not report truncated
@@ -113,13 +114,9 @@ def _copy_file(node: TalosAdmin, name: str, folder: str, execution: RecoveryExec
     path = execution.workspace.path("copies", folder, *name.split("/"))
     size_bytes = 0
     for _ in range(_MAX_COPY_ATTEMPTS):
-        digest, size_bytes = save_talos_file(
-            execution, node, f"{DATA_DIRECTORY}/member/{name}", path, min_bytes=min_bytes
-        )
+        digest, size_bytes = save_talos_file(execution, node, f"{DATA_DIRECTORY}/member/{name}", path)
         if size_bytes >= min_bytes:
             if digest != execution.workspace.digest(path):
-                raise NodeFault(
-                    f"the local copy of {name} does not match the data read from the node", subject=node.address
-                )
+                raise NodeFault(f"the local copy of {name} does not match the data read from the node", subject=node)
             return size_bytes
-    raise NodeFault(f"received only {size_bytes} of {min_bytes} bytes of {name}", subject=node.address)
+    raise NodeFault(f"received only {size_bytes} of {min_bytes} bytes of {name}", subject=node)

@@ -18,6 +18,8 @@ from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.talos import bootstrap_obstacle, join_obstacle
 from etcd_dr.domain.recovery.talos_machines import edit_config_hint
+from etcd_dr.domain.recovery.talos_peers import check_peers
+from etcd_dr.domain.snapshots.talos_comparison import ENDPOINT
 from etcd_dr.errors import (
     AccessDenied,
     EtcdError,
@@ -28,8 +30,11 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, RecoveryPorts
+from etcd_dr.workflows.recovery.talos_config_check import read_configs, read_peers
 from etcd_dr.workflows.recovery.talos_config_files import read_planned_config
 from etcd_dr.workflows.recovery.talos_steps import describe_etcd_service, inspect_talos_node
+
+_DISCOVERY_SECONDS = 120.0
 
 
 def check_config(step: steps.TalosCheckConfig, execution: RecoveryExecution) -> StepFacts:
@@ -56,13 +61,42 @@ def apply_config(step: steps.TalosApplyConfig, execution: RecoveryExecution) -> 
         if step.moves_from:
             error.next_step += f" The machine must be reachable at its static address {step.node}."
         raise
+    _check_discovery(step.node, execution)
     return {"was_sent": was_sent, "peer_urls": " ".join(peer_urls)}
+
+
+def _check_discovery(name: str, execution: RecoveryExecution) -> None:
+    """Check the peers again before a survivor is wiped. It takes two nodes to show that discovery works."""
+    plan = execution.plan
+    step = next((step for step in plan.steps if isinstance(step, steps.TalosCompareConfigs)), None)
+    if step is None or plan.source is None or ENDPOINT in plan.ignored_checks:
+        return
+    advice = ""
+
+    def check() -> None:
+        nonlocal advice
+        peers = read_peers(step, plan, execution.ports, read_configs(step, plan, execution.ports), installed=[name])
+        for difference in check_peers(peers, step.lost_addresses):
+            if difference.code == ENDPOINT:
+                advice = hint("No node was wiped.", difference.before, "Then resume the recovery.")
+                raise ConditionNotMet(difference.summary)
+
+    try:
+        execution.retry(check, seconds=min(_DISCOVERY_SECONDS, execution.limits.reboot_deadline))
+    except MemberTimeout as error:
+        error.next_step = advice or error.next_step
+        raise
 
 
 def _is_configured(step: steps.TalosApplyConfig, execution: RecoveryExecution) -> bool:
     for address in dict.fromkeys((step.node, step.maintenance_address)):
-        with suppress(TlsRefused, MemberUnreachable, MemberTimeout), execution.talos(address) as node:
-            node.version(deadline=execution.limits.call_deadline)
+        try:
+            with execution.talos(address) as node:
+                node.version(deadline=execution.limits.call_deadline)
+        except (TlsRefused, MemberUnreachable, MemberTimeout) as error:
+            if error.context.get("clock_skew"):  # The dates are checked only if the cluster's CA is the issuer.
+                raise
+        else:
             return True
     return False
 

@@ -33,8 +33,10 @@ from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import EtcdError, FileUnreadable, LocalStorageFull, NodeFault, SnapshotDamaged
 from etcd_dr.ports.codec import Decoder
+from etcd_dr.ports.files import ScratchFile
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.nodes.talos_configs import read_node_config
+from etcd_dr.workflows.reconnect import repeat_if_dropped
 from etcd_dr.workflows.recovery.member_data import members_with_relevant_wal, read_samples
 from etcd_dr.workflows.recovery.talos_member_reader import open_member
 from etcd_dr.workflows.snapshots.disaster_copy import DisasterCopyDependencies
@@ -138,10 +140,8 @@ def _read_databases(
     with ExitStack() as stack:
         for member in members:
             try:
-                size_bytes = member.database_bytes or 0
-                file = stack.enter_context(dependencies.scratch.create(expected_bytes=size_bytes))
-                with open_member(member, dependencies) as reader:
-                    reader.read_database(file.append, deadline=dependencies.limits.stream_deadline(size_bytes))
+                file = stack.enter_context(dependencies.scratch.create(expected_bytes=member.database_bytes or 0))
+                _download(member, file, dependencies)
                 read_at = _open_for_reading(file.path, stack)
                 copies[member.node] = _CopiedData(peek(read_at))
                 readers[member.node] = partial(_read_records, read_at)
@@ -163,6 +163,14 @@ def _read_databases(
                 with open_member(member, dependencies) as reader:
                     copies[member.node] = replace(copies[member.node], wal=reader.read_wal_position())
     return {node: replace(copy, records=samples.get(node, {})) for node, copy in copies.items()}
+
+
+def _download(member: MemberAssessment, file: ScratchFile, dependencies: DisasterCopyDependencies) -> None:
+    def attempt() -> None:
+        with open_member(member, dependencies) as reader:
+            reader.read_database(file.append, deadline=dependencies.limits.stream_deadline(member.database_bytes or 0))
+
+    repeat_if_dropped(attempt, before_retry=lambda _: file.clear())
 
 
 def _open_for_reading(path: Path, stack: ExitStack) -> ReadAt:

@@ -53,24 +53,25 @@ from etcd_dr.domain.recovery.talos import (
 from etcd_dr.errors import (
     EtcdError,
     Failure,
-    MemberTimeout,
-    MemberUnreachable,
     NodeFault,
     RecoveryError,
-    StreamBroken,
     TlsRefused,
     VerificationFailed,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.talos import TalosFleet, TalosNode
+from etcd_dr.ports.talos import TalosAdmin, TalosFleet, TalosNode
 from etcd_dr.workflows.nodes.examine import TALOS_QUERIES
+from etcd_dr.workflows.nodes.talos_configs import read_peer_sources
+from etcd_dr.workflows.reconnect import CONNECTION_ERRORS
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.data_directories import built_directory
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
 from etcd_dr.workflows.recovery.preflight import check_this_machine
 from etcd_dr.workflows.recovery.talos_backup import copy_again, has_current_copy
+from etcd_dr.workflows.recovery.talos_config_check import joining_nodes
 
 PLATFORM = "talos"
+_QUERIES = {**TALOS_QUERIES, "peer_sources": read_peer_sources}
 _BASE_QUERIES = (
     "version",
     "machine_type",
@@ -85,10 +86,8 @@ _MAX_REPEATED_WIPES = 2
 # In Talos 1.12 and earlier, a bootstrap briefly puts the etcd service in the Failed state with this message.
 _BOOTSTRAP_RESTART_MESSAGE = "context canceled"
 _MAX_BOOTSTRAP_ATTEMPTS = 4
-_MAX_UPLOAD_ATTEMPTS = 4
 _CHUNK_BYTES = 256 << 10
 _NOT_READY_TIMEOUT_SECONDS = 120.0
-_CONNECTION_ERRORS = (MemberUnreachable, MemberTimeout, StreamBroken)
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,13 +141,13 @@ def read_talos_report(node: TalosNode, *, name: str, deadline: float, for_assess
     if etcd is not None:
         queries.append("etcd_log")
         if for_assessment:
-            queries.append("clock")
+            queries += ["clock", "peer_sources"]
             if etcd.state == "Running":
                 queries.append("members")
 
     def run_query(query: str) -> ProbeResult[Any]:
         try:
-            return ProbeResult(TALOS_QUERIES[query](node, deadline))
+            return ProbeResult(_QUERIES[query](node, deadline))
         except EtcdError as error:
             return ProbeResult.failed(Failure.of(error))
 
@@ -161,6 +160,11 @@ def read_talos_report(node: TalosNode, *, name: str, deadline: float, for_assess
 def inspect_talos_node(execution: RecoveryExecution, name: str) -> TalosReport:
     with execution.talos(name) as node:
         return read_talos_report(node, name=name, deadline=execution.limits.call_deadline, for_assessment=False)
+
+
+def _inspect_when_reachable(execution: RecoveryExecution, name: str) -> TalosReport:
+    """Wait for a node that may be rebooting. Talos reboots it if etcd has not started within 70 minutes."""
+    return execution.retry(partial(inspect_talos_node, execution, name), seconds=execution.limits.reboot_deadline)
 
 
 def read_boot_id(execution: RecoveryExecution, name: str) -> str:
@@ -255,13 +259,32 @@ def _check_node(talos: TalosReport, step: steps.TalosPreflight, execution: Recov
                 "Make the node's time server reachable:", ShellCommand(f"talosctl -n {name} get timestatus")
             ),
         )
+    if _will_be_wiped(name, execution):
+        _check_clock_offset(name, execution)
     raise_if_forces_new_cluster(talos.launch, node=name)
     return read_boot_id(execution, name)
+
+
+def _check_clock_offset(name: str, execution: RecoveryExecution) -> None:
+    """Raise NodeFault if the certificate of the node's next boot would not become valid here in time."""
+    try:
+        with execution.talos(name) as node:
+            reading = node.clock_reading(deadline=execution.limits.call_deadline)
+    except EtcdError:
+        return  # Not every node reports its time.
+    if reading.offset_seconds - reading.resolution_seconds > execution.limits.reboot_deadline:
+        raise NodeFault(
+            f"the node's clock is {reading.offset_seconds:.0f} s ahead of this machine's clock, so this machine would "
+            "reject the certificate that the node issues after the wipe",
+            subject=name,
+            next_step="Correct this machine's clock, or the node's time server. Nothing has been changed yet.",
+        )
 
 
 def _check_container(name: str, talos: TalosReport, execution: RecoveryExecution) -> None:
     is_wiped = _will_be_wiped(name, execution)
     is_rebooted = any(isinstance(step, steps.TalosReboot) and step.node == name for step in execution.plan.steps)
+    is_rebooted |= talos.has_stopped_joining and name in joining_nodes(execution.plan)
     if talos.release.is_container and (is_wiped or is_rebooted):
         container = talos.launch.member_name if talos.launch is not None else "NAME"
         advice = SAVE_AND_REPLACE_CONTAINERS if is_wiped else restart_containers_hint([container])
@@ -296,7 +319,7 @@ def wipe(step: steps.TalosWipe, execution: RecoveryExecution) -> StepFacts:
 
     The reset is skipped if the node has no etcd data and etcd is not running.
     """
-    talos = inspect_talos_node(execution, step.node)
+    talos = _inspect_when_reachable(execution, step.node)
     boot = read_boot_id(execution, step.node)
     if talos.has_data is False and talos.etcd.state != "Running":
         return {"boot_id": boot, "was_reset": boot != _preflight_boot_id(execution, step.node)}
@@ -315,7 +338,7 @@ def reset_and_wait(name: str, labels: tuple[str, ...], execution: RecoveryExecut
     with execution.talos(name) as node:
         try:
             node.reset(labels, deadline=limits.change_deadline)
-        except (MemberUnreachable, MemberTimeout, StreamBroken) as error:
+        except CONNECTION_ERRORS as error:
             execution.warn("recovery.reset_unanswered", node=name, error=error)
 
     def check() -> str:
@@ -386,15 +409,16 @@ def await_ready(step: steps.TalosAwaitReady, execution: RecoveryExecution) -> St
 
 def reboot(step: steps.TalosReboot, execution: RecoveryExecution) -> StepFacts:
     """Reboot the node unless it has rebooted since the preflight step, and wait for it to come back."""
+    return {"boot_id": reboot_and_wait(step.node, execution, boot=_preflight_boot_id(execution, step.node))}
+
+
+def reboot_and_wait(name: str, execution: RecoveryExecution, *, boot: object) -> str:
+    """Reboot the node if its boot ID is still `boot`, and return the new boot ID."""
     limits = execution.limits
-    original_boot = _preflight_boot_id(execution, step.node)
-    if read_boot_id(execution, step.node) == original_boot:
-        with execution.talos(step.node) as node:
+    if read_boot_id(execution, name) == boot:
+        with execution.talos(name) as node:
             node.reboot(deadline=limits.change_deadline)
-    new_boot = execution.retry(
-        lambda: _require_new_boot_id(execution, step.node, previous=original_boot), seconds=limits.reboot_deadline
-    )
-    return {"boot_id": new_boot}
+    return execution.retry(lambda: _require_new_boot_id(execution, name, previous=boot), seconds=limits.reboot_deadline)
 
 
 class _BootstrapState(Enum):
@@ -479,7 +503,7 @@ def _check_other_nodes_empty(step: steps.TalosBootstrap, execution: RecoveryExec
     member left over from an earlier attempt could therefore join the new cluster.
     """
     for name in step.others:
-        talos = inspect_talos_node(execution, name)
+        talos = _inspect_when_reachable(execution, name)
         if talos.has_data is not False:
             raise NodeFault(
                 "cannot bootstrap the new cluster because this node still has etcd data",
@@ -495,30 +519,24 @@ def _check_other_nodes_empty(step: steps.TalosBootstrap, execution: RecoveryExec
 
 def _upload(step: steps.TalosBootstrap, execution: RecoveryExecution) -> int:
     database = built_directory(execution, step.member) / MEMBER_DATABASE_PATH
-    size_bytes = execution.workspace.size_bytes(database)
-    if size_bytes is None:
+    if execution.workspace.size_bytes(database) is None:
         raise RecoveryError(
             "the snapshot to upload has not been prepared on this machine", subject=execution.recovery_id
         )
 
-    def send() -> None:
-        with execution.talos(step.node) as node:
-            node.upload_snapshot(
-                _snapshot_chunks(database, execution), deadline=execution.limits.copy_deadline(size_bytes)
-            )
+    attempts = 0
+    stall_deadline = execution.limits.stall_deadline
 
-    for attempt in range(1, _MAX_UPLOAD_ATTEMPTS + 1):
-        execution.context.raise_if_cancelled()
-        try:
-            _retry_while_not_ready(send, execution)
-        except _CONNECTION_ERRORS as error:
-            if attempt == _MAX_UPLOAD_ATTEMPTS:
-                raise
-            execution.warn("recovery.upload_broken", node=step.node, error=error)
-            execution.ports.pause(execution.limits.poll_interval_seconds)
-        else:
-            return attempt
-    raise AssertionError("internal error: the snapshot upload was never attempted")
+    def send(node: TalosAdmin) -> None:
+        nonlocal attempts
+        attempts += 1
+        _retry_while_not_ready(
+            lambda: node.upload_snapshot(_snapshot_chunks(database, execution), stall_deadline=stall_deadline),
+            execution,
+        )
+
+    execution.talos_transfer(step.node, send)
+    return attempts
 
 
 def _snapshot_chunks(database: Path, execution: RecoveryExecution) -> Iterator[bytes]:
@@ -542,7 +560,7 @@ def _request_bootstrap(step: steps.TalosBootstrap, execution: RecoveryExecution)
     try:
         _retry_while_not_ready(send, execution)
     except EtcdError as error:
-        if isinstance(error, _CONNECTION_ERRORS):
+        if isinstance(error, CONNECTION_ERRORS):
             execution.warn("recovery.bootstrap_unanswered", node=step.node, error=error)
         elif error.context.get("reason") != "already-exists":
             raise

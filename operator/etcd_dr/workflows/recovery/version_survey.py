@@ -13,7 +13,7 @@ from functools import cached_property
 
 from etcd_dr import boltdb
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.kubernetes_version import are_same_versions, image_version, minor_release, sorted_versions
+from etcd_dr.domain.kubernetes_version import are_same_versions, minor_release, sorted_versions
 from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.nodes.talos_config import parse_machine_config
 from etcd_dr.domain.objects.components import API_SERVER_KEYS, COMPONENT_KEY_PARTS, NODE_KEYS, ClusterComponents
@@ -163,12 +163,12 @@ class _VersionSurvey:
             return {}
         try:
             configs = read_configs(step, self.plan, self.ports)
-            images = {node: parse_machine_config(configs[node]).api_server_image for node in step.peer_addresses}
+            versions = {node: parse_machine_config(configs[node]).kubernetes_versions for node in step.peer_addresses}
         except Cancelled:
             raise
         except (EtcdDrError, ValueError):
             return {}  # The step reports the error.
-        return {node: {API_SERVER: version} for node, image in images.items() if (version := image_version(image))}
+        return {node: {API_SERVER: known[API_SERVER]} for node, known in versions.items() if API_SERVER in known}
 
     def _read_reported_versions(self) -> RunningVersions:
         """Return the newest version that the cluster has reported, for nodes that do not reveal theirs."""

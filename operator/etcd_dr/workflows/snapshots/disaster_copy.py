@@ -18,13 +18,14 @@ from typing import Protocol
 from etcd_dr import boltdb
 from etcd_dr.domain.database import DatabaseCopy
 from etcd_dr.domain.nodes.talos import DATABASE_FILE
-from etcd_dr.domain.snapshots.limits import SnapshotLimits
+from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS, SnapshotLimits
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, EtcdError, LocalStorageFull, NoUsableMember
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.ports.talos import TalosFleet, TalosNode
+from etcd_dr.workflows.reconnect import repeat_if_dropped
 
 _MAX_ATTEMPTS = 3
 
@@ -120,25 +121,32 @@ def _copy_database(address: str, stack: ExitStack, dependencies: DisasterCopyDep
     with closing(dependencies.fleet.open(address)) as node:
         size_bytes = _database_size(node, deadline=limits.call_deadline)
         scratch = stack.enter_context(dependencies.scratch.create(expected_bytes=size_bytes))
-        with (
-            context.phase(f"copying from {address}", total_bytes=size_bytes or None) as phase,
-            node.read_stream(
-                DATABASE_FILE, stall_deadline=limits.stall_deadline, total_deadline=limits.stream_deadline(8 << 30)
-            ) as stream,
-            context.cancellation.on_cancel(stream.cancel),
-        ):
-            for chunk in stream:
-                scratch.append(chunk.blob)
-                phase.count_bytes += len(chunk.blob)
-                context.progress.advance(len(chunk.blob))
-    if not phase.count_bytes:
+
+        def download() -> int:
+            with (
+                context.phase(f"copying from {address}", total_bytes=size_bytes or None) as phase,
+                node.read_stream(
+                    DATABASE_FILE,
+                    stall_deadline=limits.stall_deadline,
+                    total_deadline=limits.total_deadline or UNLIMITED_SECONDS,
+                ) as stream,
+                context.cancellation.on_cancel(stream.cancel),
+            ):
+                for chunk in stream:
+                    scratch.append(chunk.blob)
+                    phase.count_bytes += len(chunk.blob)
+                    context.progress.advance(len(chunk.blob))
+            return phase.count_bytes
+
+        count_bytes = repeat_if_dropped(download, before_retry=lambda _: scratch.clear())
+    if not count_bytes:
         return DatabaseCopy(address, problem="the file is empty"), scratch.path
     examination = boltdb.examine(scratch.path, workers=1)
     if not examination.is_intact:
         first = next(iter(examination.errors), None)
         damage = f"{first.code} at {first.location}" if first else "it cannot be read completely"
-        return DatabaseCopy(address, phase.count_bytes, problem=f"the database is damaged: {damage}"), scratch.path
-    return DatabaseCopy(address, phase.count_bytes, examination.status), scratch.path
+        return DatabaseCopy(address, count_bytes, problem=f"the database is damaged: {damage}"), scratch.path
+    return DatabaseCopy(address, count_bytes, examination.status), scratch.path
 
 
 def _database_size(node: TalosNode, *, deadline: float) -> int:

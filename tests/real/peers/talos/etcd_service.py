@@ -256,9 +256,18 @@ class EtcdService:
             f"--peer-cert-file={tls.certificate}",
             f"--peer-key-file={tls.key}",
             "--logger=zap",
+            *_corruption_checks(node.settings.binaries.release),
             *ClusterSettings(flags=node.settings.etcd_flags).command_line(node.settings.binaries),
             *arguments,
         ]
+
+
+def _corruption_checks(release: tuple[int, ...]) -> list[str]:
+    """Return the flags of services/etcd.go, as far as this etcd supports them."""
+    if release >= (3, 7):
+        return ["--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true"]
+    compact_check = ["--experimental-compact-hash-check-enabled=true"] if release >= (3, 5) else []
+    return ["--experimental-initial-corrupt-check=true", *compact_check]
 
 
 class EtcdProcess:

@@ -42,7 +42,7 @@ class Faults:
     var_available_bytes: int | None = None
     """The free space on /var. An upload or restore that needs more fails."""
     clock_skew: float = 0.0
-    """How many seconds the node's clock is ahead. Affects the timestamps of logs and events."""
+    """How many seconds the node's clock is ahead. Affects the timestamps of logs, events and new API certificates."""
     invalid_pods: set[str] = field(default_factory=set)
     """Invalid pods in machine.pods. The kubelet rejects the entire static pod list and keeps its current pods."""
     not_ready_message: str | None = None

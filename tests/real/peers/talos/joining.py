@@ -9,7 +9,6 @@ As in Talos 1.14, a join that is interrupted by a leader election is resumed, so
 from __future__ import annotations
 
 import asyncio
-from ipaddress import ip_address
 
 from grpclib import GRPCError
 
@@ -127,7 +126,7 @@ async def request_promotion(node: Node, learner_id: int) -> None:
     deadline = now() + timings.promote_timeout
     errors = RetryErrors(node)
     while now() < deadline:
-        endpoints = [*sorted(node.control_planes(), key=ip_address), *([None] if node.settings.load_balancer else [])]
+        endpoints = node.control_planes()
         attempt_deadline = now() + timings.promote_attempt_timeout
         reason = ""
         for _ in endpoints:
@@ -144,10 +143,10 @@ async def request_promotion(node: Node, learner_id: int) -> None:
     node.log(f"failed promoting member: {errors.summary('timeout')}")
 
 
-async def _try_promotion(node: Node, endpoint: str | None, learner_id: int, *, until: float) -> str | None:
-    """Return the error message, or None if the learner was promoted. An endpoint of None never responds."""
+async def _try_promotion(node: Node, endpoint: str, learner_id: int, *, until: float) -> str | None:
+    """Return the error message, or None if the learner was promoted."""
     now = asyncio.get_running_loop().time
-    while endpoint is not None and now() < until:
+    while now() < until:
         async with node.etcd_client(endpoint) as client:
             try:
                 await client.promote(learner_id)
@@ -157,5 +156,4 @@ async def _try_promotion(node: Node, endpoint: str | None, learner_id: int, *, u
                 await asyncio.sleep(0.05)
             else:
                 return None
-    await asyncio.sleep(max(0.0, until - now()))
     return "context deadline exceeded"

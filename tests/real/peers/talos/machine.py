@@ -52,6 +52,7 @@ class Machine:
         self.events = Events()
         self._kubelet_waits_since: datetime | None = None
         self._sequence: asyncio.Task[None] | None = None
+        self._boot_timer: asyncio.TimerHandle | None = None
         (node.directory / "log").mkdir(parents=True, exist_ok=True)
 
     @property
@@ -86,6 +87,7 @@ class Machine:
         self.stage = "booting"
         self.boot_id = str(uuid.uuid4())
         self.static_pods = ()
+        self.node.listed_api_servers = ()
         self._create_root_file_system()
         await asyncio.sleep(self.node.settings.timings.boot)
         names = (*_SERVICES, "trustd") if self.node.is_control_plane else _SERVICES
@@ -103,8 +105,16 @@ class Machine:
             self._log_startup_errors()
             self._kubelet_waits_since = self.node.now()
             self.etcd.start()
-        self.stage = "running"
+            timeout = self.node.settings.timings.boot_timeout
+            self._boot_timer = asyncio.get_running_loop().call_later(timeout, self._reboot_if_booting)
+        else:
+            self.stage = "running"
         self._on_change()
+
+    def _reboot_if_booting(self) -> None:
+        """The boot sequence waits for all services, including etcd (StartAllServices)."""
+        if self.stage == "booting":
+            self.start_sequence("reboot")
 
     async def power_off(self) -> None:
         """Stop everything immediately, as in a power failure."""
@@ -147,6 +157,8 @@ class Machine:
         await self.boot()
 
     async def _close_ports(self) -> None:
+        if self._boot_timer is not None:
+            self._boot_timer.cancel()
         if self._opening is not None:
             await asyncio.wait([self._opening])  # Otherwise the port could open after it was closed.
         self.events.end_streams()
@@ -186,6 +198,8 @@ class Machine:
 
     def _service_changed(self, service_id: str, event: ServiceEvent) -> None:
         self.node.log(f"service[{service_id}]({event.state}): {event.message}")
+        if service_id == "etcd" and self.stage == "booting" and (self.etcd.is_healthy or event.state == "Finished"):
+            self.stage = "running"
         if service_id == "etcd" and self.etcd.is_healthy:
             self.static_pods = STATIC_PODS  # Talos creates them after etcd first becomes healthy.
             self._log_node_not_found()

@@ -6,6 +6,7 @@ import re
 from collections.abc import Collection
 from fnmatch import fnmatchcase
 from typing import Any
+from urllib.parse import urlsplit
 
 import yaml
 
@@ -52,6 +53,15 @@ class MachineConfig:
     @property
     def hostname(self) -> str | None:
         return lookup(self.main, "machine.network.hostname") or self.find("HostnameConfig").get("hostname")
+
+    @property
+    def endpoint_host(self) -> str:
+        url = lookup(self.main, "cluster.controlPlane.endpoint") or self.find("KubeClusterConfig").get("endpoint")
+        return urlsplit(url).hostname or ""
+
+    @property
+    def enables_discovery(self) -> bool:
+        return bool(lookup(self.main, "cluster.discovery.enabled"))
 
     @property
     def talos_ca(self) -> CertificateAndKey:

@@ -83,7 +83,7 @@ class BlankMachine:
         self.fingerprint = base64.b64encode(digest).decode()
         self.is_configured = False
         files = pair.write(self.directory / "pki", "maintenance", ca=authority.certificate)
-        self._server = ApiServer(self, self.address, files=files, verify_mode=ssl.CERT_NONE)
+        self._server = ApiServer(self, self.address, issue=lambda: files, verify_mode=ssl.CERT_NONE)
         await self._server.open()
 
     async def power_off(self) -> None:

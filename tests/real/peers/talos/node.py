@@ -12,12 +12,13 @@ import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
 from pathlib import Path
 
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from real.peers.talos.etcd_rpc import EtcdClient
 from real.peers.talos.faults import Faults
-from real.peers.talos.machine_config import MachineConfig
+from real.peers.talos.machine_config import MachineConfig, lookup
 from real.peers.talos.pki import Authority
 from real.peers.talos.settings import MachineType, TalosRelease, TalosSettings
 from real.peers.talos.validation import validate_config
@@ -50,6 +51,8 @@ class Node:
     cluster: Callable[[], list[Node]]
     kubeconfig: Callable[[], str]
     config: MachineConfig
+    listed_api_servers: Sequence[str] = ()
+    """The addresses that the API server at the Kubernetes endpoint last listed during this boot."""
 
     @property
     def machine_config(self) -> str:
@@ -82,9 +85,39 @@ class Node:
     def is_control_plane(self) -> bool:
         return self.machine_type != "worker"
 
+    @property
+    def reaches_discovery_service(self) -> bool:
+        is_disabled = lookup(self.config.main, "cluster.discovery.registries.service.disabled")
+        return self.config.enables_discovery and not is_disabled and not self.settings.is_air_gapped
+
+    def discovered_nodes(self) -> list[Node]:
+        if self.reaches_discovery_service:
+            return [node for node in self.cluster() if node.reaches_discovery_service]
+        return [self] if self.config.enables_discovery else []
+
+    def endpoints(self) -> dict[str, list[str]]:
+        """Return the control-plane addresses that the node knows, by the ID of their Endpoint resource."""
+        return {
+            "controlplane": [self.config.endpoint_host],
+            "discovery": [node.address for node in self.discovered_nodes() if node.is_control_plane],
+            "kube-apiserver": list(self.listed_api_servers),
+        }
+
     def control_planes(self) -> list[str]:
-        """Return the addresses of all control-plane nodes."""
-        return [node.address for node in self.cluster() if node.is_control_plane]
+        """Return the addresses at which the node looks for etcd (internal/pkg/etcd/endpoints.go)."""
+        addresses = {address for known in self.endpoints().values() for address in known}
+        return sorted((address for address in addresses if address.startswith("127.")), key=ip_address)
+
+    def issue_api_certificate(self) -> TlsFiles:
+        """Issue the certificate for one boot. It is valid from this second (controllers/secrets/api.go)."""
+        pair = self.authority.issue(
+            self.hostname,
+            organizations=("os:impersonator",),
+            addresses=(self.address, "127.0.0.1"),
+            names=(self.hostname, "talos", "talos.default"),
+            valid_from=self.now(),
+        )
+        return pair.write(self.directory / "pki", "apid", ca=self.authority.certificate)
 
     @property
     def peer_url(self) -> str:

@@ -122,8 +122,16 @@ def _volumes(machine: Machine) -> Specs:
 def _members(machine: Machine) -> Specs:
     return {
         node.hostname: {"addresses": [node.address], "hostname": node.hostname, "machineType": node.machine_type}
-        for node in machine.node.cluster()
+        for node in machine.node.discovered_nodes()
     }
+
+
+def _endpoints(machine: Machine) -> Specs:
+    return {source: {"addresses": addresses} for source, addresses in machine.node.endpoints().items()}
+
+
+def _addresses(machine: Machine) -> Specs:
+    return {f"eth0/{machine.address}/24": {"address": f"{machine.address}/24", "linkName": "eth0", "scope": "global"}}
 
 
 def _static_pods(machine: Machine) -> Specs:
@@ -153,6 +161,8 @@ _TYPES: dict[str, tuple[str, Callable[[Machine], Specs]]] = {
     "TimeStatuses.v1alpha1.talos.dev": ("runtime", _time_statuses),
     "VolumeStatuses.block.talos.dev": ("runtime", _volumes),
     "Members.cluster.talos.dev": ("cluster", _members),
+    "Endpoints.kubernetes.talos.dev": ("controlplane", _endpoints),
+    "AddressStatuses.net.talos.dev": ("network", _addresses),
     "StaticPods.kubernetes.talos.dev": ("k8s", _static_pods),
     "StaticPodStatuses.kubernetes.talos.dev": ("k8s", _pod_statuses),
     "NodeStatuses.kubernetes.talos.dev": ("k8s", _node_statuses),

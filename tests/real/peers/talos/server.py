@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import ssl
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from typing import Any, Protocol
 
@@ -51,18 +51,20 @@ class ApiServer:
     """The listener at a node's address. `drop` aborts all connections, as a reboot does."""
 
     def __init__(
-        self, api: Api, address: str, *, files: TlsFiles, verify_mode: ssl.VerifyMode = ssl.CERT_REQUIRED
+        self, api: Api, address: str, *, issue: Callable[[], TlsFiles], verify_mode: ssl.VerifyMode = ssl.CERT_REQUIRED
     ) -> None:
         self._api = api
         self._address = address
-        self._context = server_tls(files, "h2", verify_mode=verify_mode)
-        self._context.sslobject_class = _AlertingTls
+        self._issue = issue
+        self._verify_mode = verify_mode
         self._server: _DroppingServer | None = None
 
     async def open(self) -> None:
-        """Start listening. Raises OSError if the address is in use."""
+        """Start listening with a new certificate. Raises OSError if the address is in use."""
+        context = server_tls(self._issue(), "h2", verify_mode=self._verify_mode)
+        context.sslobject_class = _AlertingTls
         self._server = _DroppingServer([_Methods(self._api)])
-        await self._server.start(self._address, API_PORT, ssl=self._context)
+        await self._server.start(self._address, API_PORT, ssl=context)
 
     async def drop(self) -> None:
         """Stop listening and abort all connections. Does nothing if the server is closed."""

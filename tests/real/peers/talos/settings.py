@@ -117,6 +117,7 @@ class Timings:
     join_attempt_timeout: float = 10.0
     join_log_interval: float = 30.0  # The interval between "waiting to join" log messages, as in Talos.
     join_timeout: float = 600.0
+    boot_timeout: float = 1400.0  # A node reboots if etcd does not become healthy in this time.
     promote_interval: float = 0.25  # Talos uses 15 s plus up to 1 s of jitter up to 1.13, and 2 s later.
     promote_attempt_timeout: float = 0.5
     promote_timeout: float = 300.0
@@ -138,6 +139,7 @@ REAL_TIMINGS = Timings(
     join_interval=3.5,
     join_attempt_timeout=30.0,
     join_timeout=1800.0,
+    boot_timeout=4200.0,
     promote_interval=15.5,
     promote_attempt_timeout=30.0,
     promote_timeout=600.0,
@@ -159,7 +161,8 @@ class TalosSettings:
     - `mode="container"` simulates nodes in containers, which Talos cannot reboot or wipe.
     - `machine_types` overrides the default type `controlplane` by node index, as in `{2: "worker"}`.
     - `etcd_volume` puts /var/lib/etcd on a dedicated partition (Talos 1.14).
-    - `load_balancer` adds a control-plane endpoint that does not serve etcd.
+    - `load_balancer` makes the Kubernetes endpoint a load balancer. By default, it is the first node's address.
+    - `is_air_gapped` makes the discovery service unreachable.
     - `patches` apply to the configurations of all initial nodes, and `node_patches` apply by node index.
     - `static_hostnames=False` omits the host names from the configurations, as if the names came from DHCP.
     """
@@ -173,6 +176,7 @@ class TalosSettings:
     machine_types: dict[int, MachineType] = field(default_factory=dict)
     etcd_volume: bool = False
     load_balancer: bool = False
+    is_air_gapped: bool = False
     timings: Timings = field(default_factory=Timings)
     etcd_flags: tuple[str, ...] = ()
     patches: Sequence[Patch] = ()

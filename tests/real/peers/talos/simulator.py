@@ -80,7 +80,7 @@ class TalosSimulator:
         self.machines: list[Machine] = []
         self._blank_machines: list[BlankMachine] = []
         addresses = _free_network(2 * settings.nodes + _EXTRA_ADDRESSES)
-        self._kubernetes_endpoint = addresses[0]
+        self._kubernetes_endpoint = addresses.pop() if settings.load_balancer else addresses[0]
         self._spare_addresses = addresses[settings.nodes :]
         self._apis: dict[str, MachineApi] = {}
         self._kubernetes = KubernetesApi(partial(self._nodes_of, self.authority))
@@ -412,14 +412,7 @@ class TalosSimulator:
         kubernetes = self._kubernetes if is_in_initial_cluster else KubernetesApi(node.cluster)
         machine = Machine(node, kubernetes=kubernetes, on_change=self._notify)
         api = MachineApi(machine, find=self._apis.get)
-        pair = node.authority.issue(
-            node.hostname,
-            organizations=("os:impersonator",),
-            addresses=(node.address, "127.0.0.1"),
-            names=(node.hostname, "talos", "talos.default"),
-        )
-        files = pair.write(node.directory / "pki", "apid", ca=node.authority.certificate)
-        machine.server = ApiServer(api, node.address, files=files)
+        machine.server = ApiServer(api, node.address, issue=node.issue_api_certificate)
         contexts = {}
         if node.is_control_plane:
             kubernetes_authority = Authority(node.config.kubernetes_ca)
@@ -478,7 +471,17 @@ class TalosSimulator:
                 return bundle.authority, bundle.etcd_authority
         raise ValueError("a worker's configuration must come from one of this simulator's bundles")
 
+    def _list_api_servers(self, node: Node) -> None:
+        peers = node.cluster()
+        serving = [m.address for m in self.machines if m.is_on and m.etcd.is_healthy and m.node in peers]
+        endpoint = node.config.endpoint_host
+        is_balanced = self.settings.load_balancer and endpoint == self._kubernetes_endpoint
+        if endpoint in serving or (is_balanced and serving):
+            node.listed_api_servers = serving
+
     def _notify(self) -> None:
+        for machine in self.machines:
+            self._list_api_servers(machine.node)
         with self._changed:
             self._changed.notify_all()
 
