@@ -25,10 +25,10 @@ from etcd_dr.errors import (
     NodeFault,
     VerificationFailed,
 )
-from etcd_dr.workflows.recovery import member_steps, talos_backup, talos_steps
+from etcd_dr.workflows.recovery import member_steps, talos_backup, talos_joining, talos_steps
 from etcd_dr.workflows.recovery.cluster_steps import await_members
 from fakes.talos import FakeTalosNode
-from scenarios.talos_runner import CP1_ADDRESS, CP2_ADDRESS, TalosRunner
+from scenarios.talos_runner import CP1_ADDRESS, CP2_ADDRESS, CP3_ADDRESS, TalosRunner
 
 STEP_FIELDS: dict[str, Any] = {"id": "1", "phase": 0, "title": "", "why": "", "check": ""}
 WIPE = steps.TalosWipe(node=CP1_ADDRESS, labels=("EPHEMERAL",), **STEP_FIELDS)
@@ -511,6 +511,33 @@ def test_reports_a_failed_join_immediately(runner: TalosRunner) -> None:
         wait_for_cp2(runner)
 
     assert runner.elapsed_seconds == 0
+
+
+@pytest.mark.parametrize("state", ["Failed", "Finished"])
+def test_node_that_stops_joining_is_rebooted_only_once(runner: TalosRunner, state: str) -> None:
+    step = steps.TalosAwaitMembers(
+        via=CP1_ADDRESS, nodes=(CP2_ADDRESS, CP3_ADDRESS), deadline_seconds=720, **STEP_FIELDS
+    )
+    runner.cp2.lose_data()
+    runner.cp3.lose_data()
+    runner.cp2.stop_etcd(state, "before the step")
+    runner.call_later(20, lambda: runner.cp3.stop_etcd("Failed", "during the step"))
+    runner.call_later(40, lambda: runner.cp3.stop_etcd("Failed", "after the reboot"))
+
+    with raises_exactly(NodeFault, "after the reboot"):
+        runner.execute(talos_joining.await_members, step)
+
+    assert [node.calls.count("Reboot") for node in runner.nodes] == [0, 1, 1]
+
+
+def test_copy_continues_after_the_node_was_unreachable_for_a_while(runner: TalosRunner) -> None:
+    for call in ("Read", "Version"):
+        runner.cp1.fail(call, MemberUnreachable("connection reset"))
+    runner.call_later(45, runner.cp1.failures.clear)
+
+    facts = runner.execute(talos_backup.copy_data, steps.TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS))
+
+    assert facts["database_is_whole"]
 
 
 # Removing a member

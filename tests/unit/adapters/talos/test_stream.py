@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.loop_thread import LoopThread
 from etcd_dr.adapters.talos.connection import NodeConnection
+from etcd_dr.adapters.talos.node import GrpclibTalosNode
 from etcd_dr.adapters.talos.proto import common_pb2, machine_grpc, machine_pb2
 from etcd_dr.adapters.talos.stream import (
     BrokenFraming,
@@ -45,6 +46,7 @@ class ScriptedNode:
     def __init__(self) -> None:
         self.script: Sequence[bytes | GRPCError | None] = ()
         self.sent_bytes = 0
+        self.uploaded = b""
 
     async def _snapshot(self, stream: Any) -> None:
         await stream.recv_message()
@@ -56,9 +58,15 @@ class ScriptedNode:
             await stream.send_message(common_pb2.Data(bytes=part))
             self.sent_bytes += len(part)
 
+    async def _recover(self, stream: Any) -> None:
+        async for message in stream:
+            self.uploaded += message.bytes
+        await stream.send_message(machine_pb2.EtcdRecoverResponse(messages=[machine_pb2.EtcdRecover()]))
+
     def __mapping__(self) -> dict[str, Handler]:
         handler = Handler(self._snapshot, Cardinality.UNARY_STREAM, machine_pb2.EtcdSnapshotRequest, common_pb2.Data)
-        return {"/machine.MachineService/EtcdSnapshot": handler}
+        upload = Handler(self._recover, Cardinality.STREAM_UNARY, common_pb2.Data, machine_pb2.EtcdRecoverResponse)
+        return {"/machine.MachineService/EtcdSnapshot": handler, "/machine.MachineService/EtcdRecover": upload}
 
 
 @pytest.fixture
@@ -165,6 +173,22 @@ def test_slow_consumer_causes_backpressure_instead_of_a_timeout(
 
     assert received == 40 << 20
     assert sent_while_paused < 16 << 20
+
+
+def test_upload_times_out_only_without_progress(
+    node: ScriptedNode, connection: NodeConnection, clock: FakeClock
+) -> None:
+    def chunks(seconds_each: float) -> Iterator[bytes]:
+        for _ in range(100):
+            yield b"x"
+            clock.advance(seconds_each)
+
+    client = GrpclibTalosNode(connection)
+
+    client.upload_snapshot(chunks(STALL_SECONDS / 2), stall_deadline=STALL_SECONDS)
+    assert node.uploaded == b"x" * 100
+    with pytest.raises(MemberTimeout, match="stalled"):
+        client.upload_snapshot(chunks(STALL_SECONDS * 2), stall_deadline=STALL_SECONDS)
 
 
 def test_stalled_stream_times_out(node: ScriptedNode, connection: NodeConnection, clock: FakeClock) -> None:
