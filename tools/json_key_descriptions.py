@@ -334,7 +334,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "differences between the snapshot and the current nodes and credentials, with `code`, `summary`, "
             "`before`, `after` and `hinders`. A plan lists them in `surroundings`. The codes are `login.of_then`, "
             "`login.changed`, `login.unknown`, `login.off`, `kubernetes.old_addresses`, `kubernetes.gone_nodes`, "
-            "`kubernetes.version`, `kubelet.version`, `kubelet.configuration`, "
+            "`kubernetes.version`, `kubelet.newer`, `kubelet.version`, `kubelet.configuration`, "
             "`kubernetes.closed_webhooks`, `tokens.refused`, `tokens.nodes_differ`, `authority.changed`, "
             "`authority.nodes_differ`, `encryption.keys_missing`, and `apiserver.` followed by an API server flag "
             "that does not match the database, such as `apiserver.etcd_prefix`"

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from builders.restore_output import visible_text
 from etcd_dr.hints import hint_commands
 from real.kubeadm.machines import wait_for
 from real.kubeadm.production import WORKER
@@ -59,13 +58,15 @@ def test_offers_to_undo_the_upgrade_of_a_single_node(make_site: Callable[..., Up
     site.upgrade("cp1", WORKER)
     site.assert_runs(site.new)
 
+    rollback = f"restore {snapshot['id']} --allow-data-loss --match-snapshot-version --yes --ssh-node {site.machines[0].address}"
+    for name, newer in (("cp1", "cp1, worker"), (WORKER, "worker")):
+        assert f"does not support: {site.new.version[1:]} ({newer})" in " ".join(fail(user, rollback).split())
+        site.downgrade_packages(site.cluster.machines[name])
     result = run(user, f"restore {snapshot['id']} --allow-data-loss")
 
     assert result.status == 0, result.output
     assert result.prompts == ["addresses", "condition", "plan"]
     assert snapshot["kubernetes_versions"] == [site.old.version[1:]]
-    before_confirmation = " ".join(visible_text(result.output).partition("To start the recovery")[0].split())
-    assert f"does not support: {site.new.version[1:]} (cp1, worker)" in before_confirmation
     assert last_report(user)["kubernetes"]["version"] == f"{site.old.version[1:]} (cp1)"
     assert site.manifests() == manifests
     site.assert_runs(site.old)
@@ -88,13 +89,14 @@ def test_undoes_a_complete_and_a_partial_upgrade_of_three_nodes(
     site.assert_runs(site.new)
     assert [site.old.version[1:]] in versions_kept_for_a_rollback(site)
 
+    for name in ALL_NODES:
+        site.downgrade_packages(site.cluster.machines[name])
+
     # The operator has stored the manifests of one node. Without kubeadm's backups, two nodes need their mirror pods.
     for machine in site.machines:
         machine.run("rm", "-r", "/etc/kubernetes/tmp")
     assert "mirror pods" in succeed(user, rollback)
     assert commands_of(site.manifests()) == commands_of(manifests)
-    for name in ALL_NODES:
-        site.downgrade_packages(site.cluster.machines[name])
     site.assert_runs(site.old)
 
     site.upgrade("cp1", kubelets=False)
@@ -155,6 +157,7 @@ def test_restores_only_the_data_and_later_undoes_a_broken_upgrade(make_site: Cal
     assert f"kubeadm upgrade apply {site.new.version}" in hint_commands("\n".join(last_report(user)["afterwards"]))
     site.upgrade("cp1")
     site.assert_runs(site.new)
+    site.downgrade_packages(node)
 
     # Neither etcd nor the API server starts, the encryption at rest is lost, and an old image was deleted.
     manifests = "/etc/kubernetes/manifests"

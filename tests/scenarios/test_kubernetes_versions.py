@@ -16,14 +16,19 @@ from builders.recovery import NODES, RecoveryHarness
 from builders.upgrade import ETCD, NEW, OLD, cluster_objects, manifests, node_object
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.adapters.platforms.manifest import describe_pod
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.health.control_plane import HostsObservation
+from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, RebuildProblem
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, UpgradeBackup
+from etcd_dr.domain.nodes.report import NodeReport, UnitState
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.recovery.needs import needs_by_node
+from etcd_dr.domain.recovery.node_checks import check_environment, check_findings
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.version_plan import with_version_choice
 from etcd_dr.domain.retention.policy import RetentionPolicy, decide_retention
@@ -92,6 +97,15 @@ def plan_restore(recovery: RecoveryHarness, *, catalog=None, **flags) -> Plan:
 
 def differences(plan: Plan) -> dict:
     return {difference.code: difference for difference in plan.surroundings}
+
+
+def failed_checks(plan: Plan) -> list[str]:
+    return [check.code for check in check_environment(plan) if check.severity is Severity.CRITICAL]
+
+
+def downgrade_kubelets(recovery: RecoveryHarness) -> None:
+    for name in NODES:
+        recovery.control_plane.node(name).kubelet_version = OLD
 
 
 @pytest.fixture
@@ -231,9 +245,57 @@ class TestMatchingTheVersion:
         assert Plan.model_validate_json(plan.model_dump_json()).digest == plan.digest
 
     def test_lists_newer_kubelets_and_those_that_cannot_be_checked(self, upgraded: RecoveryHarness) -> None:
-        summary = differences(plan_restore(upgraded, match_snapshot_version=True))["kubelet.version"].summary
+        summary = differences(plan_restore(upgraded, match_snapshot_version=True))["kubelet.newer"].summary
 
         assert summary.endswith(f": {NEW} (cp1) and unknown version (worker)")
+
+    def test_newer_kubelet_blocks_until_it_is_downgraded_or_ignored(self, upgraded: RecoveryHarness) -> None:
+        blocked = plan_restore(upgraded, match_snapshot_version=True)
+        ignored = plan_restore(upgraded, match_snapshot_version=True, ignored_checks=("kubelet.newer",))
+        downgrade_kubelets(upgraded)
+
+        assert failed_checks(blocked) == ["kubelet.newer"]
+        commands = " ".join(hint_commands(differences(blocked)["kubelet.newer"].before))
+        assert f"'kubelet={OLD}-*'" in commands
+        assert "kubectl" not in commands  # No API server is running.
+        assert failed_checks(ignored) == []
+        assert "--delete-emptydir-data" in differences(ignored)["kubelet.version"].after
+        assert failed_checks(plan_restore(upgraded, match_snapshot_version=True)) == []
+
+    def test_stops_nothing_while_a_kubelet_is_newer(self, upgraded: RecoveryHarness) -> None:
+        plan = plan_restore(upgraded, match_snapshot_version=True).model_copy(update={"surroundings": ()})
+
+        error = upgraded.run_expecting_failure(plan)
+
+        assert f"kubelet {NEW}" in error.message
+        assert upgraded.node_calls.isdisjoint({"fence_writers", "stop_etcd"})
+
+    @pytest.mark.parametrize(
+        ("before", "running"),
+        [
+            pytest.param({"cp3": "1.33.1"}, NEW, id="different patch versions"),
+            pytest.param({"cp3": "1.33.1"}, OLD, id="patch upgrade of one node"),
+            pytest.param({"cp9": "1.33.1"}, NEW, id="dead node with another patch version"),
+            pytest.param({"cp9": "1.32.0"}, NEW, id="dead node with an older minor version"),
+        ],
+    )
+    def test_each_node_returns_to_its_own_version(self, recovery: RecoveryHarness, before, running) -> None:
+        save(recovery, cluster_objects(all_at(OLD) | before))
+        install(recovery, all_at(running))
+
+        plan = plan_restore(recovery, match_snapshot_version=True)
+
+        verified = {s.node: s.versions["kube-apiserver"] for s in plan.steps if isinstance(s, steps.VerifyVersions)}
+        assert verified == {node: before.get(node, OLD) for node in NODES}
+
+    def test_refuses_data_that_a_lost_node_has_served_with_a_newer_version(self, recovery: RecoveryHarness) -> None:
+        save(recovery, cluster_objects(all_at(OLD) | {"cp9": NEW}))
+        install(recovery, all_at(NEW))
+
+        with pytest.raises(NothingPossible) as raised:
+            plan_restore(recovery, match_snapshot_version=True)
+
+        assert "middle of an upgrade" in raised.value.next_step
 
     def test_lists_the_kubelet_settings_that_kubeadm_has_changed(self, upgraded: RecoveryHarness) -> None:
         node = upgraded.control_plane.node("cp1")
@@ -264,6 +326,7 @@ class TestMatchingTheVersion:
         assert f"etcd-dr restore {before} " in raised.value.next_step
 
     def test_stops_nothing_if_the_upgrade_has_continued_since_the_plan(self, upgraded: RecoveryHarness) -> None:
+        downgrade_kubelets(upgraded)
         plan = plan_restore(upgraded, match_snapshot_version=True)
         upgraded.control_plane.node("cp2").files[ETCD] = manifests("cp2", NEW)[ETCD]
 
@@ -302,3 +365,26 @@ def test_refuses_a_rebuild_that_would_install_an_older_version_than_the_data(rec
 
     with pytest.raises(NothingPossible, match=r"Kubernetes 1\.32\.0 \(cp1\)"):
         with_version_choice(plan, comparison, PlanOptions(), ())
+
+
+@pytest.mark.parametrize(
+    ("running", "log", "advice"),
+    [
+        (NEW, "panic", "downgrade-the-kubelets"),
+        (OLD, "panic", "restart kubelet"),
+        (OLD, "failed to parse kubelet flag: unknown flag: --pod-infra-container-image", "downgrade-the-kubelets"),
+        (OLD, "kubelet is configured to not run on a host using cgroup v1", "downgrade-the-kubelets"),
+        (NEW, 'could not restore state from checkpoint: delete "/var/lib/kubelet/cpu_manager_state"', "mv /var/lib"),
+    ],
+)
+def test_advice_for_a_crashing_kubelet(upgraded: RecoveryHarness, running: str, log: str, advice: str) -> None:
+    install(upgraded, all_at(running))
+    plan = plan_restore(upgraded)
+    now = upgraded.clock.now()
+    node = NodeReport("cp1", kubelet=UnitState("kubelet.service", exists=True, active="activating"), kubelet_log=(log,))
+    findings = evaluate(HostsObservation(now, platform="static-pod", nodes=(node,)))
+
+    checks = check_findings(plan, node, needs_by_node(plan.steps, "static-pod")["cp1"], findings, now=now)
+
+    [check] = [check for check in checks if check.code == "host.kubelet"]
+    assert advice in hint_commands(check.next_step)[0]

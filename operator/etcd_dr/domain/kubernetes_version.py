@@ -32,6 +32,10 @@ def minor_release(version: str) -> str:
     return ".".join(version.split(".")[:2])
 
 
+def minor_releases(versions: Iterable[str]) -> tuple[str, ...]:
+    return sorted_versions(map(minor_release, versions))
+
+
 def minor_number(version: str) -> int:
     return _numbers(version)[1]
 

@@ -6,12 +6,12 @@ The kubelet publishes each static pod as a mirror pod, so the data describes the
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.kubernetes_version import image_version, parse_version, sorted_versions
+from etcd_dr.domain.kubernetes_version import image_version, minor_number, parse_version, sorted_versions
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
 from etcd_dr.domain.objects.stored import SPEC, STATUS, StoredObject, read_object
 from etcd_dr.domain.protobuf import MalformedProtobuf
@@ -49,6 +49,7 @@ class ClusterComponents:
 
     Attributes:
         kubelets: The version of each Node's kubelet, or an empty string if it is unknown.
+        unreachable: The Nodes whose kubelets have stopped reporting.
         addresses: The name and the addresses of each control-plane Node.
         configured_version: The Kubernetes version in kubeadm's settings.
         kubelet_config: The KubeletConfiguration in kubeadm's settings.
@@ -57,6 +58,7 @@ class ClusterComponents:
     prefixes: set[bytes] = field(default_factory=set)
     pods: list[MirrorPod] = field(default_factory=list)
     kubelets: dict[str, str] = field(default_factory=dict)
+    unreachable: set[str] = field(default_factory=set)
     addresses: dict[str, set[str]] = field(default_factory=dict)
     configured_version: str = ""
     kubelet_config: str = ""
@@ -80,6 +82,27 @@ class ClusterComponents:
 
     def versions_of(self, component: str) -> tuple[str, ...]:
         return sorted_versions(pod.version for pod in self.pods if pod.component == component)
+
+    def pods_on(self, names: Collection[str]) -> list[MirrorPod]:
+        """Return the mirror pods of the node that has any of these names or addresses."""
+        return [pod for pod in self.pods if not self.addresses.get(pod.node, {pod.node}).isdisjoint(names)]
+
+    def without_leftovers(self, restored_nodes: Iterable[Collection[str]]) -> ClusterComponents:
+        """Omit the outdated mirror pods of nodes that are not restored. Each node is given as its names and addresses.
+
+        A pod of a newer minor version is kept, because it may have written data that the other nodes cannot read.
+        """
+        by_node = [self.pods_on(names) for names in restored_nodes]
+        restored = replace(self, pods=[pod for pods in by_node for pod in pods])
+
+        def is_leftover(pod: MirrorPod) -> bool:
+            versions = restored.versions_of(pod.component)
+            if not versions or not pod.version or pod.version in versions:
+                return False
+            is_absent = all(by_node) or pod.node in self.unreachable or pod.node not in self.kubelets
+            return is_absent and minor_number(pod.version) <= minor_number(versions[-1])
+
+        return replace(self, pods=[pod for pod in self.pods if not is_leftover(pod)])
 
     def add(self, key: bytes, record: bytes | memoryview) -> None:
         if (match := _KEY.fullmatch(key)) is None:
@@ -109,6 +132,12 @@ class ClusterComponents:
     def _add_node(self, node: StoredObject) -> None:
         version = node.body.text(STATUS, ObjectField(7, "nodeInfo"), ObjectField(7, "kubeletVersion"))
         self.kubelets[node.name] = parse_version(version)
+        for condition in node.body.parts(STATUS, ObjectField(4, "conditions")):
+            if (condition.text(ObjectField(1, "type")), condition.text(ObjectField(2, "status"))) == (
+                "Ready",
+                "Unknown",
+            ):
+                self.unreachable.add(node.name)
         if CONTROL_PLANE_ROLE.decode() in node.labels:
             addresses = node.body.texts(STATUS, ObjectField(5, "addresses"), ObjectField(2, "address"))
             self.addresses[node.name] = {node.name, *addresses}

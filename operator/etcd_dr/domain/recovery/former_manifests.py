@@ -15,14 +15,14 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
 import yaml
 
-from etcd_dr.domain.kubernetes_version import is_same_version, minor_release, sorted_versions
+from etcd_dr.domain.kubernetes_version import is_same_version, minor_releases, sorted_versions
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.nodes.kubeadm import replace_address
@@ -57,12 +57,17 @@ class RestoredControlPlane:
 
     @property
     def etcd_minors(self) -> tuple[str, ...]:
-        return sorted_versions(map(minor_release, self.etcd_versions))
+        return minor_releases(self.etcd_versions)
 
-    def has_version(self, component: str, version: str) -> bool:
-        """Return whether a component ran this version. Any version matches an unknown one."""
+    @property
+    def kubernetes_label(self) -> str:
+        return " and ".join(self.kubernetes_versions)
+
+    def has_version(self, component: str, version: str, *, on: Collection[str]) -> bool:
+        """Return whether a component ran this version on the node with these names. Any version matches an unknown one."""
         fallback = self.etcd_versions if component == ETCD else self.kubernetes_versions
-        versions = self.components.versions_of(component) or fallback
+        own = sorted_versions(pod.version for pod in self.components.pods_on(on) if pod.component == component)
+        versions = own or self.components.versions_of(component) or fallback
         return not versions or (bool(version) and any(is_same_version(version, known) for known in versions))
 
     def stored_files(self) -> dict[str, dict[str, bytes]]:
@@ -107,11 +112,12 @@ def choose_manifests(
     if unusable := [path for path in paths if path not in pods or pods[path].program not in KUBEADM_COMPONENTS]:
         raise NothingPossible(f"{unusable[0]} on {node} is invalid, or does not start its component directly")
     chosen = {path: FormerManifest(body) for path, body in current.items()}
-    outdated = {path for path, pod in pods.items() if not restored.has_version(pod.program, pod.version)}
+    address = advertised_address(current)
+    names = (node, address)
+    outdated = {path for path, pod in pods.items() if not restored.has_version(pod.program, pod.version, on=names)}
     if not outdated:
         return chosen
 
-    address = advertised_address(current)
     in_snapshot = sorted(_snapshot_sources(node, current, restored), key=lambda source: not source.is_own)
     for path, pod in pods.items():
         backups = reversed(installation.backups_of(path, since=restored.at))
@@ -119,7 +125,11 @@ def choose_manifests(
         # kubeadm also rewrites a manifest whose image stays the same, but only a backup shows that it has done so.
         for source in (*sources, *in_snapshot) if path in outdated else sources:
             old = PodSpec.parse(source.files.get(path, b""))
-            if old is not None and old.program == pod.program and restored.has_version(old.program, old.version):
+            if (
+                old is not None
+                and old.program == pod.program
+                and restored.has_version(old.program, old.version, on=names)
+            ):
                 text = replace_address(
                     source.files[path].decode(errors="replace"), source.address, address or source.address
                 )

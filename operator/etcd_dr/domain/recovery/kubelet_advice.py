@@ -1,11 +1,13 @@
 """Lists the kubelets that need attention if the control plane returns to the version of a restore point.
 
 etcd-dr does not install packages, and a kubelet's files must fit the installed package. Both are left to the user.
+A kubelet may be older than the API server, but not newer, so the kubelets come first. A newer one may start only static
+pods (kubernetes/kubernetes#127316).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from etcd_dr.domain.kubernetes_version import minor_number, minor_release
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
@@ -17,45 +19,67 @@ from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.hints import ShellCommand, hint
 
 KUBELET_VERSION = "kubelet.version"
+KUBELET_NEWER = "kubelet.newer"
 KUBELET_CONFIGURATION = "kubelet.configuration"
 # kubeadm 1.34 moves the CRI socket from the flags to the configuration, where kubelets have read it since 1.27.
 _MOVED_SETTINGS = frozenset({"containerRuntimeEndpoint", "container-runtime-endpoint"})
 
 
-def kubelet_differences(comparison: VersionComparison) -> Iterator[EnvironmentDifference]:
-    yield from _compare_versions(comparison)
-    yield from _compare_files(comparison)
-
-
-def _compare_versions(comparison: VersionComparison) -> Iterator[EnvironmentDifference]:
-    [target] = comparison.restored.kubernetes_versions
+def kubelet_differences(
+    comparison: VersionComparison, *, ignored_checks: Collection[str]
+) -> Iterator[EnvironmentDifference]:
+    """Yield the differences. `KUBELET_NEWER` blocks the rollback, and is used only if a version is certain."""
+    settings = list(_compare_files(comparison))
+    target = comparison.restored.kubernetes_versions[-1]
     affected = {
-        node: version or "unknown version"
-        for node, version in comparison.kubelets.items()
-        if not version or minor_number(version) > minor_number(target)
+        node: version for node, version in comparison.kubelets.items() if not version or is_newer(version, target)
     }
-    if not affected:
-        return
-    is_certain = all(comparison.kubelets.values())
-    yield EnvironmentDifference(
-        code=KUBELET_VERSION,
-        summary=f"these kubelets {'are' if is_certain else 'may be'} newer than kube-apiserver {target}, which "
-        f"Kubernetes does not support: {group_by_value(affected)}",
-        after=hint(
-            None if is_certain else hint("Check the versions:", ShellCommand("kubectl get nodes")),
-            "Downgrade the newer kubelets, one node at a time. Drain the node:",
-            ShellCommand("kubectl drain NODE --ignore-daemonsets"),
-            f"On the node, enable the package repository for {minor_release(target)}, and run one of these commands:",
-            ShellCommand(
-                f"apt-get install --allow-downgrades --allow-change-held-packages 'kubelet={target}-*' "
-                f"'kubeadm={target}-*'"
+    certain = {node for node, version in affected.items() if version} - comparison.unconfirmed_kubelets
+    if affected:
+        blocks = bool(certain) and KUBELET_NEWER not in ignored_checks
+        versions = group_by_value({node: version or "unknown version" for node, version in affected.items()})
+        is_certain = len(certain) == len(affected)
+        yield EnvironmentDifference(
+            code=KUBELET_NEWER if blocks else KUBELET_VERSION,
+            summary=f"these kubelets {'are' if is_certain else 'may be'} newer than kube-apiserver {target}, which "
+            f"Kubernetes does not support: {versions}",
+            before=hint(
+                "Downgrade the newer kubelets before the rollback, one node at a time.",
+                None if is_certain else hint("To check a node, run there:", ShellCommand("kubelet --version")),
+                *(hint(f"In addition, {changed.summary}.", changed.after) for changed in settings if blocks),
+                _downgrade_hint(target, can_drain=comparison.is_api_running),
+                "Then run the restore again." if blocks else None,
             ),
-            ShellCommand(f"dnf downgrade --disableexcludes=kubernetes kubelet-{target} kubeadm-{target}"),
-            "Then restart the kubelet, and uncordon the node:",
-            ShellCommand("systemctl daemon-reload && timeout 60 systemctl restart kubelet"),
-            ShellCommand("kubectl uncordon NODE"),
-            "If an installer such as Kubespray manages the kubelet, install the old version with that tool instead.",
+            after=hint(
+                "Check the versions, and downgrade any newer kubelet:",
+                ShellCommand("kubectl get nodes"),
+                _downgrade_hint(target, can_drain=True),
+            ),
+        )
+    yield from settings
+
+
+def is_newer(kubelet_version: str, api_server_version: str) -> bool:
+    return bool(kubelet_version) and minor_number(kubelet_version) > minor_number(api_server_version)
+
+
+def _downgrade_hint(target: str, *, can_drain: bool) -> str:
+    drain = hint(
+        "If the node is Ready, drain it. This deletes the emptyDir data of its pods:",
+        ShellCommand("kubectl drain NODE --ignore-daemonsets --delete-emptydir-data"),
+    )
+    return hint(
+        drain if can_drain else None,
+        f"On the node, enable the package repository for {minor_release(target)}, and run one of these commands:",
+        ShellCommand(
+            "apt-get update && apt-get install --allow-downgrades --allow-change-held-packages "
+            f"'kubelet={target}-*' 'kubeadm={target}-*'"
         ),
+        ShellCommand(f"dnf downgrade --disableexcludes=kubernetes kubelet-{target} kubeadm-{target}"),
+        "Restart the kubelet, and uncordon the node:" if can_drain else "Restart the kubelet:",
+        ShellCommand("systemctl daemon-reload && timeout 60 systemctl restart kubelet"),
+        ShellCommand("kubectl uncordon NODE") if can_drain else None,
+        "If an installer such as Kubespray manages the kubelet, install the old version with that tool instead.",
     )
 
 

@@ -13,11 +13,14 @@ from datetime import datetime
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.environment import ENCRYPTION_FLAG_REMOVED, ENCRYPTION_KEYS_MISSING, EnvironmentDifference
+from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
 from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.kubelet_advice import KUBELET_NEWER
 from etcd_dr.domain.recovery.needs import CHECKED_FINDINGS, PEER_CERTIFICATES, Needs
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
 from etcd_dr.domain.snapshots.talos_comparison import BLOCKING_CODES
 from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK
 from etcd_dr.errors import UsageError
@@ -42,6 +45,7 @@ _COMPONENTS_BY_FINDING = {"log.flag_unknown": "etcd", "log.address": "etcd", "ap
 """The findings about a component's flags, which no longer apply if its manifest is replaced."""
 IGNORABLE_CHECKS = CHECKED_FINDINGS.union(
     (_PROGRAMS, _READ_ONLY, _IMAGES, COPIED_FILES, KMS_PLUGIN, EXTERNAL_CA, WEBHOOK_DEADLOCK, DATA_DESTRUCTION_CHECK),
+    (KUBELET_NEWER,),
     _UNREADABLE_DATA,
     BLOCKING_CODES,
     *_CODES_BY_REPAIR.values(),
@@ -75,6 +79,7 @@ def check_environment(plan: Plan, differences: Iterable[EnvironmentDifference] |
         if difference.hinders:
             is_fatal = plan.method is RecoveryMethod.RESTORE and difference.code in _UNREADABLE_DATA
             is_fatal |= plan.platform == "talos" and difference.code in BLOCKING_CODES
+            is_fatal |= difference.code == KUBELET_NEWER
             severity = Severity.CRITICAL if is_fatal else Severity.WARNING
             advice = difference.before or difference.after
             yield with_override(Finding(difference.code, severity, difference.summary, advice), plan)
@@ -120,7 +125,13 @@ def check_findings(
         if finding.member in (None, node.name) and finding.code in needs.findings:
             severity = _severity(finding, plan, node, needs, now)
             if severity is not None and not _is_fixed(finding, node_steps):
-                yield replace(finding, severity=severity)
+                yield replace(finding, severity=severity, next_step=_next_step(finding, plan, node))
+
+
+def _next_step(finding: Finding, plan: Plan, node: NodeReport) -> str:
+    if finding.code == "host.kubelet" and any(difference.code == VERSION_DIFFERS for difference in plan.surroundings):
+        return crash_hint(node, was_upgraded=True) or finding.next_step
+    return finding.next_step
 
 
 def check_manual_repair(

@@ -54,7 +54,7 @@ def match_version_hint(comparison: VersionComparison) -> str:
     """Explain how the control plane can get the version of the restore point."""
     version = comparison.restored.kubernetes_versions[0]
     if comparison.manifests:
-        return f"To return the control plane to Kubernetes {version} too, add {MATCH_VERSION_FLAG}."
+        return f"To return the control plane to Kubernetes {comparison.restored.kubernetes_label} too, add {MATCH_VERSION_FLAG}."
     if comparison.obstacle:
         return f"etcd-dr cannot change the version of the control plane, because {comparison.obstacle}."
     if comparison.installer == "talos":

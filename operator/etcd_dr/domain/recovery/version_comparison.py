@@ -36,6 +36,8 @@ class VersionComparison:
         manifests: The manifests of the restore point, by node and path. Empty if etcd-dr cannot change the version.
         obstacle: The reason why there are no `manifests`, unless that reason is the platform.
         kubelets: The current version of each kubelet, or an empty string if it is unknown.
+        unconfirmed_kubelets: The kubelets whose version comes from a Node object that may be out of date.
+        is_api_running: Whether an API server runs on a cluster that has quorum.
     """
 
     restored: RestoredControlPlane
@@ -45,6 +47,8 @@ class VersionComparison:
     obstacle: str = ""
     installations: Mapping[str, Installation] = field(default_factory=dict)
     kubelets: Mapping[str, str] = field(default_factory=dict)
+    unconfirmed_kubelets: frozenset[str] = frozenset()
+    is_api_running: bool = False
 
     @property
     def api_server_versions(self) -> tuple[str, ...]:

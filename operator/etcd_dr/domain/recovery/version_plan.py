@@ -5,7 +5,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterator, Mapping, Sequence
 
-from etcd_dr.domain.kubernetes_version import is_older
+from etcd_dr.domain.kubernetes_version import is_older, minor_releases
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.installation import recovery_directory
 from etcd_dr.domain.recovery import steps
@@ -78,11 +78,12 @@ def _cannot_match_error(comparison: VersionComparison | None, snapshots: Sequenc
 def _earlier_snapshot_hint(comparison: VersionComparison, snapshots: Sequence[Snapshot]) -> str:
     """Name the last snapshot before an upgrade, if the selected restore point is not from before it."""
     selected = comparison.restored.kubernetes_versions
-    if not selected or (comparison.differs and len(selected) == 1):
+    if not selected or (comparison.differs and len(minor_releases(selected)) == 1):
         return ""
     for snapshot in reversed(last_before_version_changes(snapshots)):
-        version, *others = snapshot.summary.kubernetes_versions
-        if not others and is_older(version, selected[-1]):
+        versions = snapshot.summary.kubernetes_versions
+        version = versions[-1]
+        if len(minor_releases(versions)) == 1 and is_older(version, selected[-1]):
             return hint(
                 f"To return to the last snapshot of Kubernetes {version}, from "
                 f"{format_timestamp(snapshot.taken_at)}, run:",
@@ -92,7 +93,7 @@ def _earlier_snapshot_hint(comparison: VersionComparison, snapshots: Sequence[Sn
 
 
 def _with_version_steps(plan: Plan, comparison: VersionComparison) -> Plan:
-    [version] = comparison.restored.kubernetes_versions
+    version = comparison.restored.kubernetes_label
     planned = plan.steps
     if comparison.has_other_etcd:  # The data must be built for the etcd that will run.
         minor = {"etcdutl_minor": comparison.restored.etcd_minors[0]}
@@ -114,7 +115,8 @@ def _with_version_steps(plan: Plan, comparison: VersionComparison) -> Plan:
             "effects": (*plan.chosen.effects, *effects),
         }
     )
-    differences = (_version_difference(plan, comparison), *kubelet_differences(comparison), *plan.surroundings)
+    kubelets = kubelet_differences(comparison, ignored_checks=plan.ignored_checks)
+    differences = (_version_difference(plan, comparison), *kubelets, *plan.surroundings)
     return plan.model_copy(
         update={"steps": insert_steps(planned, added), "chosen": chosen, "surroundings": differences}
     )
@@ -124,7 +126,8 @@ def _node_steps(plan: Plan, node: str, comparison: VersionComparison) -> Iterato
     """Yield the new steps of a node, each with the phase before which it runs."""
     manifests = comparison.manifests[node]
     pods = [manifest.pod for manifest in manifests.values()]
-    [version] = comparison.restored.kubernetes_versions
+    versions = {pod.program: pod.version for pod in pods}
+    version = versions.get(API_SERVER) or comparison.restored.kubernetes_versions[-1]
     phases = {type(step): step.phase for step in plan.steps}
     directory = recovery_directory(posixpath.dirname(min(manifests)), plan.recovery_id)
     images = [str(container.get("image", "")) for pod in pods for container in pod.spec["containers"]]
@@ -144,7 +147,6 @@ def _node_steps(plan: Plan, node: str, comparison: VersionComparison) -> Iterato
     if files := {m.pod.program: posixpath.basename(path) for path, m in manifests.items() if m.source}:
         switch = steps.SwitchManifests(id="", phase=0, node=node, version=version, directory=directory, files=files)
         yield phases[steps.PlaceData] + 1, switch
-    versions = {pod.program: pod.version for pod in pods}
     verify = steps.VerifyVersions(id="", phase=0, node=node, versions=versions, deadline_seconds=_VERIFY_SECONDS)
     yield plan.steps[-1].phase + 1, verify
 
@@ -168,7 +170,7 @@ def _describe_changes(manifests: Mapping[str, FormerManifest], current: Mapping[
 
 
 def _version_difference(plan: Plan, comparison: VersionComparison) -> EnvironmentDifference:
-    [version] = comparison.restored.kubernetes_versions
+    version = comparison.restored.kubernetes_label
     summary = f"{describe_difference(comparison)}. The recovery returns it to the version of the restore point"
     if not any(ETCD in versions for versions in comparison.running.values()):
         summary += ", except for etcd, which is not a static pod"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import pairwise
 
-from etcd_dr.domain.kubernetes_version import are_same_versions, minor_release, sorted_versions
+from etcd_dr.domain.kubernetes_version import are_same_versions, minor_release, minor_releases, sorted_versions
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.manifest_edits import PodSpec
 from etcd_dr.domain.snapshots.companions import CompanionFile
@@ -32,6 +32,6 @@ def _has_changed(before: SnapshotSummary, after: SnapshotSummary) -> bool:
     if not are_same_versions(before.kubernetes_versions, after.kubernetes_versions):
         return True
     # kubeadm upgrades etcd first. Later in the upgrade, etcd's version depends on the member that was backed up.
-    if len(before.kubernetes_versions) > 1 or not (before.etcd_version and after.etcd_version):
+    if len(minor_releases(before.kubernetes_versions)) > 1 or not (before.etcd_version and after.etcd_version):
         return False
     return minor_release(before.etcd_version) != minor_release(after.etcd_version)

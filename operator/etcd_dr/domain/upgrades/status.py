@@ -26,6 +26,7 @@ from etcd_dr.domain.cluster import Member, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.upgrade_facts import DATABASE_MEMBERSHIP_SINCE, RollbackSnapshot
+from etcd_dr.domain.kubernetes_version import minor_releases
 from etcd_dr.domain.nodes.platforms import Platform
 from etcd_dr.domain.nodes.releases import KNOWN_MINORS, MinorVersion, format_minor, next_minor_version, parse_minor
 from etcd_dr.domain.text import format_count, format_duration, singular_or_plural
@@ -553,10 +554,11 @@ def _snapshot_path(facts: RollbackFacts) -> RollbackPath:
 
 
 def _restore_steps(facts: RollbackFacts, rollback_snapshot: RollbackSnapshot) -> tuple[str, ...]:
-    if facts.platform.has_kubelet and len(rollback_snapshot.kubernetes_versions) == 1:
+    if facts.platform.has_kubelet and len(minor_releases(rollback_snapshot.kubernetes_versions)) == 1:
         identity = " --identity FILE" if rollback_snapshot.is_encrypted else ""
         command = f"etcd-dr restore {rollback_snapshot.id} --allow-data-loss --match-snapshot-version{identity}"
-        versions = f"etcd {rollback_snapshot.version} and Kubernetes {rollback_snapshot.kubernetes_versions[0]}"
+        kubernetes = " and ".join(rollback_snapshot.kubernetes_versions)
+        versions = f"etcd {rollback_snapshot.version} and Kubernetes {kubernetes}"
         return (hint(f"Restore the data, and return every node to {versions}:", ShellCommand(command)),)
     # Recovery discards the data of members that fail to start only if `--at` is specified. A snapshot ID is not
     # sufficient.

@@ -12,6 +12,7 @@ from etcd_dr.domain.kubernetes_version import image_version, minor_release, pars
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.former_manifests import ETCD, choose_manifests
 from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.kubelet_advice import KUBELET_NEWER, KUBELET_VERSION, is_newer
 from etcd_dr.domain.recovery.plan import API_SERVER
 from etcd_dr.errors import NodeFault, SnapshotNotFound
 from etcd_dr.workflows.nodes.examine_setup import examine_setup
@@ -31,6 +32,7 @@ def stage_manifests(step: steps.StageManifests, execution: RecoveryExecution) ->
     if snapshot is None:
         raise SnapshotNotFound("the snapshot no longer exists", subject=snapshot_id)
     installation = execution.kubelet_node(step.node).read_installation(deadline=deadline)
+    _check_kubelet(step, installation.kubelet_version, execution)
     restored = read_restored_control_plane(snapshot, execution)
     manifests = choose_manifests(step.node, list(step.digests), installation, restored)
     switches = (s for s in execution.plan.steps if isinstance(s, steps.SwitchManifests) and s.node == step.node)
@@ -45,6 +47,18 @@ def stage_manifests(step: steps.StageManifests, execution: RecoveryExecution) ->
             )
         execution.node(step.node).put_file(_staged_path(step, file), manifest.body, mode=0o600, deadline=deadline)
     return {}
+
+
+def _check_kubelet(step: steps.StageManifests, version: str, execution: RecoveryExecution) -> None:
+    """Raise NodeFault if the kubelet is too new, unless the user has confirmed a plan that warns of newer kubelets."""
+    plan = execution.plan
+    is_accepted = KUBELET_NEWER in plan.ignored_checks or any(d.code == KUBELET_VERSION for d in plan.surroundings)
+    if is_newer(version, step.version) and not is_accepted:
+        raise NodeFault(
+            f"kubelet {version} would be newer than {API_SERVER} {step.version}",
+            subject=step.node,
+            next_step="Stop any upgrade that is still running, and downgrade the kubelet. Then resume the recovery.",
+        )
 
 
 def switch_manifests(step: steps.SwitchManifests, execution: RecoveryExecution) -> StepFacts:

@@ -13,7 +13,7 @@ from functools import cached_property
 
 from etcd_dr import boltdb
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.kubernetes_version import are_same_versions, minor_release, sorted_versions
+from etcd_dr.domain.kubernetes_version import are_same_versions, minor_release, minor_releases, sorted_versions
 from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.nodes.talos_config import parse_machine_config
 from etcd_dr.domain.objects.components import API_SERVER_KEYS, COMPONENT_KEY_PARTS, NODE_KEYS, ClusterComponents
@@ -57,14 +57,16 @@ def read_restored_control_plane(snapshot: Snapshot, execution: RecoveryExecution
     """Describe the control plane in the database that the recovery has downloaded."""
     database = source_file(execution)
     stop = execution.context.raise_if_cancelled
-    components = ClusterComponents.of(
+    stored = ClusterComponents.of(
         boltdb.records_with(database, COMPONENT_KEY_PARTS, scratch=database.parent, stop=stop)
     )
+    components = stored.without_leftovers(_restored_nodes(execution.plan))
     recorded = _recorded_control_plane(snapshot, execution.plan)
     kubernetes = components.kubernetes_versions
     etcd = components.versions_of(ETCD)
     if execution.plan.chosen.moment is None:  # Mirror pods are outdated for a moment after an upgrade or a restore.
-        kubernetes = _with_other_minors(kubernetes, recorded.kubernetes_versions)
+        from_manifests = tuple(set(recorded.kubernetes_versions) - set(stored.kubernetes_versions))
+        kubernetes = _with_other_minors(kubernetes, from_manifests)
         etcd = _with_other_minors(etcd, recorded.etcd_versions)
     return RestoredControlPlane(
         recorded.at,
@@ -73,6 +75,15 @@ def read_restored_control_plane(snapshot: Snapshot, execution: RecoveryExecution
         components,
         try_read_companions(execution.archive(), snapshot, decoder=lambda: execution.ports.tools.decoder),
     )
+
+
+def _restored_nodes(plan: Plan) -> list[set[str]]:
+    """Return the names and addresses by which the data may know each node of the plan."""
+    addresses = plan.addresses | plan.api_servers
+    return [
+        {node, addresses.get(node, node), *(member.name for member in plan.facts.members if member.node == node)}
+        for node in plan.required_nodes
+    ]
 
 
 def _with_other_minors(versions: tuple[str, ...], others: tuple[str, ...]) -> tuple[str, ...]:
@@ -215,7 +226,7 @@ class _VersionSurvey:
 
     def _with_manifests(self, comparison: VersionComparison) -> VersionComparison:
         restored = comparison.restored
-        if len(restored.kubernetes_versions) > 1 or len(restored.etcd_minors) > 1:
+        if len(minor_releases(restored.kubernetes_versions)) > 1 or len(restored.etcd_minors) > 1:
             raise NothingPossible("the restore point is from the middle of an upgrade")
         if self.plan.new_machines:
             raise NothingPossible("the plan also adds machines. Use --assume-lost now, and --new-node afterward")
@@ -232,8 +243,7 @@ class _VersionSurvey:
             for path in self._files_needed_by(manifests[name], name, installation):
                 if not file_exists(nodes[name], path, limit_bytes=0, deadline=deadline):
                     raise NothingPossible(f"the old manifests need {path}, which is missing on {name}")
-        kubelets = self._read_kubelets(restored.components, installations)
-        return replace(comparison, manifests=manifests, installations=installations, kubelets=kubelets)
+        return self._with_kubelets(replace(comparison, manifests=manifests, installations=installations))
 
     def _files_needed_by(self, manifests: Mapping[str, FormerManifest], node: str, current: Installation) -> list[str]:
         """Return the files that only the old manifests refer to, unless the plan restores them."""
@@ -245,15 +255,26 @@ class _VersionSurvey:
                 paths -= set(step.paths)
         return sorted(paths)
 
-    def _read_kubelets(self, restored: ClusterComponents, installations: Mapping[str, Installation]) -> dict[str, str]:
+    def _with_kubelets(self, comparison: VersionComparison) -> VersionComparison:
+        restored = comparison.restored.components
+        assessment = self.result.assessment
+        reports = [member.node_state.value for member in assessment.members]
+        reports += [node.node_state.value for node in assessment.kubernetes.separate_nodes]
+        is_api_running = assessment.has_quorum and any(report and report.is_apiserver_running for report in reports)
         live = self._read_live_components(min(restored.prefixes, default=b"/registry"))
-        kubelets = dict.fromkeys(restored.kubelets, "") | live.kubelets
+        # A kubelet that has crashed since its upgrade has never reported its new version.
+        kubelets = dict.fromkeys(restored.kubelets, "") | live.kubelets | dict.fromkeys(live.unreachable, "")
+        unconfirmed = set() if is_api_running else set(kubelets)
         # The recovery restarts these kubelets, so the installed version counts.
-        for node, installation in installations.items():
+        for node, installation in comparison.installations.items():
             hosts = {node, advertised_address(installation.files)}
             name = next((name for name, known in (restored.addresses | live.addresses).items() if known & hosts), node)
             kubelets[name] = installation.kubelet_version or kubelets.get(name, "")
-        return kubelets
+            if installation.kubelet_version:
+                unconfirmed.discard(name)
+        return replace(
+            comparison, kubelets=kubelets, unconfirmed_kubelets=frozenset(unconfirmed), is_api_running=is_api_running
+        )
 
 
 def _references(manifest: bytes) -> frozenset[str]:

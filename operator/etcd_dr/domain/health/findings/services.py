@@ -33,6 +33,7 @@ from etcd_dr.domain.health.log_causes import (
 from etcd_dr.domain.health.log_times import last_log_time, lines_since
 from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.members.urls import url_host_port
+from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
 from etcd_dr.domain.nodes.platforms import get_platform, talosctl, wipe_etcd_command
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import RECOVERABLE_STATES, TalosReport
@@ -208,7 +209,8 @@ def kubelet_down(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
     yield RuleMatch(
         f"{problem}, so static pods cannot be started or stopped"
         + (f"; last log message: {_last_line(node.kubelet_log)}" if node.kubelet_log else ""),
-        hint(
+        crash_hint(node)
+        or hint(
             "Restart the kubelet, then check why it stopped:",
             ShellCommand(node.command("systemctl unmask kubelet")) if unit.is_masked else None,
             ShellCommand(node.command("timeout 60 systemctl restart kubelet")),
