@@ -7,6 +7,7 @@ from typing import Any
 POD_RULE = {"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["CREATE", "DELETE"]}
 CONTAINERS = [{"name": "main", "image": "registry.invalid/main"}]
 NETWORK_LABELS = {"app": "network"}
+WEBHOOK_LABELS = {"app": "webhook", "sidecar.istio.io/inject": "false"}
 
 
 def manifest(api_version: str, kind: str, path: str, *, labels: dict | None = None, **fields: Any) -> dict[str, Any]:
@@ -42,11 +43,12 @@ def daemon_set(path: str, host_path: str) -> dict[str, Any]:
         "containers": CONTAINERS,
         "volumes": [{"name": "host", "hostPath": {"path": host_path}}],
     }
-    spec = {
-        "selector": {"matchLabels": NETWORK_LABELS},
-        "template": {"metadata": {"labels": NETWORK_LABELS}, "spec": pod},
-    }
-    return manifest("apps/v1", "DaemonSet", path, spec=spec)
+    return workload("DaemonSet", path, NETWORK_LABELS, pod)
+
+
+def workload(kind: str, path: str, labels: dict[str, str], pod: dict[str, Any]) -> dict[str, Any]:
+    spec = {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}
+    return manifest("apps/v1", kind, path, spec=spec)
 
 
 def cluster_objects(*, webhook_node: str = "worker") -> list[dict[str, Any]]:
@@ -57,7 +59,8 @@ def cluster_objects(*, webhook_node: str = "worker") -> list[dict[str, Any]]:
         ),
         daemon_set("network/flannel", "/etc/cni/net.d"),
         daemon_set("monitoring/node-exporter", "/proc"),
-        manifest("v1", "Service", "policy/webhook", spec={"ports": [{"port": 8443}]}),
+        manifest("v1", "Service", "policy/webhook", spec={"selector": {"app": "webhook"}, "ports": [{"port": 8443}]}),
+        workload("Deployment", "policy/webhook", WEBHOOK_LABELS, {"containers": CONTAINERS}),
         manifest(
             "discovery.k8s.io/v1",
             "EndpointSlice",

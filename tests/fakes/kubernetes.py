@@ -6,13 +6,15 @@ revision after `restored_revision`. The initial leader leases are part of the re
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 
 from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
 from etcd_dr.domain.nodes.api_servers import ApiServerPod, match_api_server_pods
+from etcd_dr.domain.objects.relaxed_webhooks import RelaxedConfiguration
 from etcd_dr.domain.stale_state import BlockingWebhook
 from etcd_dr.errors import ApiUnreachable, KubernetesError
-from etcd_dr.ports.kubernetes import ApiAccess, LeaderLease, OperatorPod, PodTrial
+from etcd_dr.ports.kubernetes import ApiAccess, LeaderLease, OperatorPod, PodTrial, ServiceWebhook
 
 
 @dataclass
@@ -56,6 +58,9 @@ class FakeKubernetes:
     """The URL and the method name of each call."""
     unavailable_webhooks: tuple[BlockingWebhook, ...] = ()
     webhook_exemptions: tuple = ()
+    pod_webhook: ServiceWebhook | None = None
+    """A webhook for the pods outside kube-system. It responds only if one of its nodes has sent a heartbeat."""
+    fail_open_webhooks: tuple[RelaxedConfiguration, ...] = ()
     operators: dict[str, tuple[str, str]] = field(default_factory=dict)
     """The node and the waiting reason of each operator pod, by its name."""
     create_rejection: str = ""
@@ -172,9 +177,22 @@ class FakeApiServer:
         self._require_ready("unavailable_webhooks")
         return self._cluster.unavailable_webhooks
 
-    def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
+    def service_webhooks(self, *, deadline: float) -> tuple[ServiceWebhook, ...]:
+        self._require_ready("service_webhooks")
+        return tuple(filter(None, [self._cluster.pod_webhook]))
+
+    def relaxed_webhooks(self, *, deadline: float) -> tuple[RelaxedConfiguration, ...]:
+        self._require_ready("relaxed_webhooks")
+        return self._cluster.fail_open_webhooks
+
+    def advance_trial(self, name: str, *, stranded: Collection[str] = (), deadline: float) -> PodTrial:
         self._require_ready("advance_trial")
-        return self._next_trial_state(name)
+        webhook = self._cluster.pod_webhook
+        if webhook is None or webhook.nodes.difference(self._nodes_without_heartbeat(self._cluster.restored_revision)):
+            return self._next_trial_state(name)
+        if webhook.name not in stranded:
+            raise KubernetesError(f'failed calling webhook "{webhook.name}"', subject=self._url)
+        return replace(self._next_trial_state(name), avoided_webhook=webhook.name)
 
     def delete_trial(self, name: str, *, deadline: float) -> str:
         self._require_ready("delete_trial")

@@ -14,11 +14,12 @@ from builders.recovery import NODES, RecoveryHarness
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
 from etcd_dr.cli.recovery.result_pages import outcome_page
+from etcd_dr.domain.objects.relaxed_webhooks import RelaxedConfiguration
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind
 from etcd_dr.domain.stale_state import BlockingWebhook
 from etcd_dr.errors import ApiDenied, ApiUnreachable, NoUsableMember
-from etcd_dr.ports.kubernetes import LeaderLease
+from etcd_dr.ports.kubernetes import LeaderLease, ServiceWebhook
 from etcd_dr.workflows.recovery import cluster_steps
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
 from fakes.etcd_database import EtcdDatabase
@@ -244,6 +245,28 @@ def test_removes_a_webhook_exemption_that_the_snapshot_contains(recovery: Recove
     recovery.run()
 
     assert recovery.kubernetes.webhook_exemptions == ()
+
+
+def test_finishes_with_a_warning_if_the_node_of_a_webhook_does_not_report(recovery: RecoveryHarness) -> None:
+    recovery.kubernetes.heartbeat_revisions["worker"] = 5
+    recovery.kubernetes.pod_webhook = ServiceWebhook("a.example", WEBHOOK, frozenset({"worker"}))
+
+    outcome = recovery.run()
+
+    assert outcome.report.kubernetes["pod_ran_on"] == "cp1"
+    assert outcome.report.kubernetes["pod_avoided_webhook"] == "a.example"
+    _, style = next(iter(outcome_page(outcome, report_path="report.md")))
+    assert style == "doubtful"
+
+
+def test_lists_a_webhook_that_the_user_relaxed_to_resume_the_recovery(recovery: RecoveryHarness) -> None:
+    recovery.kubernetes.pod_webhook = ServiceWebhook("a.example", WEBHOOK, frozenset({"cp2"}))
+    recovery.kubernetes.create_rejection = 'failed calling webhook "a.example"'
+    assert PATCH in recovery.run_expecting_failure().next_step
+    recovery.kubernetes.create_rejection = ""
+    recovery.kubernetes.fail_open_webhooks = (RelaxedConfiguration(("a.example",), PATCH),)
+
+    assert PATCH in recovery.resume().report.afterwards[0]
 
 
 def test_repeats_the_final_snapshot_if_the_members_are_briefly_overloaded(recovery: RecoveryHarness) -> None:

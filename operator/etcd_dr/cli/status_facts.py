@@ -22,20 +22,23 @@ from etcd_dr.cli.snapshot_facts import open_snapshot_facts_reader
 from etcd_dr.cli.status_recovery import find_recovery
 from etcd_dr.concurrency import DaemonThreadPool, run_all
 from etcd_dr.config.target import Target
+from etcd_dr.domain.findings import Finding, worst_first
 from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.nodes.report import NodeAccess
+from etcd_dr.domain.objects.relaxed_webhooks import describe_relaxed_webhooks
 from etcd_dr.domain.readiness.verdict import Readiness
 from etcd_dr.domain.status import ClusterOverview, report_without_members
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, MemberUnreachable, NodeError
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.members import check_members, make_health_monitor, node_access
+from etcd_dr.wiring.members import check_members, connect_etcd, make_health_monitor, member_timeout_seconds, node_access
 from etcd_dr.wiring.recovery import find_differences
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.health.check_health import HealthMonitor
+from etcd_dr.workflows.health.read_webhooks import read_relaxed_webhooks
 from etcd_dr.workflows.readiness.ownership import identify_observed_cluster
 from etcd_dr.workflows.readiness.settings import ClusterStoreState, objectives_of
 
@@ -96,6 +99,8 @@ def _collect_status(selected: _SelectedCluster, context: Context) -> ClusterOver
         else:
             report = replace(monitor.reevaluate(reading.facts), cluster=reading.cluster)
             report = add_causes_from_logs(report, target, context, until=log_deadline)
+            if relaxed := _check_webhooks(target, context, monitor, reading.facts):
+                report = replace(report, findings=worst_first([*report.findings, *relaxed]))
         status = ClusterOverview(
             health=complete_report_hints(selected.invocation, report),
             readiness=_complete_readiness_hints(selected.invocation, readiness.result()),
@@ -128,6 +133,22 @@ def _probe_members(selected: _SelectedCluster, context: Context) -> HealthMonito
     except EtcdDrError as error:
         return Failure.of(error)
     return monitor
+
+
+def _check_webhooks(target: Target, context: Context, monitor: HealthMonitor, facts: SnapshotFacts) -> list[Finding]:
+    check = monitor.last_round
+    if target.etcd is None or check is None or not check.quorum.verdict.has_quorum:
+        return []
+    connector = connect_etcd(target.etcd, context)
+    serving = [observed.endpoint for observed in check.observation.endpoints if observed.quorum_read.is_known]
+    expects = facts.newest.expects if facts.newest is not None else None
+    relaxed = read_relaxed_webhooks(
+        connector,
+        serving if target.talos is None else connector.endpoints,
+        is_kubernetes=bool(expects and expects.is_kubernetes),
+        deadline=member_timeout_seconds(target, target.health, "timeout"),
+    )
+    return list(describe_relaxed_webhooks(relaxed))
 
 
 def _read_store(target: Target, context: Context, stack: ExitStack) -> _StoreReading:

@@ -26,6 +26,8 @@ from etcd_dr.hints import ShellCommand, hint
 MAX_STALE_ENTRIES = 20
 """The maximum number of recorded addresses, nodes or webhooks. A cluster may have thousands."""
 WEBHOOK_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
+FAIL_OPEN_ANNOTATION = "etcd-dr.io/fail-open-"
+"""Followed by a webhook's index, this annotation marks a `failurePolicy` that must be changed back to `Fail`."""
 _NAME = re.compile(r"[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?")
 _PREFIX = re.compile(r"[-./\w]{0,200}", re.ASCII)
 
@@ -104,11 +106,15 @@ def fail_open_hint(webhooks: Iterable[BlockingWebhook]) -> str:
     for webhook in webhooks:
         if is_kubernetes_name(webhook.configuration) and webhook.kind in WEBHOOK_KINDS:
             indexes_by_configuration.setdefault((webhook.kind.lower(), webhook.configuration), []).append(webhook.place)
-    commands = (
-        f"kubectl patch {kind} {name} --type=json -p '{json.dumps([_fail_open_patch(index) for index in indexes])}'"
-        for (kind, name), indexes in indexes_by_configuration.items()
-    )
-    return hint(*map(ShellCommand, commands))
+    commands = []
+    for (kind, name), indexes in indexes_by_configuration.items():
+        marks = " ".join(f"{FAIL_OPEN_ANNOTATION}{index}=true" for index in indexes)
+        patch = json.dumps([_fail_open_patch(index) for index in indexes])
+        commands.append(ShellCommand(f"kubectl annotate --overwrite {kind} {name} {marks}"))
+        commands.append(ShellCommand(f"kubectl patch {kind} {name} --type=json -p '{patch}'"))
+    if not commands:
+        return ""
+    return hint(*commands, "When the webhooks run again, set failurePolicy back to Fail, as `etcd-dr status` shows.")
 
 
 def _fail_open_patch(index: int) -> dict[str, str]:

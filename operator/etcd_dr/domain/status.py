@@ -17,6 +17,7 @@ from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
+from etcd_dr.domain.objects.relaxed_webhooks import WEBHOOK_RELAXED
 from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, ObjectiveStatus
 from etcd_dr.domain.readiness.verdict import Readiness, ReadinessVerdict
 from etcd_dr.domain.recovery.status import MonitoredRecovery
@@ -136,7 +137,8 @@ class ClusterOverview:
         if any(finding.is_data_loss for finding in (*self.health.findings, *self.readiness.reasons)):
             return EtcdState.DATA_LOST
         store_codes = {finding.code for finding in evaluate(_without_members(self.snapshots, self.health.taken_at))}
-        severity = worst_severity(finding for finding in self.health.findings if finding.code not in store_codes)
+        other_codes = {*store_codes, WEBHOOK_RELAXED}
+        severity = worst_severity(finding for finding in self.health.findings if finding.code not in other_codes)
         return EtcdState.DEGRADED if severity.rank > Severity.INFO.rank else EtcdState.HEALTHY
 
     @property

@@ -5,7 +5,7 @@ Failed API calls raise KubernetesError or one of its subclasses.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 from urllib.parse import urlsplit
@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.members.observation import KubernetesStatus
 from etcd_dr.domain.nodes.api_servers import ApiServerPod
 from etcd_dr.domain.nodes.node_objects import NodeMarks, NodeObject
+from etcd_dr.domain.objects.relaxed_webhooks import RelaxedConfiguration
 from etcd_dr.domain.objects.resources import ApiResource, ApiResources
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption
@@ -51,13 +52,24 @@ class PodTrial:
 
     `missing` describes what the pod is waiting for, and is empty once the pod has run on `node`. If an admission policy
     rejects the pod, `rejection` contains the reason and the test cannot continue. If the pod has failed, `failure`
-    contains the reason and the test continues with a new pod.
+    contains the reason and the test continues with a new pod. `avoided_webhook` is a stranded webhook because of which
+    the test has moved to another namespace.
     """
 
     missing: str
     node: str = ""
     rejection: str = ""
     failure: str = ""
+    avoided_webhook: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceWebhook:
+    """A fail-closed webhook behind a Service. `nodes` run its pods, and is None if the Service has no selector."""
+
+    name: str
+    location: BlockingWebhook
+    nodes: frozenset[str] | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +92,9 @@ class ClusterObjects(Protocol):
 
     def list_objects(self, path: str, *, deadline: float) -> list[StoredObject]:
         """Return the objects of the collection at an API path."""
+
+    def replace_object(self, listed: StoredObject, *, deadline: float) -> None:
+        """Write back a namespaced object from `list_objects`. Raises ResourceConflict on a concurrent update."""
 
     def nodes(self, *, deadline: float) -> tuple[NodeObject, ...]: ...
 
@@ -146,13 +161,17 @@ class ApiServer(Protocol):
     def unavailable_webhooks(self, *, deadline: float) -> tuple[BlockingWebhook, ...]:
         """Return the fail-closed webhooks whose Service is missing or has no endpoints."""
 
+    def service_webhooks(self, *, deadline: float) -> tuple[ServiceWebhook, ...]: ...
+
+    def relaxed_webhooks(self, *, deadline: float) -> tuple[RelaxedConfiguration, ...]: ...
+
     def set_webhook_exemptions(self, exemptions: Sequence[WebhookExemption], *, deadline: float) -> None:
         """Apply these exemptions, and remove all others that etcd-dr has added. Raises ResourceConflict."""
 
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
         """Return the readiness of the nodes and the pending certificate signing requests."""
 
-    def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
+    def advance_trial(self, name: str, *, stranded: Collection[str] = (), deadline: float) -> PodTrial:
         """Perform the next step of a test that runs a pod in a new namespace, and return the test's status.
 
         The test exercises kube-controller-manager (which creates the service account), kube-scheduler and a kubelet.
@@ -160,7 +179,8 @@ class ApiServer(Protocol):
         reconnecting. If the data shows a different Node for this API server later, the test continues on that Node. The
         pod uses an image that the node already has.
 
-        If a policy denies the namespace or the pod, the test continues in `default`, and then in `kube-system`.
+        If a policy denies the namespace or the pod, the test continues in `default`, and then in `kube-system`. An
+        unreachable webhook counts as a denial if it blocks the namespace, or if its name is in `stranded`.
         """
 
     def delete_trial(self, name: str, *, deadline: float) -> str:

@@ -38,6 +38,11 @@ class KubeClusterObjects:
         type_names = (listing["apiVersion"], listing["kind"].removesuffix("List"), path.rpartition("/")[2])
         return [StoredObject(*type_names, ObjectBody(item)) for item in listing.get("items") or ()]
 
+    def replace_object(self, listed: StoredObject, *, deadline: float) -> None:
+        root = f"/{'apis' if listed.group else 'api'}/{listed.api_version}"
+        path = f"{root}/namespaces/{listed.namespace}/{listed.resource}/{listed.name}"
+        self._api.replace(path, listed.body.content, seconds=deadline)
+
     def nodes(self, *, deadline: float) -> tuple[NodeObject, ...]:
         return tuple(map(parse_node, self.list_objects(_NODES, deadline=deadline)))
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.cluster_objects import KubeClusterObjects
@@ -16,11 +16,13 @@ from etcd_dr.adapters.kubernetes.login import open_server
 from etcd_dr.adapters.kubernetes.pod_trial import PodTrials
 from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
 from etcd_dr.domain.nodes.api_servers import ApiServerPod, match_api_server_pods
-from etcd_dr.domain.recovery.webhook_deadlocks import CONDITION_NAME, WebhookExemption
+from etcd_dr.domain.objects.relaxed_webhooks import CONDITION_NAME, RelaxedConfiguration, find_relaxed_webhooks
+from etcd_dr.domain.objects.stored import StoredObject
+from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption
 from etcd_dr.domain.stale_state import WEBHOOK_KINDS, BlockingWebhook
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import ResourceConflict, ResourceMissing
-from etcd_dr.ports.kubernetes import ApiAccess, KubernetesObject, LeaderLease, OperatorPod, PodTrial
+from etcd_dr.ports.kubernetes import ApiAccess, KubernetesObject, LeaderLease, OperatorPod, PodTrial, ServiceWebhook
 
 _CSR_PATH = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 _MAX_REASON_LENGTH = 300
@@ -87,36 +89,59 @@ class KubeApiServer:
         return tuple(pods)
 
     def unavailable_webhooks(self, *, deadline: float) -> tuple[BlockingWebhook, ...]:
-        webhooks = []
-        for kind in WEBHOOK_KINDS:
-            listing = self._api.get(f"{_WEBHOOKS_PATH}/{kind.lower()}s", seconds=deadline)
-            for configuration in listing.get("items") or ():
-                for index, webhook in enumerate(configuration.get("webhooks") or ()):
-                    service_ref = (webhook.get("clientConfig") or {}).get("service")
-                    if webhook.get("failurePolicy") != "Fail" or not service_ref:
-                        continue
-                    exists, has_backend = self._check_service(service_ref, deadline)
-                    if not has_backend:
-                        name = configuration["metadata"]["name"]
-                        service = f"{service_ref['namespace']}/{service_ref['name']}"
-                        fields = {"kind": kind, "configuration": name, "place": index, "service": service}
-                        webhooks.append(BlockingWebhook(**fields, is_missing=not exists))
-        return tuple(webhooks)
+        webhooks = self._closed_webhooks(deadline)
+        return tuple(location for _, location, service in webhooks if not self._has_backend(service, deadline))
 
-    def _check_service(self, service_ref: KubernetesObject, deadline: float) -> tuple[bool, bool]:
-        """Return whether a Service exists and whether it has a backend."""
-        namespace_path = f"/api/v1/namespaces/{service_ref['namespace']}"
-        try:
-            service = self._api.get(f"{namespace_path}/services/{service_ref['name']}", seconds=deadline)
-        except ResourceMissing:
-            return False, False
+    def service_webhooks(self, *, deadline: float) -> tuple[ServiceWebhook, ...]:
+        return tuple(
+            ServiceWebhook(name, location, self._find_pod_nodes(service, deadline))
+            for name, location, service in self._closed_webhooks(deadline)
+        )
+
+    def relaxed_webhooks(self, *, deadline: float) -> tuple[RelaxedConfiguration, ...]:
+        return tuple(find_relaxed_webhooks(self._webhook_configurations(deadline)))
+
+    def _webhook_configurations(self, deadline: float) -> Iterator[StoredObject]:
+        for kind in WEBHOOK_KINDS:
+            yield from self.objects.list_objects(f"{_WEBHOOKS_PATH}/{kind.lower()}s", deadline=deadline)
+
+    def _closed_webhooks(self, deadline: float) -> Iterator[tuple[str, BlockingWebhook, KubernetesObject]]:
+        """Yield the name, the location and the Service of each fail-closed webhook. A missing Service is empty."""
+        for configuration in self._webhook_configurations(deadline):
+            for index, webhook in enumerate(configuration.body.content.get("webhooks") or ()):
+                reference = (webhook.get("clientConfig") or {}).get("service")
+                if webhook.get("failurePolicy") != "Fail" or not reference:
+                    continue
+                path = f"/api/v1/namespaces/{reference['namespace']}/services/{reference['name']}"
+                service = self._api.get_if_exists(path, seconds=deadline)
+                location = BlockingWebhook(
+                    kind=configuration.kind,
+                    configuration=configuration.name,
+                    place=index,
+                    service=f"{reference['namespace']}/{reference['name']}",
+                    is_missing=not service,
+                )
+                yield webhook["name"], location, service
+
+    def _has_backend(self, service: KubernetesObject, deadline: float) -> bool:
+        if not service:
+            return False
         if service["spec"].get("type") == "ExternalName":
-            return True, True
-        try:
-            endpoints = self._api.get(f"{namespace_path}/endpoints/{service_ref['name']}", seconds=deadline)
-        except ResourceMissing:
-            return True, False
-        return True, any(subset.get("addresses") for subset in endpoints.get("subsets") or ())
+            return True
+        path = "/api/v1/namespaces/{namespace}/endpoints/{name}".format_map(service["metadata"])
+        subsets = self._api.get_if_exists(path, seconds=deadline).get("subsets") or ()
+        return any(subset.get("addresses") for subset in subsets)
+
+    def _find_pod_nodes(self, service: KubernetesObject, deadline: float) -> frozenset[str] | None:
+        if not service or not service["spec"].get("selector"):
+            return None
+        pods = self._api.get(
+            f"/api/v1/namespaces/{service['metadata']['namespace']}/pods",
+            labelSelector=",".join(f"{key}={value}" for key, value in service["spec"]["selector"].items()),
+            fieldSelector="spec.nodeName!=,status.phase!=Failed,status.phase!=Succeeded",
+            seconds=deadline,
+        )
+        return frozenset(pod["spec"]["nodeName"] for pod in pods.get("items") or ())
 
     def set_webhook_exemptions(self, exemptions: Sequence[WebhookExemption], *, deadline: float) -> None:
         wanted = {(entry.kind, entry.configuration, entry.webhook): [entry.match_condition] for entry in exemptions}
@@ -133,10 +158,11 @@ class KubeApiServer:
                 if is_changed:  # Webhooks are never called for their own configurations.
                     self._api.replace(f"{path}/{name}", configuration, seconds=deadline)
 
-    def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
+    def advance_trial(self, name: str, *, stranded: Collection[str] = (), deadline: float) -> PodTrial:
         servers = self._read_api_server_pods(deadline)
         server = match_api_server_pods(servers, {self._host: self._host}).get(self._host)
-        return self._trials.advance(name, servers[server] if server is not None else None, deadline=deadline)
+        pod = servers[server] if server is not None else None
+        return self._trials.advance(name, pod, stranded=stranded, deadline=deadline)
 
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
         nodes = self._api.get("/api/v1/nodes", seconds=deadline)

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.domain.text import collapse_whitespace
@@ -27,6 +28,7 @@ _LABEL = "etcd-dr.io/trial"
 _TEST_CONTAINER_NAME = "trial"
 _STARTED_PHASES = ("Running", "Succeeded")
 _MAX_REASON_LENGTH = 300
+_UNREACHABLE = "failed calling webhook"
 _POLICY_DENIAL = re.compile(r"denied (the )?request")
 _TEMPORARY_DENIAL = re.compile(r"is being terminated|not yet ready to handle request|status unknown for quota")
 
@@ -38,18 +40,27 @@ class PodTrials:
         self._api = api
         self._host = host
         self._denials: dict[tuple[str, str], str] = {}
+        self._avoided_webhooks: dict[str, str] = {}
 
-    def advance(self, name: str, server: KubernetesObject | None, *, deadline: float) -> PodTrial:
+    def advance(
+        self, name: str, server: KubernetesObject | None, *, stranded: Collection[str] = (), deadline: float
+    ) -> PodTrial:
         """`server` is the pod of this API server, if the kubelet has registered it."""
+        if stranded and not self._has_service_account(name, deadline):  # Only the controller would see the error.
+            self._denials[name, name] = "a webhook may block the service account"
         for namespace in (name, *_FALLBACK_NAMESPACES):
             if (name, namespace) in self._denials:
                 continue
             try:
-                return self._advance_in(namespace, name, server, deadline)
+                trial = self._advance_in(namespace, name, server, deadline)
             except KubernetesError as error:
-                if not _is_denial(error):
+                if avoided := [webhook for webhook in stranded if f'{_UNREACHABLE} "{webhook}"' in error.message]:
+                    self._avoided_webhooks[name] = avoided[0]
+                elif not _is_denial(error):
                     raise
                 self._denials[name, namespace] = error.message
+            else:
+                return replace(trial, avoided_webhook=self._avoided_webhooks.get(name, ""))
         return PodTrial("", rejection=self._denials[name, _FALLBACK_NAMESPACES[-1]])
 
     def delete(self, name: str, *, deadline: float) -> str:
@@ -62,14 +73,17 @@ class PodTrials:
             try:
                 self._api.delete(path, seconds=deadline)
             except KubernetesError as error:
-                if _is_denial(error) or "failed calling webhook" in error.message:
+                if _is_denial(error) or _UNREACHABLE in error.message:
                     denials.append(error.message)
                 elif not isinstance(error, ResourceMissing | ResourceConflict):
                     raise
         return "; ".join(denials)
 
+    def _has_service_account(self, namespace: str, deadline: float) -> bool:
+        return bool(self._api.get_if_exists(f"{_NAMESPACES}/{namespace}/serviceaccounts/default", seconds=deadline))
+
     def _advance_in(self, namespace: str, name: str, server: KubernetesObject | None, deadline: float) -> PodTrial:
-        if not self._api.get_if_exists(f"{_NAMESPACES}/{namespace}/serviceaccounts/default", seconds=deadline):
+        if not self._has_service_account(namespace, deadline):
             if namespace == name:
                 self._create_if_missing(_NAMESPACES, {"metadata": {"name": name}}, deadline)
             return PodTrial(
@@ -135,6 +149,8 @@ def _is_denial(error: KubernetesError) -> bool:
     """Return whether admission control has rejected a write. A webhook or a policy can choose any status code."""
     if str(error.context.get("call")).startswith("GET ") or _TEMPORARY_DENIAL.search(error.message):
         return False
+    if _UNREACHABLE in error.message:  # Gatekeeper and Rancher fail closed for namespaces, but admit pods.
+        return error.context.get("call") == f"POST {_NAMESPACES}"
     return error.context.get("status") in (400, 403, 422) or _POLICY_DENIAL.search(error.message) is not None
 
 

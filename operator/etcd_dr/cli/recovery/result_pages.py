@@ -24,6 +24,7 @@ from etcd_dr.cli.recovery.pages import (
     NO_EXTRA_FLAGS,
     QUORUM_LABELS,
     as_sentence,
+    bullet_list,
     warning_blocks,
 )
 from etcd_dr.domain.clock_skew import format_time_ago
@@ -34,6 +35,7 @@ from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
+from etcd_dr.domain.recovery.worker_tasks import names_in, worker_tasks
 from etcd_dr.domain.text import (
     format_count,
     format_duration,
@@ -70,7 +72,11 @@ def outcome_page(
     yield warning_blocks(map(paste.complete, outcome.warnings), style="doubtful")
     yield local_copies_page(copies, verbose=verbose)
     if is_finished:
-        yield next_steps_list([*map(paste.complete, report.afterwards)], verbose=verbose)
+        first_tasks = list(worker_tasks(report.kubernetes))  # These are never shortened.
+        if first_tasks:
+            yield bullet_list("To finish the recovery:", [*map(paste.complete, first_tasks)])
+        other_tasks = [paste.complete(task) for task in report.afterwards if task not in first_tasks]
+        yield next_steps_list(other_tasks, verbose=verbose)
 
 
 def _outcome_headline(outcome: RecoveryOutcome) -> tuple[str, str]:
@@ -87,6 +93,11 @@ def _outcome_headline(outcome: RecoveryOutcome) -> tuple[str, str]:
         return f"etcd of {plan.cluster} is recovered and verified, but the state of Kubernetes is unknown", "doubtful"
     if report.kubernetes.get("pod_refused"):
         return f"{plan.cluster} is recovered, but whether it can run new pods was not tested", "doubtful"
+    if missing := names_in(report.kubernetes, "missing_workers"):
+        workers = format_count(len(missing), "worker has", "workers have")
+        return f"the control plane of {plan.cluster} is recovered and verified, but {workers} not reported", "doubtful"
+    if report.kubernetes.get("pod_avoided_webhook"):
+        return f"the control plane of {plan.cluster} is recovered, but a webhook rejects new pods", "doubtful"
     if any(difference.code == VERSION_DIFFERS and difference.hinders for difference in plan.surroundings):
         return f"{plan.cluster} is recovered, but its data and its control plane have different versions", "doubtful"
     return f"{plan.cluster} is recovered and verified", "good"
@@ -211,6 +222,8 @@ def _describe_kubernetes_check(results: StepFacts) -> Iterator[str]:
         yield "the control-plane nodes are ready"
     if results.get("pod_ran_on"):
         yield f"a test pod ran on {results['pod_ran_on']}"
+    if webhooks := results.get("stranded_webhooks") or results.get("pod_avoided_webhook"):
+        yield f"these webhooks reject requests until a node runs their pods: {webhooks}"
     if results.get("pod_refused"):
         yield f"the cluster rejected the test pod: {results['pod_refused']}"
     if results.get("not_asked"):

@@ -213,13 +213,17 @@ class TerminalDialog:
         reasons = [reason for reason in candidate.because if reason not in self._shown]
         self._draw("", [hint_block(reason, label="Confirmation required: ") for reason in reasons])
         for flag in candidate.needs:
-            self.confirm_flag(flag)
+            self.ask_for_flag(flag, is_required=True)
 
-    def confirm_flag(self, flag: str) -> None:
-        if self._prompter.choose(f"Continue with {flag}?", ("yes", "no")) == "no":
+    def ask_for_flag(self, flag: str, *, is_required: bool) -> bool:
+        if not is_required:
+            self._draw(f"If you answer no, the recovery continues without {flag}.")
+        is_confirmed = self._prompter.choose(f"Continue with {flag}?", ("yes", "no")) == "yes"
+        if is_required and not is_confirmed:
             raise Cancelled(
                 f"{flag} was not confirmed, so nothing was changed", subject=flag, next_step=self._prompter.retry_hint
             )
+        return is_confirmed
 
     def show_warnings(self, plan: Plan, warnings: Sequence[Finding]) -> None:
         # The assessment and the plan have shown everything except the results of checking the nodes.

@@ -26,6 +26,7 @@ _HAPROXY_BIND = re.compile(rf"(?P<keyword>\s*bind\s+){_HOST_AND_PORT}")
 _HAPROXY_SECTION = re.compile(r"\s*(backend|listen)\s")
 _COMMENTS_AND_PEM = re.compile(r"(?ms)(?:^|[ \t])#[^\n]*|^![^\n]*|-----BEGIN .*?-----END ")
 _LOG_FILE = re.compile(r".*\.log|/var/log/.*\.(json|txt)")
+_KUBE_VIP_INTERFACES = ("vip_interface", "vip_servicesinterface", "bgp_routerinterface", "bgp_sourceif")
 _NO_MACHINE = KubeadmMachine(node="", name="-", address="-")
 
 
@@ -62,12 +63,12 @@ def find_named_hosts(path: str, body: bytes, hosts: Collection[str], *, lost_hos
 
 
 def find_interfaces(path: str, body: bytes) -> list[str]:
-    """Return the network interfaces on which kube-vip or keepalived announces its address."""
+    """Return the network interfaces that kube-vip or keepalived needs."""
     if posixpath.basename(path) == "keepalived.conf":
         return re.findall(r"(?m)^\s*interface\s+([\w.-]+)", body.decode(errors="replace"))
     pod = _parse_kube_vip(path, body)
     variables = _variables(pod) if pod is not None else ()
-    return [str(variable["value"]) for variable in variables if variable["name"] == "vip_interface"]
+    return sorted({str(variable["value"]) for variable in variables if variable["name"] in _KUBE_VIP_INTERFACES})
 
 
 def find_mount_points(manifests: Collection[bytes]) -> tuple[list[str], list[str]]:

@@ -51,8 +51,9 @@ _KUBERNETES_TASKS = (
         ShellCommand("kubectl get events -A"),
     ),
 )
+RESTART_WORKERS_TASK = hint("Restart the kubelet on each worker node, one node at a time:", _RESTART_KUBELET)
 _KUBEADM_TASKS = (
-    (hint("Restart the kubelet on each worker node, one node at a time:", _RESTART_KUBELET)),
+    RESTART_WORKERS_TASK,
     (
         "Restart your applications' operators, and every kube-apiserver that this recovery did not stop. This "
         "includes the API servers on other machines. Until then, they use stale cached data "

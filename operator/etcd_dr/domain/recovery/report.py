@@ -20,6 +20,7 @@ from pydantic import AwareDatetime, Field
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.nodes.environment import reset_passwords_hint
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
+from etcd_dr.domain.recovery.follow_up import RESTART_WORKERS_TASK
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.kubeadm_report import new_machine_tasks
 from etcd_dr.domain.recovery.kubelet_advice import KUBELET_CONFIGURATION, KUBELET_VERSION
@@ -27,6 +28,7 @@ from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord, describe_loss
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, TalosVerifyCluster
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS, group_by_value
+from etcd_dr.domain.recovery.worker_tasks import names_in, worker_tasks
 from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.stale_state import delete_nodes_hint
@@ -52,8 +54,11 @@ _FACT_LABELS = {
     "not_asked": "not checked",
     "silent_nodes": "nodes that have not reported their status",
     "operator": "etcd-dr operator",
-    "closed_webhooks": "blocking webhooks",
+    "pod_avoided_webhook": "webhook that rejects pods in other namespaces",
+    "stranded_webhooks": "webhooks without a running node",
 }
+_TASK_FACTS = ("closed_webhooks", "webhooks_to_relax", "webhooks_to_restore")
+"""These facts are listed as manual steps, because their commands do not fit in a table."""
 _DIFFERENCE_TASKS = {
     VERSION_DIFFERS: "Make the versions of the control plane and the restored data consistent.",
     KUBELET_VERSION: "Downgrade the kubelets that are newer than the API server.",
@@ -137,7 +142,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
 
     started_at = progress.started_at
     verified_at = _verified_at(plan, entries, progress)
-    kubernetes = facts_by_kind["await-nodes"] | facts_by_kind["verify-kubernetes"]
+    kubernetes = facts_by_kind["await-nodes"] | facts_by_kind["verify-kubernetes"] | facts_by_kind["restore-webhooks"]
     if plan.kubernetes_gap and verified_at is not None:
         kubernetes["not_asked"] = "; ".join(map(str, filter(None, (plan.kubernetes_gap, kubernetes.get("not_asked")))))
     if versions := by_node("version", "verify-versions"):
@@ -156,6 +161,8 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
 
     follow_up = [
         *unrecovered_member_advice(plan, unrecovered, facts_by_kind["await-cluster"] | verification | joined),
+        *worker_tasks(kubernetes),
+        *_endpoint_advice(facts_by_kind["check-machines"], facts_by_kind["update-endpoint"]),
         *_workload_tasks(workloads, safety_snapshot),
         *_safety_snapshot_advice(safety_snapshot),
         *new_machine_tasks(facts_by_kind["check-machines"]),
@@ -175,7 +182,8 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         follow_up.append(sign_elsewhere_hint(plan.cluster, str(snapshot["snapshot_id"])))
     follow_up += _operator_advice(kubernetes)
     follow_up += _stale_object_advice(kubernetes)
-    follow_up += plan.afterwards
+    has_workers = kubernetes.get("reporting_workers") != 0
+    follow_up += (task for task in plan.afterwards if has_workers or task != RESTART_WORKERS_TASK)
 
     return RecoveryReport(
         recovery_id=plan.recovery_id,
@@ -274,6 +282,16 @@ def _phase_times(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime
     return tuple(phases)
 
 
+def _endpoint_advice(checked: StepFacts, updated: StepFacts) -> Iterator[str]:
+    if objects := updated.get("outdated_objects"):
+        yield f"Check the objects that still contain the old API address. These objects were not updated: {objects}."
+    if updated and (objects := checked.get("endpoint_settings")):
+        yield (
+            "Set the new API endpoint in your Helm values or Git repository, or the next deployment reverts it. It is "
+            f"used in {objects}. Restart any pod of theirs that still has the old endpoint."
+        )
+
+
 def _operator_advice(facts: StepFacts) -> Iterator[str]:
     if namespace := facts.get("operator_namespace"):
         yield hint(
@@ -283,7 +301,8 @@ def _operator_advice(facts: StepFacts) -> Iterator[str]:
 
 
 def _stale_object_advice(facts: StepFacts) -> Iterator[str]:
-    if unresponsive_nodes := facts.get("silent_nodes"):
+    workers = set(names_in(facts, "missing_workers"))  # They have their own task.
+    if unresponsive_nodes := ", ".join(name for name in names_in(facts, "silent_nodes") if name not in workers):
         yield hint(
             f"These nodes have not reported their status since the recovery: {unresponsive_nodes}.",
             "If a machine is permanently gone, delete its Node object:",
@@ -408,7 +427,7 @@ def _format_table(title: str, facts: StepFacts | dict[str, str]) -> str:
     rows = "\n".join(
         f"| {_FACT_LABELS.get(name) or name.replace('_', ' ')} | {value} |"
         for name, value in facts.items()
-        if value not in (None, "")
+        if value not in (None, "") and name not in _TASK_FACTS
     )
     return f"{title}\n\n| | |\n| --- | --- |\n{rows}" if rows else ""
 

@@ -1,9 +1,10 @@
 """Predicts which admission webhooks would block the writes that make those webhooks reachable.
 
-An API server cannot call a webhook behind a Service in two situations:
+An API server cannot call a webhook behind a Service in three situations:
 
 - No control-plane node has survived. The first machine has no pod network until the network's DaemonSet has a pod on it.
-- All pods of the webhook ran on lost machines.
+- All pods of the webhook ran on lost machines, including a control-plane node. A replacement can start on a new one.
+- All pods of the webhook ran on lost workers. It stays down during the entire recovery, and while new workers join.
 
 If such a webhook fails closed and matches a write that would end the situation, the cluster cannot recover.
 The matching rules are those of k8s.io/apiserver, pkg/admission/plugin/webhook/predicates.
@@ -14,17 +15,19 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from itertools import chain
 
 from pydantic import BaseModel, ConfigDict
 
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
+from etcd_dr.domain.objects.relaxed_webhooks import CONDITION_NAME, condition_names
 from etcd_dr.domain.objects.stored import LABELS, METADATA, SPEC, StoredObject
-from etcd_dr.domain.recovery.cluster_records import ClusterRecords
+from etcd_dr.domain.recovery.cluster_records import POD_TEMPLATES, ClusterRecords
 from etcd_dr.domain.stale_state import WEBHOOK_KINDS
 
-CONDITION_NAME = "etcd-dr.io/recovery"
 _SERVICE = (ObjectField(2, "clientConfig"), ObjectField(1, "service"))
-_TEMPLATE = (SPEC, ObjectField(2, "template"))
+_TEMPLATE = POD_TEMPLATES["DaemonSet"]
+_MIRROR_POD_LABELS = {"component": "kube-apiserver", "tier": "control-plane"}
 _RBAC = "rbac.authorization.k8s.io"
 
 
@@ -32,7 +35,7 @@ class WebhookExemption(BaseModel):
     """The requests that one webhook must skip during a recovery.
 
     Each scope is a resource and a namespace, which is empty for a cluster-scoped resource. `is_required` is false if the
-    recovery may also succeed without the exemption.
+    recovery may also succeed without the exemption. `blocks_workers` is true if no worker can join without it.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -42,6 +45,11 @@ class WebhookExemption(BaseModel):
     webhook: str
     scopes: tuple[tuple[str, str], ...]
     is_required: bool
+    blocks_workers: bool = False
+
+    def covers(self, other: WebhookExemption) -> bool:
+        is_same = (self.kind, self.configuration, self.webhook) == (other.kind, other.configuration, other.webhook)
+        return is_same and set(self.scopes) >= set(other.scopes)
 
     @property
     def description(self) -> str:
@@ -66,6 +74,7 @@ class _Write:
     group: str = ""
     labels: Mapping[str, str] | None = None
     is_required: bool = True
+    is_for_workers: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,54 +86,80 @@ class _Webhook:
     def service(self) -> tuple[str, str]:
         return self.body.text(*_SERVICE, ObjectField(1, "namespace")), self.body.text(*_SERVICE, ObjectField(2, "name"))
 
-    def _field(self, validating_number: int, name: str) -> ObjectField:
-        """Return one of the last fields, whose protobuf numbers are higher by one in a mutating webhook."""
-        return ObjectField(validating_number + self.configuration.kind.startswith("Mutating"), name)
-
     def matches(self, write: _Write, namespace_labels: Mapping[str, str] | None) -> bool | None:
         """Return whether the API server calls the webhook for a write, or None if that cannot be determined."""
         if not any(_rule_matches(rule, write) for rule in self.body.parts(ObjectField(3, "rules"))):
             return False
-        results = [_selects(self.body.parts(self._field(10, "objectSelector")), write.labels)]
+        kind = self.configuration.kind
+        object_selector = ObjectField(11 if kind.startswith("Mutating") else 10, "objectSelector")
+        results = [_selects(self.body.parts(object_selector), write.labels)]
         if write.namespace:
             results.append(_selects(self.body.parts(ObjectField(5, "namespaceSelector")), namespace_labels))
         if False in results:
             return False
-        conditions = set(self.body.texts(self._field(11, "matchConditions"), ObjectField(1, "name")))
+        conditions = set(condition_names(kind, self.body))
         return None if None in results or conditions - {CONDITION_NAME} else True
 
 
 def predict_deadlocks(
-    records: ClusterRecords, *, lost_nodes: Collection[str], is_total_loss: bool, needs_network_pods: bool
+    records: ClusterRecords,
+    *,
+    lost_nodes: Collection[str],
+    is_total_loss: bool,
+    needs_network_pods: bool,
+    lost_workers: Collection[str] = (),
+    has_joins: bool = False,
+    updated_objects: Iterable[StoredObject] = (),
 ) -> list[WebhookExemption]:
-    """Return the narrowest exemptions with which the recovery can finish.
+    """Return the narrowest exemptions with which the recovery can finish, and new workers can join.
 
-    `lost_nodes` are the Nodes whose pods do not start again. `needs_network_pods` is false if the first machine takes
-    over the pods of an old Node, and can then reach the workers.
+    `lost_nodes` are the control-plane Nodes that the recovery deletes. `needs_network_pods` is false if the first machine
+    takes over the pods of an old Node, and can then reach the workers. `has_joins` is true if more machines follow it.
+    `updated_objects` get the new API endpoint.
     """
     namespaces = {namespace.name: namespace.labels for namespace in records.of_kind("Namespace")}
-    network_writes = list(_network_writes(records))
+    network = list(_network_writes(records))
+    startup = list(_startup_writes()) if is_total_loss else []
+    startup += (_Write("UPDATE", obj.resource, obj.namespace, obj.group, obj.labels) for obj in updated_objects)
+    new_node = [*_join_writes(), *network]
     node_addresses = {address for node in records.nodes for address in node.addresses}
     webhooks = [(webhook, _find_backends(records, *webhook.service)) for webhook in _closed_webhooks(records)]
-    webhooks_down = [webhook for webhook, backends in webhooks if all(node in lost_nodes for node in backends.values())]
-    restarts = [write for webhook in webhooks_down for write in _restart_writes(records, *webhook.service)]
+    gone = {*lost_nodes, *lost_workers}
+    webhooks_down = [webhook for webhook, backends in webhooks if gone.issuperset(backends.values())]
+    services_down = {webhook.service for webhook in webhooks_down}
+    restarts = {service: list(_restart_writes(records, *service)) for service in services_down}
 
     exemptions = []
     for webhook, backends in webhooks:
         writes: list[_Write] = []
         is_on_pod_network = all(node and address not in node_addresses for address, node in backends.items())
-        if is_total_loss and is_on_pod_network and network_writes:
-            writes += _startup_writes()
-            if needs_network_pods:
-                writes += (*network_writes, _Write("CREATE", "nodes"))
-        if webhook in webhooks_down:  # A webhook that blocks only other pods may return without any help.
-            writes += (replace(write, is_required=write.namespace == webhook.service[0]) for write in restarts)
-            writes.append(_Write("DELETE", "nodes"))
-            if not backends:
-                writes += (replace(write, is_required=False) for write in network_writes)
+        if is_total_loss and is_on_pod_network and network:
+            writes += [*startup, *network, _Write("CREATE", "nodes")] if needs_network_pods else _optional(startup)
+        if webhook in webhooks_down:
+            own_restart = restarts[webhook.service]
+            writes += (*startup, _Write("DELETE", "nodes", is_required=bool(lost_nodes)))
+            others = (other for other in webhooks_down if other.service != webhook.service)
+            if any(_exempt(other, own_restart, namespaces) for other in others):  # They may wait for each other.
+                writes += _optional(chain.from_iterable(restarts.values()))
+            if backends and all(node in lost_workers for node in backends.values()):
+                writes += (replace(write, is_for_workers=True) for write in _optional([*new_node, *own_restart]))
+                if needs_network_pods or has_joins:
+                    writes += (*new_node, _Write("CREATE", "pods", "kube-system", labels=_MIRROR_POD_LABELS))
+            else:
+                writes += (*own_restart, *_optional(_join_writes() if backends else new_node))
         if exemption := _exempt(webhook, writes, namespaces):
             exemptions.append(exemption)
     return exemptions
+
+
+def find_webhook_nodes(records: ClusterRecords) -> set[str]:
+    """Return the Nodes that run a pod of a fail-closed webhook."""
+    services = {webhook.service for webhook in _closed_webhooks(records)}
+    return {node for service in services for node in _find_backends(records, *service).values()}
+
+
+def _optional(writes: Iterable[_Write]) -> list[_Write]:
+    return [replace(write, is_required=False) for write in writes]
 
 
 def _exempt(
@@ -140,6 +175,7 @@ def _exempt(
         webhook=webhook.body.text(ObjectField(1, "name")),
         scopes=tuple(sorted(scopes)),
         is_required=any(result and write.is_required for write, result in results),
+        blocks_workers=any(result and write.is_for_workers for write, result in results),
     )
 
 
@@ -178,10 +214,19 @@ def _network_writes(records: ClusterRecords) -> Iterator[_Write]:
             yield from _pod_writes(daemon_set.namespace, daemon_set.body.entries(*_TEMPLATE, METADATA, LABELS))
 
 
-def _restart_writes(records: ClusterRecords, namespace: str, service: str) -> Iterator[_Write]:
-    if _find_service(records, namespace, service) is not None:
-        yield _Write("DELETE", "pods", namespace)
-        yield from _pod_writes(namespace, None)
+def _restart_writes(records: ClusterRecords, namespace: str, name: str) -> Iterator[_Write]:
+    """Yield the writes that replace the pods of a Service."""
+    service = _find_service(records, namespace, name)
+    if service is None:
+        return
+    selector = service.body.entries(SPEC, ObjectField(2, "selector"))
+    workloads = (stored for stored in records.of_kind(*POD_TEMPLATES) if stored.namespace == namespace)
+    templates = (stored.body.entries(*POD_TEMPLATES[stored.kind], METADATA, LABELS) for stored in workloads)
+    selected: list[dict[str, str] | None] = [pod for pod in templates if selector and selector.items() <= pod.items()]
+    for labels in selected or [None]:
+        yield _Write("DELETE", "pods", namespace, labels=labels)
+        yield from _pod_writes(namespace, labels)
+    yield _Write("UPDATE", "endpointslices", namespace, "discovery.k8s.io", service.labels)
 
 
 def _pod_writes(namespace: str, labels: Mapping[str, str] | None) -> Iterator[_Write]:
@@ -191,25 +236,35 @@ def _pod_writes(namespace: str, labels: Mapping[str, str] | None) -> Iterator[_W
 
 
 def _startup_writes() -> Iterator[_Write]:
-    """Yield the writes of `kubeadm init` and of the control plane. They are retried, possibly until the network is up."""
-    targets = [
-        *(("configmaps", namespace, "") for namespace in ("kube-system", "kube-public")),
-        *(
-            (kind, namespace, _RBAC)
-            for kind in ("roles", "rolebindings")
-            for namespace in ("kube-system", "kube-public")
-        ),
-        *((kind, "", _RBAC) for kind in ("clusterroles", "clusterrolebindings")),
-        ("secrets", "kube-system", ""),
-        ("leases", "kube-system", "coordination.k8s.io"),
-        ("endpoints", "default", ""),
-        ("endpointslices", "default", "discovery.k8s.io"),
-    ]
-    for resource, namespace, group in targets:
-        for operation in ("CREATE", "UPDATE"):
-            yield _Write(operation, resource, namespace, group, labels={}, is_required=False)
-    for operation, resource in (("CREATE", "nodes"), ("UPDATE", "nodes"), ("UPDATE", "nodes/status")):
-        yield _Write(operation, resource, is_required=False)
+    """Yield the writes of `kubeadm init` and of the control plane, which precede the deletion of the lost Nodes."""
+    for operation in ("CREATE", "UPDATE"):
+        for namespace in ("kube-system", "kube-public"):
+            for resource, group in (("configmaps", ""), ("roles", _RBAC), ("rolebindings", _RBAC)):
+                yield _Write(operation, resource, namespace, group, labels={})
+        for resource in ("clusterroles", "clusterrolebindings"):
+            yield _Write(operation, resource, group=_RBAC, labels={})
+        for resource, group in (("endpoints", ""), ("endpointslices", "discovery.k8s.io")):
+            yield _Write(operation, resource, "default", group, labels={}, is_required=False)
+        yield _Write(operation, "leases", "kube-system", "coordination.k8s.io", {}, is_required=operation == "UPDATE")
+    yield _Write("CREATE", "nodes", is_required=False)
+    yield from _node_setup_writes()
+
+
+def _join_writes() -> Iterator[_Write]:
+    """Yield the writes of `kubeadm token create`, `kubeadm join` and a new kubelet."""
+    yield from _node_setup_writes()
+    yield _Write("UPDATE", "configmaps", "kube-public", labels={})  # The token's signature in cluster-info
+    yield _Write("CREATE", "certificatesigningrequests", group="certificates.k8s.io", labels={})
+    yield _Write("CREATE", "nodes")
+    yield _Write("CREATE", "csinodes", group="storage.k8s.io", labels={})
+    yield _Write("CREATE", "leases", "kube-node-lease", "coordination.k8s.io", labels={})
+
+
+def _node_setup_writes() -> Iterator[_Write]:
+    yield _Write("CREATE", "secrets", "kube-system", labels={})  # The bootstrap token
+    yield _Write("UPDATE", "nodes")
+    yield _Write("UPDATE", "nodes/status")
+    yield _Write("UPDATE", "leases", "kube-node-lease", "coordination.k8s.io", labels={})
 
 
 def _embedded(body: ObjectBody, number: int) -> ObjectBody:

@@ -63,9 +63,9 @@ class KeyCounter:
         with closing(self.connector.connect(endpoint)) as member:
             event_prefixes = self._event_prefixes
             if event_prefixes is None or refresh_event_prefixes:
-                event_prefixes = self._event_prefixes = frozenset(self._find_event_prefixes(member)) | (
-                    event_prefixes or frozenset()
-                )
+                event_prefixes = self._event_prefixes = frozenset(
+                    find_event_prefixes(member, deadline=self.deadline)
+                ) | (event_prefixes or frozenset())
             started = self.clock.monotonic()
             at = self.clock.now()
             total = member.count_keys(deadline=self.deadline)
@@ -88,22 +88,23 @@ class KeyCounter:
     def _count_prefixes(self, member: EtcdMember, prefixes: Iterable[bytes]) -> int:
         return sum(member.count_keys(prefix=prefix, deadline=self.deadline).keys for prefix in prefixes)
 
-    def _find_event_prefixes(self, member: EtcdMember) -> Iterator[bytes]:
-        """Yield the etcd key prefixes under which Kubernetes stores events.
 
-        A Kubernetes cluster can use any top-level prefix, so this method inspects the first key under each top-level
-        prefix.
-        """
-        since = b""
-        for _ in range(_MAX_PREFIXES):
-            key = member.first_key(since=since, deadline=self.deadline)
-            if key is None:
-                return
-            folder = events_folder(key)
-            if folder is not None:
-                yield folder
-            end = len(folder) - len(b"/events/") if folder is not None else key.find(b"/", 1)
-            since = key[:end] + b"0" if end > 0 else key + b"\0"  # "0" follows "/" in ASCII.
+def find_event_prefixes(member: EtcdMember, *, deadline: float) -> Iterator[bytes]:
+    """Yield the etcd key prefixes under which Kubernetes stores events.
+
+    A Kubernetes cluster can use any top-level prefix, so this function inspects the first key under each top-level
+    prefix.
+    """
+    since = b""
+    for _ in range(_MAX_PREFIXES):
+        key = member.first_key(since=since, deadline=deadline)
+        if key is None:
+            return
+        folder = events_folder(key)
+        if folder is not None:
+            yield folder
+        end = len(folder) - len(b"/events/") if folder is not None else key.find(b"/", 1)
+        since = key[:end] + b"0" if end > 0 else key + b"\0"  # "0" follows "/" in ASCII.
 
 
 def _rank(health: MemberHealth | None) -> int:

@@ -12,6 +12,7 @@ from etcd_dr.domain.nodes.environment import unavailable_webhooks_difference
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.plan import API_SERVER
+from etcd_dr.domain.stale_state import fail_open_hint
 from etcd_dr.errors import ApiUnreachable, ConfigError, KubernetesError, MemberTimeout, NodeError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.kubernetes import ApiServer
@@ -19,7 +20,7 @@ from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecut
 
 _UNAUTHORIZED = 401
 _DROPPED_PACKETS_TIMEOUT_SECONDS = 20.0
-UNREACHABLE_WEBHOOK = re.compile(r'failed calling webhook "([^"]+)"')
+_UNREACHABLE_WEBHOOK = re.compile(r'failed calling webhook "([^"]+)"')
 NO_API_ACCESS = "the node has no kube-apiserver or no admin kubeconfig"
 _ETCD_IS_HEALTHY_HINT = "The problem is not in etcd, which has been verified and is serving requests."
 ResultT = TypeVar("ResultT")
@@ -90,18 +91,26 @@ class ApiServerPoller:
         except NodeError:
             log = ()
         webhook_hint = check_webhooks(self).get("closed_webhooks") if "webhook" in message else None
-        if not webhook_hint and (match := UNREACHABLE_WEBHOOK.search(message)):
-            webhook_hint = hint(
-                f"The API server cannot reach the webhook {match[1]}. Check its pods, and the pod network on this node.",
-                "If the webhook blocks the pods that it depends on, set its failurePolicy to Ignore until they run:",
-                ShellCommand("kubectl edit mutatingwebhookconfigurations,validatingwebhookconfigurations"),
-            )
+        if not webhook_hint and (match := _UNREACHABLE_WEBHOOK.search(message)):
+            webhook_hint = self._unreachable_webhook_hint(match[1])
         advice = webhook_hint or hint("Diagnose the node:", ShellCommand(f"etcd-dr doctor --node {self.node}"))
         return NodeFault(
             message,
             subject=self.node,
             next_step=hint(_ETCD_IS_HEALTHY_HINT, str(advice), quote_explaining_lines(log) if quotes_log else ""),
             context={"log": "\n".join(log[-8:])},
+        )
+
+    def _unreachable_webhook_hint(self, name: str) -> str:
+        try:
+            webhooks = self.server.service_webhooks(deadline=self.execution.limits.change_deadline)
+        except KubernetesError:
+            webhooks = ()
+        commands = fail_open_hint(webhook.location for webhook in webhooks if webhook.name == name)
+        return hint(
+            f"The API server cannot reach the webhook {name}. Check its server, and the network on this node.",
+            "If the webhook blocks the pods that it depends on, set its failurePolicy to Ignore:" if commands else "",
+            commands,
         )
 
 

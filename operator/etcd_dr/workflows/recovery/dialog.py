@@ -99,7 +99,8 @@ class RecoveryDialog(Protocol):
 
     def confirm_flags(self, candidate: Candidate) -> None: ...
 
-    def confirm_flag(self, flag: str) -> None: ...
+    def ask_for_flag(self, flag: str, *, is_required: bool) -> bool:
+        """Return whether the user agrees to a flag. Declining cancels the recovery only if the flag is required."""
 
     def confirm_plan(self, plan: Plan) -> None: ...
 

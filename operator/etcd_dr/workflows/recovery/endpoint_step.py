@@ -1,10 +1,13 @@
 """The recovery step that changes the endpoint of a kubeadm cluster's API.
 
-The endpoint appears in three ConfigMaps. On a surviving control-plane node, it also appears in the kubeconfigs and in
-the API server's certificate. Workers are not changed, because etcd-dr has no access to them.
+The endpoint appears in three ConfigMaps of kubeadm, and in the settings of some add-ons. On a surviving control-plane
+node, it also appears in the kubeconfigs and in the API server's certificate. Workers are not changed, because etcd-dr
+has no access to them.
 """
 
 from __future__ import annotations
+
+from collections.abc import Collection
 
 from etcd_dr.domain.nodes.keys import certificate_hosts
 from etcd_dr.domain.nodes.kubeadm import (
@@ -17,14 +20,17 @@ from etcd_dr.domain.nodes.kubeadm import (
     replace_server,
 )
 from etcd_dr.domain.nodes.manifest_edits import api_server_address
+from etcd_dr.domain.recovery.endpoint_references import SEARCHED_COLLECTIONS, EndpointChange
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.steps import CheckMachines, UpdateEndpoint
+from etcd_dr.domain.recovery.worker_tasks import names_in
 from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, KUBERNETES_DIRECTORY
-from etcd_dr.errors import NodeFault
+from etcd_dr.errors import KubernetesError, NodeFault
 from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.kubeadm_access import (
     call_api,
+    checked_facts,
     planned_setup,
     read_live_settings,
     run_kubeadm,
@@ -50,7 +56,12 @@ def update_endpoint(step: UpdateEndpoint, execution: RecoveryExecution) -> StepF
         _reissue_certificate(node, settings, endpoint_host(new), execution)
         _update_kubeconfigs(node, old, new, execution)
     call_api(execution, lambda objects: _update_objects(objects, settings, old, new, execution))
-    return {"before": old, "endpoint": new}
+    # The user has agreed to these changes only if the check has announced them.
+    only = None if "endpoint_settings" in checked_facts(execution) else ()
+    change = EndpointChange(old, new)
+    deadline = execution.limits.change_deadline
+    outdated = call_api(execution, lambda objects: update_references(objects, change, only=only, deadline=deadline))
+    return {"before": old, "endpoint": new, "outdated_objects": ", ".join(outdated)}
 
 
 def undo_update_endpoint(step: UpdateEndpoint, execution: RecoveryExecution) -> StepFacts:
@@ -62,11 +73,35 @@ def undo_update_endpoint(step: UpdateEndpoint, execution: RecoveryExecution) -> 
     if execution.plan.expected is None:  # Otherwise, the abort discards the data that contains the ConfigMaps.
         settings = read_live_settings(execution).with_endpoint(old)
         call_api(execution, lambda objects: _update_objects(objects, settings, new, old, execution))
+        updated = names_in(checked_facts(execution), "endpoint_settings")
+        change = EndpointChange(new, old)
+        call_api(execution, lambda objects: update_references(objects, change, only=updated, deadline=deadline))
     for name in step.nodes:
         for path in _KUBECONFIGS:
             execution.node(name).revert_file(path, recovery_id=execution.recovery_id, deadline=deadline)
         execution.kubeadm_node(name).restart_kubelet(deadline=deadline)
     return {"endpoint": old}
+
+
+def update_references(
+    objects: ClusterObjects, change: EndpointChange, *, only: Collection[str] | None = None, deadline: float
+) -> list[str]:
+    """Update the known settings of all objects, or `only` of these. Return the objects that keep the old address."""
+    outdated = []
+    for path in SEARCHED_COLLECTIONS.values():
+        for reference in change.find_references(objects.list_objects(path, deadline=deadline)):
+            is_updated = reference.has_known_settings and (only is None or reference.label in only)
+            try:
+                if is_updated:
+                    objects.replace_object(change.apply(reference.stored), deadline=deadline)
+            except KubernetesError as error:
+                is_rejected = error.context.get("status") in (400, 403, 422) or "webhook" in error.message
+                if not is_rejected:
+                    raise
+                is_updated = False  # The object is immutable, or a policy protects it.
+            if reference.has_other_mentions or not is_updated:
+                outdated.append(reference.label)
+    return outdated
 
 
 def _endpoints(execution: RecoveryExecution) -> tuple[str, str]:

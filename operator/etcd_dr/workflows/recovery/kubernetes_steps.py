@@ -23,13 +23,14 @@ from etcd_dr.errors import KubernetesError, NodeError, NodeFault
 from etcd_dr.ports.kubernetes import ApiServer
 from etcd_dr.workflows.recovery.api_server import (
     NO_API_ACCESS,
-    UNREACHABLE_WEBHOOK,
     ApiServerInaccessible,
     ApiServerPoller,
     check_webhooks,
     open_api_server,
 )
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.webhook_steps import list_relaxed_webhooks
+from etcd_dr.workflows.recovery.worker_reports import HEARTBEAT_WAIT_SECONDS, await_workers, find_stranded_webhooks
 
 _LEADER_ELECTED_COMPONENTS = ("kube-controller-manager", "kube-scheduler")
 _FAILED_POD_PAUSE_SECONDS = 5.0
@@ -65,7 +66,8 @@ def start_first_node(step: steps.StartFirstApiServer, execution: RecoveryExecuti
             released = poller.poll(lambda server: _release_stale_leases(server, execution))
             writers = node.lift_fence(recovery_id=execution.recovery_id, deadline=step.deadline_seconds)
             facts = {"writers": ", ".join(writers), "ended_leases": ", ".join(released), "asked": step.node}
-            return facts | _run_test_pod(poller)
+            # Workers may reach only the API servers that have not started yet.
+            return facts | _run_test_pod(poller, avoids_stranded_webhooks=False)
     except ApiServerInaccessible as reason:
         return {"not_asked": str(reason)}
     except NodeError as error:
@@ -135,23 +137,23 @@ def verify_kubernetes(step: steps.VerifyKubernetes, execution: RecoveryExecution
     return _query_any_api_server(step, execution, _run_test_pod)
 
 
-def _run_test_pod(poller: ApiServerPoller) -> StepFacts:
+def _run_test_pod(poller: ApiServerPoller, *, avoids_stranded_webhooks: bool = True) -> StepFacts:
     execution = poller.execution
     name = f"etcd-dr-{execution.recovery_id.lower()}"
     limits = execution.limits
     last_failure = ""
-    are_workers_disconnected = "endpoint" in (execution.facts_of(steps.UpdateEndpoint) or {})
+    clock = execution.context.clock
+    stranded: list[str] = []
+    checked_at = clock.monotonic()
 
     def advance_test(server: ApiServer) -> StepFacts:
-        nonlocal last_failure
-        try:
-            trial = server.advance_trial(name, deadline=_ADMISSION_SECONDS)
-        except KubernetesError as error:
-            if are_workers_disconnected and UNREACHABLE_WEBHOOK.search(error.message):
-                return {
-                    "pod_refused": f"{error.message}. The webhook may need the workers, which have the old endpoint"
-                }
-            raise
+        nonlocal last_failure, stranded, checked_at
+        if avoids_stranded_webhooks and clock.monotonic() - checked_at >= HEARTBEAT_WAIT_SECONDS:
+            since = _restored_revision(execution)
+            webhooks = find_stranded_webhooks(server, since=since, deadline=limits.change_deadline)
+            stranded = [webhook.name for webhook in webhooks]
+            checked_at = clock.monotonic()
+        trial = server.advance_trial(name, stranded=stranded, deadline=_ADMISSION_SECONDS)
         if trial.failure:
             last_failure = f"; the previous test pod failed on {trial.node} ({trial.failure})"
             execution.ports.pause(_FAILED_POD_PAUSE_SECONDS)
@@ -159,7 +161,8 @@ def _run_test_pod(poller: ApiServerPoller) -> StepFacts:
             raise ConditionNotMet(trial.missing + last_failure)
         if trial.rejection:
             return {"pod_refused": trial.rejection}
-        return {"pod_ran_on": trial.node, "pod_ran_at": execution.context.clock.now().isoformat()}
+        avoided = {"pod_avoided_webhook": trial.avoided_webhook} if trial.avoided_webhook else {}
+        return {"pod_ran_on": trial.node, "pod_ran_at": clock.now().isoformat(), **avoided}
 
     facts = poller.poll(advance_test)
     if problem := poller.poll(lambda server: server.delete_trial(name, deadline=limits.change_deadline)):
@@ -175,21 +178,32 @@ def await_nodes(step: steps.AwaitNodes, execution: RecoveryExecution) -> StepFac
     restored_revision = _restored_revision(execution)
     limits = execution.limits
 
-    def check(server: ApiServer, hosts: Mapping[str, str]) -> StepFacts:
+    def check(server: ApiServer, hosts: Mapping[str, str]) -> None:
         pods = server.api_server_pods(deadline=limits.call_deadline)
         if problems := control_plane_problems(pods, hosts, since=restored_revision):
             raise ConditionNotMet("; ".join(problems))
+
+    def list_silent_nodes(server: ApiServer) -> StepFacts:
         unresponsive = server.unresponsive_nodes(since=restored_revision, deadline=limits.call_deadline)
         return {"silent_nodes": ", ".join(unresponsive) or None}
 
     def query(poller: ApiServerPoller) -> StepFacts:
         accesses = {node: execution.kubelet_node(node).api_access(deadline=limits.node_deadline) for node in step.nodes}
         hosts = {node: access.host for node, access in accesses.items() if access is not None}
-        facts = poller.poll(partial(check, hosts=hosts)) | check_webhooks(poller) | _check_operator(poller)
-        if not relaxes_webhooks(execution.plan):  # The restored snapshot may have been taken during a recovery.
+        poller.poll(partial(check, hosts=hosts))
+        has_new_machines = execution.facts_of(steps.CheckMachines) is not None
+        facts = await_workers(poller, since=restored_revision) if has_new_machines else {}
+        facts |= poller.poll(list_silent_nodes) | _check_operator(poller)
+        if not facts.get("stranded_webhooks"):  # Otherwise, the webhooks return with the workers.
+            facts |= check_webhooks(poller)
+        if not relaxes_webhooks(execution.plan):
+            # The snapshot may have been taken during a recovery. A running cluster may still need its exemptions.
+            if execution.plan.expected is not None:
+                with suppress(KubernetesError):
+                    poller.server.set_webhook_exemptions((), deadline=limits.change_deadline)
             with suppress(KubernetesError):
-                poller.server.set_webhook_exemptions((), deadline=limits.change_deadline)
-        if execution.facts_of(steps.CheckMachines) is not None:
+                facts |= list_relaxed_webhooks(poller.server, execution)
+        if has_new_machines:
             with suppress(KubernetesError):  # The operator also works with all replicas on one node.
                 poller.server.objects.spread_operator(deadline=limits.change_deadline)
         if unchecked := [f"{node}: {NO_API_ACCESS}" for node in step.nodes if node not in hosts]:

@@ -10,7 +10,12 @@ from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.readiness.kit import skipped_check
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.kubeadm_steps import with_webhook_steps
-from etcd_dr.domain.recovery.machine_findings import RELAX_WEBHOOKS_FLAG, describe_machines, needs_consent
+from etcd_dr.domain.recovery.machine_findings import (
+    RELAX_WEBHOOKS_FLAG,
+    describe_machines,
+    is_deadlock_certain,
+    needs_consent,
+)
 from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.workload_plan import deletable_nodes, require_no_destruction, with_deleted_nodes
@@ -78,8 +83,10 @@ def _obtain_consent(plan: Plan, checked: CheckedSteps, request: RestoreRequest, 
     if request.yes:
         require_no_destruction(plan)
     else:
-        if needs_consent(checked.machine_facts or {}, plan):
-            dialog.confirm_flag(RELAX_WEBHOOKS_FLAG)
+        facts = checked.machine_facts or {}
+        if needs_consent(facts, plan) and dialog.ask_for_flag(
+            RELAX_WEBHOOKS_FLAG, is_required=is_deadlock_certain(facts)
+        ):
             plan = plan.model_copy(update={"steps": with_webhook_steps(plan.steps)})
         if (nodes := deletable_nodes(plan)) and dialog.ask_to_delete_nodes(nodes):
             plan = with_deleted_nodes(plan, nodes)

@@ -10,11 +10,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 
 from etcd_dr.concurrency import start_call
+from etcd_dr.domain.objects.relaxed_webhooks import CONDITION_NAME, restore_webhooks_hint
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.machine_findings import exemptions_of
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.webhook_deadlocks import CONDITION_NAME, WebhookExemption
+from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption
+from etcd_dr.domain.recovery.worker_tasks import names_in
 from etcd_dr.errors import EtcdDrError, KubernetesError
 from etcd_dr.ports.kubernetes import ApiServer
 from etcd_dr.workflows.recovery.api_server import ApiServerInaccessible, open_api_server
@@ -39,8 +41,17 @@ def undo_relax_webhooks(_: steps.RelaxWebhooks, execution: RecoveryExecution) ->
 
 
 def restore_webhooks(_: steps.RestoreWebhooks, execution: RecoveryExecution) -> StepFacts:
-    _set_exemptions((), execution)
-    return {}
+    """Restore the webhooks, except for those that are down until a worker has joined, and would block that worker."""
+    checked = checked_facts(execution)
+    stranded = names_in(execution.facts_of(steps.AwaitNodes) or {}, "stranded_webhooks")
+    needed = {exemption.webhook for exemption in exemptions_of(checked, "worker_webhooks")}.intersection(stranded)
+    _set_exemptions([exemption for exemption in exemptions_of(checked) if exemption.webhook in needed], execution)
+    return call_server(execution, lambda server: list_relaxed_webhooks(server, execution))
+
+
+def list_relaxed_webhooks(server: ApiServer, execution: RecoveryExecution) -> StepFacts:
+    relaxed = server.relaxed_webhooks(deadline=execution.limits.change_deadline)
+    return {"webhooks_to_restore": restore_webhooks_hint(relaxed)} if relaxed else {}
 
 
 def relaxed_phases(plan: Plan) -> range:

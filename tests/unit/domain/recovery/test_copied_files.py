@@ -92,3 +92,8 @@ def test_lists_the_mount_points_that_the_kubelet_does_not_create(
     path: str, kind: str, directories: list[str], files: list[str]
 ) -> None:
     assert find_mount_points([static_pod("kube-apiserver", mounts={path: kind})]) == (directories, files)
+
+
+@pytest.mark.parametrize("setting", ["vip_servicesinterface", "bgp_routerinterface", "bgp_sourceif"])
+def test_finds_every_interface_that_kube_vip_needs(setting: str) -> None:
+    assert find_interfaces(KUBE_VIP, kube_vip("admin.conf", vip_interface="lo", **{setting: "ens3"})) == ["ens3", "lo"]

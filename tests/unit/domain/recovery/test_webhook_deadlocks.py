@@ -8,7 +8,14 @@ from typing import Any
 import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
-from builders.webhook_cluster import POD_RULE, cluster_objects, webhook_configuration
+from builders.webhook_cluster import (
+    POD_RULE,
+    cluster_objects,
+    except_namespaces,
+    manifest,
+    selector,
+    webhook_configuration,
+)
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.objects.body import ObjectBody
 from etcd_dr.domain.objects.stored import StoredObject
@@ -23,11 +30,20 @@ OLD_NAME = {"is_total_loss": True, "needs_network_pods": False}
 SURVIVOR = {"is_total_loss": False, "needs_network_pods": True}
 EVERYWHERE = {"namespaceSelector": {}}
 CONDITIONAL = {"matchConditions": [{"name": "own", "expression": "true"}]}
+LOST_SITE = OLD_NAME | {"lost_workers": {"worker"}}
+ISTIO = EVERYWHERE | {"objectSelector": selector("sidecar.istio.io/inject", "In", "true")}
+GATEKEEPER = EVERYWHERE | {"rules": [POD_RULE | {"resources": ["namespaces"]}]}
+RANCHER = EVERYWHERE | {"rules": [POD_RULE | {"resources": ["secrets"]}]}
+LONGHORN = {"rules": [POD_RULE | {"resources": ["nodes"], "operations": ["UPDATE"]}]}
 
 
-def predict(situation: dict[str, bool], webhook_node: str = "worker", **webhook: Any) -> list[WebhookExemption]:
+def stored(document: dict[str, Any]) -> StoredObject:
+    return StoredObject(document["apiVersion"], document["kind"], f"{document['kind'].lower()}s", ObjectBody(document))
+
+
+def predict(situation: dict[str, Any], webhook_node: str = "worker", **webhook: Any) -> list[WebhookExemption]:
     manifests = [*cluster_objects(webhook_node=webhook_node), webhook_configuration(**webhook)]
-    records = ClusterRecords([StoredObject(m["apiVersion"], m["kind"], "", ObjectBody(m)) for m in manifests])
+    records = ClusterRecords(list(map(stored, manifests)))
     return predict_deadlocks(records, lost_nodes={"cp2"}, **situation)
 
 
@@ -54,11 +70,28 @@ def plan_for(lost: list[str], **options: Any) -> Plan:
         (OLD_NAME, "cp2", EVERYWHERE, [("pods", "policy")]),
         (SURVIVOR, "worker", EVERYWHERE, []),
         (SURVIVOR, "cp2", {}, []),
+        (SURVIVOR | {"lost_workers": {"worker"}}, "worker", {}, [("pods", "network")]),
+        (LOST_SITE | {"has_joins": True}, "worker", {}, [("pods", "network")]),
+        (LOST_SITE, "another-worker", EVERYWHERE, []),
+        (LOST_SITE, "worker", GATEKEEPER, []),
+        (LOST_SITE, "worker", ISTIO, []),
+        (NEW_NAME, "cp2", ISTIO, []),
+        (NEW_NAME, "worker", RANCHER, [("secrets", "kube-system")]),
+        (OLD_NAME, "cp2", RANCHER, [("secrets", "kube-system")]),
+        (LOST_SITE, "worker", RANCHER, [("secrets", "kube-system")]),
+        (NEW_NAME, "worker", LONGHORN, [("nodes", "")]),
+        (LOST_SITE, "worker", LONGHORN, [("nodes", "")]),
+        (
+            NEW_NAME | {"updated_objects": [stored(manifest("apps/v1", "DaemonSet", "network/flannel"))]},
+            "worker",
+            {"rules": [POD_RULE | {"apiGroups": ["apps"], "resources": ["*"], "operations": ["UPDATE"]}]},
+            [("daemonsets", "network")],
+        ),
         (SURVIVOR, "cp2", EVERYWHERE, [("pods", "policy")]),
     ],
 )
 def test_exempts_only_the_writes_that_make_the_webhook_reachable(
-    situation: dict[str, bool], webhook_node: str, webhook: dict[str, Any], scopes: list[tuple[str, str]]
+    situation: dict[str, Any], webhook_node: str, webhook: dict[str, Any], scopes: list[tuple[str, str]]
 ) -> None:
     exemptions = predict(situation, webhook_node, **webhook)
 
@@ -97,3 +130,25 @@ def test_webhooks_are_relaxed_until_the_nodes_are_ready_but_not_in_the_final_sna
     kinds = ["check-machines", "relax-webhooks", "record-nodes", "await-nodes", "restore-webhooks", "take-snapshot"]
     assert [phases[kind] for kind in kinds] == sorted({phases[kind] for kind in kinds})
     assert Plan.model_validate_json(plan.model_dump_json()).digest == plan.digest
+
+
+def test_a_webhook_on_lost_workers_blocks_their_replacements_but_not_a_reused_node() -> None:
+    [exemption] = predict(LOST_SITE, **EVERYWHERE)
+
+    assert exemption.scopes == (("pods", "network"), ("pods", "policy"))
+    assert exemption.blocks_workers
+    assert not exemption.is_required
+
+
+@pytest.mark.parametrize(("skipped", "expected"), [("policy", []), ("default", ["policy", "monitoring"])])
+def test_two_webhooks_are_relaxed_only_if_each_blocks_the_other(skipped: str, expected: list[str]) -> None:
+    second = webhook_configuration(
+        clientConfig={"service": {"namespace": "monitoring", "name": "webhook"}},
+        namespaceSelector=except_namespaces("monitoring", "network", skipped),
+    )
+    first = webhook_configuration(namespaceSelector=except_namespaces("policy", "network"))
+    manifests = [*cluster_objects(), manifest("v1", "Service", "monitoring/webhook"), second, first]
+
+    exemptions = predict_deadlocks(ClusterRecords(list(map(stored, manifests))), lost_nodes=(), **LOST_SITE)
+
+    assert [namespace for exemption in exemptions for _, namespace in exemption.scopes] == expected
