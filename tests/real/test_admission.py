@@ -6,23 +6,28 @@ The webhook's Service lacks the webhook's port, so every call fails at once, wit
 from __future__ import annotations
 
 import base64
+import shlex
+import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from builders.command_line import CommandLine
 from builders.webhook_cluster import (
     CONTAINERS,
     NETWORK_LABELS,
     POD_RULE,
+    WEBHOOK_LABELS,
     cluster_objects,
     except_namespaces,
     manifest,
     selector,
     webhook_configuration,
+    workload,
 )
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.control_plane import KubeApiServer
@@ -30,9 +35,13 @@ from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.adapters.kubernetes.pod_trial import PodTrials
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.recovery.cluster_records import COLLECTIONS, ClusterRecords
+from etcd_dr.domain.recovery.endpoint_references import SEARCHED_COLLECTIONS, EndpointChange
 from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption, predict_deadlocks
-from etcd_dr.domain.stale_state import WEBHOOK_KINDS
+from etcd_dr.domain.stale_state import WEBHOOK_KINDS, fail_open_hint
 from etcd_dr.errors import KubernetesError
+from etcd_dr.hints import hint_commands
+from etcd_dr.workflows.recovery.endpoint_step import update_references
+from etcd_dr.workflows.recovery.worker_reports import find_stranded_webhooks
 from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.local_cluster import EtcdBinaries, to_base64
@@ -113,12 +122,14 @@ def policy(expression: str, *, operation: str = "CREATE", reason: str = "Invalid
     ]
 
 
-def read_records(server: KubeApiserver, api: KubernetesApi) -> list[ClusterRecords]:
+def read_records(
+    server: KubeApiserver, api: KubernetesApi, collections: Mapping[bytes, str] = COLLECTIONS
+) -> list[ClusterRecords]:
     """Return the objects as protobuf from etcd, and as JSON from the API."""
     stored = []
     listed = []
     with server.etcd.gateway() as gateway:
-        for part, path in COLLECTIONS.items():
+        for part, path in collections.items():
             keys = {"key": to_base64(b"/registry" + part), "range_end": to_base64(b"/registry" + part + b"~")}
             for entry in gateway.call("/v3/kv/range", keys).get("kvs", ()):
                 stored.append(read_object(base64.b64decode(entry["key"]), base64.b64decode(entry["value"])))
@@ -227,3 +238,139 @@ def test_reports_a_test_namespace_that_may_not_be_deleted(api: KubernetesApi) ->
 
     with enforced(api, *policy("true", operation="DELETE")):
         assert "/namespaces/kept" in trials.delete("kept", deadline=SECONDS)
+
+
+def test_the_test_pod_needs_no_namespace_if_a_webhook_for_namespaces_is_down(api: KubernetesApi) -> None:
+    trials = PodTrials(api, host="127.0.0.1")
+    with enforced(api, with_marker(webhook_configuration(rules=[POD_RULE | {"resources": ["namespaces"]}]))):
+        trials.advance("gatekeeper", API_SERVER_POD, deadline=SECONDS)
+
+        assert namespaces_with_pods(api, "gatekeeper") == ["default"]
+        assert trials.delete("gatekeeper", deadline=SECONDS) == ""
+
+
+def test_the_test_pod_avoids_only_a_stranded_webhook(api: KubernetesApi) -> None:
+    trials = PodTrials(api, host="127.0.0.1")
+    with enforced(api, with_marker(webhook_configuration())):
+        with pytest.raises(KubernetesError, match="failed calling webhook"):
+            trials.advance("stranded", API_SERVER_POD, stranded=["policy.example.com"], deadline=SECONDS)
+
+        trial = trials.advance("stranded", API_SERVER_POD, stranded=["pods.policy.example.com"], deadline=SECONDS)
+
+        assert trial.avoided_webhook == "pods.policy.example.com"
+        assert namespaces_with_pods(api, "stranded") == ["kube-system"]
+
+
+@contextmanager
+def existing(api: KubernetesApi, *documents: dict[str, Any]) -> Iterator[int]:
+    """Create objects temporarily, and yield the revision of the last one."""
+    created = [api.create(collection_of(document), document, seconds=SECONDS) for document in documents]
+    try:
+        yield int(created[-1]["metadata"]["resourceVersion"])
+    finally:
+        for document in documents:
+            api.delete(f"{collection_of(document)}/{document['metadata']['name']}", grace_seconds=0, seconds=SECONDS)
+
+
+def test_a_webhook_is_stranded_until_the_node_of_its_pod_reports(server: KubeApiserver, api: KubernetesApi) -> None:
+    addresses = [{"type": "Hostname", "address": "worker"}, {"type": "InternalIP", "address": "127.0.0.4"}]
+    status = {"addresses": addresses, "daemonEndpoints": {"kubeletEndpoint": {"Port": 10251}}}
+    pod = manifest(
+        "v1", "Pod", "policy/a", labels=WEBHOOK_LABELS, spec={"nodeName": "worker", "containers": CONTAINERS}
+    )
+    lease = manifest("coordination.k8s.io/v1", "Lease", "kube-node-lease/worker")
+    with existing(
+        api, manifest("v1", "Node", "worker", status=status), pod, lease, webhook_configuration()
+    ) as restored:
+        for records in read_records(server, api):
+            assert records.worker_kubelets["worker"] == ("127.0.0.4", 10251)
+        [stranded] = find_stranded_webhooks(KubeApiServer(api), since=restored, deadline=SECONDS)
+        assert stranded.name == "pods.policy.example.com"
+
+        api.merge(f"{collection_of(lease)}/worker", {"spec": {"holderIdentity": "worker"}})
+
+        assert find_stranded_webhooks(KubeApiServer(api), since=restored, deadline=SECONDS) == []
+
+
+@pytest.mark.parametrize("kind", WEBHOOK_KINDS)
+@pytest.mark.parametrize("conditions", [[], [{"name": "own", "expression": "true"}]])
+def test_status_reports_a_relaxed_webhook_until_its_command_has_restored_it(
+    server: KubeApiserver,
+    api: KubernetesApi,
+    stock_program: Callable[[str], Path],
+    tmp_path: Path,
+    kind: str,
+    conditions: list[dict[str, str]],
+) -> None:
+    cli = CommandLine(tmp_path, {"XDG_STATE_HOME": str(tmp_path)})
+    tls = server.etcd.client_tls
+    etcd_flags = (
+        "--endpoints",
+        *server.etcd.endpoints,
+        "--cacert",
+        tls.ca,
+        "--cert",
+        tls.certificate,
+        "--key",
+        tls.key,
+    )
+    client = KubeApiServer(api)
+    configuration = with_marker(webhook_configuration(kind, matchConditions=conditions))
+    path = f"{collection_of(configuration)}/policy"
+
+    def follow(advice: str) -> None:
+        for command in hint_commands(advice):
+            flags = [f"--kubeconfig={server.admin_kubeconfig}", f"--cache-dir={tmp_path}"]
+            subprocess.run([stock_program("kubectl"), *flags, *shlex.split(command)[1:]], check=True)
+
+    def status_advice() -> str:
+        [status] = cli("status", *etcd_flags, "--store", cli.store, "-o", "json").document["clusters"]
+        findings = status["health"]["findings"]
+        return "".join(finding["next_step"] for finding in findings if finding["code"] == "kubernetes.webhook_relaxed")
+
+    with enforced(api, configuration):
+        original = api.get(path)["webhooks"]
+        client.set_webhook_exemptions(predict(read_records(server, api)[0]), deadline=SECONDS)
+        follow(fail_open_hint([client.service_webhooks(deadline=SECONDS)[1].location]))
+        [relaxed] = client.relaxed_webhooks(deadline=SECONDS)
+        assert relaxed.webhooks == ("pods.policy.example.com", "marker.example.com")
+
+        advice = status_advice()
+        for _ in range(2):  # The webhook's own controller may have restored it already.
+            follow(advice)
+
+        assert api.get(path)["webhooks"] == original
+        assert "annotations" not in api.get(path)["metadata"]
+        assert status_advice() == ""
+
+
+def test_finds_and_updates_the_old_endpoint_in_config_maps_and_pod_templates(
+    server: KubeApiserver, api: KubernetesApi
+) -> None:
+    change = EndpointChange("old.invalid:6443", "new.invalid:8443")
+    settings = {"KUBERNETES_SERVICE_HOST": "old.invalid", "KUBERNETES_SERVICE_PORT": "6443"}
+    env = [{"name": name, "value": value} for name, value in settings.items()]
+    env.append({"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}})
+    pod = {"containers": CONTAINERS, "initContainers": [CONTAINERS[0] | {"name": "init", "env": env}]}
+    job = {"restartPolicy": "Never", "containers": [CONTAINERS[0] | {"args": ["--nfs=old.invalid"]}]}
+    schedule = {"schedule": "@daily", "jobTemplate": {"spec": {"template": {"spec": job}}}}
+    documents = [
+        manifest("v1", "ConfigMap", "network/calico", data=settings),
+        *(workload(kind, "network/cilium", NETWORK_LABELS, pod) for kind in ("DaemonSet", "Deployment", "StatefulSet")),
+        manifest("v1", "ConfigMap", "network/immutable", data=settings, immutable=True),
+        manifest("batch/v1", "CronJob", "network/backup", spec=schedule),
+    ]
+    labels = [f"{document['kind']} network/{document['metadata']['name']}" for document in documents]
+
+    def assert_found(search: EndpointChange, expected: list[str]) -> None:
+        for records in read_records(server, api, SEARCHED_COLLECTIONS):
+            assert {reference.label for reference in search.find_references(records.objects)} == set(expected)
+
+    with existing(api, *documents):
+        assert_found(change, labels)
+
+        outdated = update_references(KubeApiServer(api).objects, change, deadline=SECONDS)
+
+        assert outdated == labels[-2:]
+        assert_found(change, outdated)
+        assert_found(EndpointChange(change.new, change.old), labels[:-2])

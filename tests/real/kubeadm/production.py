@@ -146,8 +146,8 @@ class ProductionSite(KubeadmSite):
         self._authority = self.network.directory / "old-ca.crt"
         self._authority.write_bytes((self.machines[0].disk / "etc/kubernetes/pki/ca.crt").read_bytes())
 
-    def kubectl(self, *args: str, stdin: str | None = None) -> str:
-        return self.cluster.kubectl(*args, node=self.machines[0].name, stdin=stdin)
+    def kubectl(self, *args: str, stdin: str | None = None, seconds: float = 120) -> str:
+        return self.cluster.kubectl(*args, node=self.machines[0].name, stdin=stdin, seconds=seconds)
 
     def get_json(self, *args: str) -> dict[str, Any]:
         return self.cluster.get_json(*args, node=self.machines[0].name)
@@ -179,6 +179,12 @@ class ProductionSite(KubeadmSite):
         if operator_image.exists():  # In production, a registry would supply it.
             self.cluster.distribute_image(new, operator_image)
         return " ".join(f"--new-node {machine.name}={machine.address}" for machine in machines)
+
+    def replace_workers(self, name: str, number: int) -> Machine:
+        """Destroy all workers, and return a blank machine that has not joined yet."""
+        self.cluster.destroy(*self._workers)
+        self._workers = (name,)
+        return self._boot_blank(name, number)
 
     def _boot_blank(self, name: str, number: int) -> Machine:
         machine = self._boot(name, number)
@@ -247,7 +253,7 @@ class ProductionSite(KubeadmSite):
         Each API server must admit one of the pods, so it must reach the webhook.
         """
         names = [machine.name for machine in self.machines if machine.is_on]
-        addons.fetch_page_from_new_pods(self.cluster, {WORKER: names[0]} | {name: name for name in names})
+        addons.fetch_page_from_new_pods(self.cluster, {self._workers[0]: names[0]} | {name: name for name in names})
 
     def wait_for_scheduled_snapshot(self, user: User, *, min_revision: int = 0) -> None:
         """Wait for a new verified snapshot of the operator, and assert that it is sufficient for a rebuild."""

@@ -195,7 +195,7 @@ class TerminalDialog:
         )
 
     def ask_to_match_version(self, comparison: VersionComparison) -> bool:
-        [version] = comparison.restored.kubernetes_versions
+        version = comparison.restored.kubernetes_label
         self._draw(
             "",
             as_sentence(describe_difference(comparison)),

@@ -120,7 +120,9 @@ def predict_deadlocks(
     namespaces = {namespace.name: namespace.labels for namespace in records.of_kind("Namespace")}
     network = list(_network_writes(records))
     startup = list(_startup_writes()) if is_total_loss else []
-    startup += (_Write("UPDATE", obj.resource, obj.namespace, obj.group, obj.labels) for obj in updated_objects)
+    for stored in updated_objects:
+        is_network = any(write.namespace == stored.namespace for write in network)
+        startup.append(_Write("UPDATE", stored.resource, stored.namespace, stored.group, stored.labels, is_network))
     new_node = [*_join_writes(), *network]
     node_addresses = {address for node in records.nodes for address in node.addresses}
     webhooks = [(webhook, _find_backends(records, *webhook.service)) for webhook in _closed_webhooks(records)]

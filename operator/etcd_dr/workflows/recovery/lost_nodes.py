@@ -35,12 +35,13 @@ def describe_nodes(
     updated = [reference.stored for reference in references if reference.has_known_settings]
     unreachable = _find_unreachable_workers(step.machines[0].node, records, execution)
     has_joins = len(step.machines) > 1
+    replaces_daemons = any(stored.kind == "DaemonSet" for stored in updated)
     exemptions = predict_deadlocks(
         records,
         lost_nodes={node.name for node in lost if node is not reused},
         lost_workers=unreachable,
         is_total_loss=not step.donor,
-        needs_network_pods=reused is None or bool(updated) or (disconnects_workers and has_joins),
+        needs_network_pods=reused is None or replaces_daemons or (disconnects_workers and has_joins),
         has_joins=has_joins,
         updated_objects=updated,
     )

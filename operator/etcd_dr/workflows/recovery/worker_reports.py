@@ -48,11 +48,12 @@ def await_workers(poller: ApiServerPoller, *, since: int) -> StepFacts:
             return {}
         if missing - unreachable and not are_disconnected and clock.monotonic() < waits_until:
             raise ConditionNotMet("waiting for the workers to report their status")
+        lost = missing & unreachable if are_disconnected else missing
         return {
-            "missing_workers": ", ".join(sorted(missing & unreachable if are_disconnected else missing)),
+            "missing_workers": ", ".join(sorted(lost)),
             "reporting_workers": len(workers & reporting),
             "stranded_webhooks": ", ".join(webhook.name for webhook in stranded),
-            "webhooks_to_relax": _relax_advice(stranded, execution),
+            "webhooks_to_relax": _relax_advice(stranded, execution) if lost or unreachable else "",
         }
 
     return poller.poll(check)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import io
 import json
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
+from builders.restore_output import restore_choice
 from builders.webhook_cluster import (
     POD_RULE,
     cluster_objects,
@@ -16,6 +19,10 @@ from builders.webhook_cluster import (
     selector,
     webhook_configuration,
 )
+from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.cli.output import Screen
+from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.objects.body import ObjectBody
 from etcd_dr.domain.objects.stored import StoredObject
@@ -24,12 +31,17 @@ from etcd_dr.domain.recovery.cluster_records import ClusterRecords
 from etcd_dr.domain.recovery.machine_findings import describe_machines, needs_consent
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption, predict_deadlocks
+from etcd_dr.errors import Cancelled
+from etcd_dr.workflows.recovery.dialog import RestoreRequest
+from etcd_dr.workflows.recovery.plan_checks import CheckedSteps
+from etcd_dr.workflows.recovery.restore import _obtain_consent
 
 NEW_NAME = {"is_total_loss": True, "needs_network_pods": True}
 OLD_NAME = {"is_total_loss": True, "needs_network_pods": False}
 SURVIVOR = {"is_total_loss": False, "needs_network_pods": True}
 EVERYWHERE = {"namespaceSelector": {}}
 CONDITIONAL = {"matchConditions": [{"name": "own", "expression": "true"}]}
+KUBE_SYSTEM = manifest("v1", "Namespace", "kube-system", labels={"kubernetes.io/metadata.name": "kube-system"})
 LOST_SITE = OLD_NAME | {"lost_workers": {"worker"}}
 ISTIO = EVERYWHERE | {"objectSelector": selector("sidecar.istio.io/inject", "In", "true")}
 GATEKEEPER = EVERYWHERE | {"rules": [POD_RULE | {"resources": ["namespaces"]}]}
@@ -42,7 +54,7 @@ def stored(document: dict[str, Any]) -> StoredObject:
 
 
 def predict(situation: dict[str, Any], webhook_node: str = "worker", **webhook: Any) -> list[WebhookExemption]:
-    manifests = [*cluster_objects(webhook_node=webhook_node), webhook_configuration(**webhook)]
+    manifests = [*cluster_objects(webhook_node=webhook_node), KUBE_SYSTEM, webhook_configuration(**webhook)]
     records = ClusterRecords(list(map(stored, manifests)))
     return predict_deadlocks(records, lost_nodes={"cp2"}, **situation)
 
@@ -152,3 +164,21 @@ def test_two_webhooks_are_relaxed_only_if_each_blocks_the_other(skipped: str, ex
     exemptions = predict_deadlocks(ClusterRecords(list(map(stored, manifests))), lost_nodes=(), **LOST_SITE)
 
     assert [namespace for exemption in exemptions for _, namespace in exemption.scopes] == expected
+
+
+def decline_to_relax(plan: Plan, exemptions: list[WebhookExemption]) -> Plan:
+    facts = {"webhooks": json.dumps([entry.model_dump() for entry in exemptions]), "kubernetes_version": "v1.34.3"}
+    answers = io.StringIO(f"no\n{plan.cluster} {plan.short_digest}\n")
+    prompter = Prompter(answers, Screen(io.StringIO()), subject="prod", cancellation=CancellationSwitch())
+    request = RestoreRequest(choice=restore_choice())
+    dialog = TerminalDialog(mock.Mock(complete_commands=str), request, prompter, verbose=False, is_quiet=True)
+    return _obtain_consent(plan, CheckedSteps(machine_facts=facts), request, dialog)
+
+
+def test_declining_cancels_the_recovery_only_if_the_deadlock_is_certain() -> None:
+    plan = plan_for(ALL_MEMBERS)
+
+    assert decline_to_relax(plan, predict(NEW_NAME, **CONDITIONAL)) == plan
+    assert decline_to_relax(plan, predict(LOST_SITE)) == plan
+    with pytest.raises(Cancelled):
+        decline_to_relax(plan, predict(NEW_NAME))
