@@ -23,10 +23,12 @@ from builders.kubeadm_files import (
 )
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.domain.nodes.kubeadm import KubeadmSettings
+from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.readiness.rebuild import RebuildAnswer, evaluate_rebuild
 from etcd_dr.domain.recovery import machine_checks
 from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.snapshots.companions import CompanionLimits
+from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
@@ -101,7 +103,7 @@ def check(directory: Path, files: Mapping[str, bytes], objects: Mapping[bytes, b
         pytest.param(
             without(NODE, f"{PKI}/ca.key")
             | {f"{MANIFESTS}/kube-controller-manager.yaml": static_pod("manager", ["--cluster-signing-key-file="])},
-            {"rebuild.external_ca": "unknown"},
+            {"rebuild.external_ca": "no"},
             id="external CA",
         ),
     ],
@@ -190,6 +192,50 @@ def test_the_result_is_recorded_when_a_snapshot_is_taken(
     take(env, files, objects)
 
     assert recorded_codes(env) == expected
+
+
+EXTERNAL_CA_NODE = without(NODE, f"{PKI}/ca.key") | {
+    f"{MANIFESTS}/kube-controller-manager.yaml": static_pod("manager", ["--cluster-signing-key-file="])
+}
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later"),
+    [
+        pytest.param(EXTERNAL_CA_NODE, {}, id="external CA"),
+        pytest.param(EXTERNAL_CA_NODE, without(EXTERNAL_CA_NODE, MANIFESTS), id="manifests moved away"),
+        pytest.param({ENCRYPTION: ENCRYPTING_NODE[ENCRYPTION]}, {}, id="only the EncryptionConfiguration"),
+    ],
+)
+def test_a_snapshot_does_not_hide_the_files_of_an_earlier_one(tmp_path: Path, earlier: dict, later: dict) -> None:
+    env = FakeEnvironment(tmp_path)
+    with_files = take(env, earlier)
+    env.clock.advance(60)
+    newest = take(env, later)
+
+    assert find_files_snapshot(newest, env.catalog.snapshots).id == with_files.id
+
+
+def test_an_earlier_snapshot_has_the_key_for_encrypted_settings(tmp_path: Path) -> None:
+    env = FakeEnvironment(tmp_path)
+    objects = OBJECTS | {
+        key: encrypt_value("aescbc", SECRET, value=OBJECTS[key]) for key in OBJECTS if b"/configmaps/" in key
+    }
+    take(env, ENCRYPTING_NODE, objects)
+    env.clock.advance(60)
+    newest = take(env, {}, objects)
+
+    status = evaluate_rebuild(newest, env.catalog.snapshots, remote_stores=frozenset({"main"}))
+
+    assert status.answer is RebuildAnswer.YES
+
+
+@pytest.mark.parametrize(("key_file", "is_external"), [("", True), (f"{PKI}/ca.key", False)])
+def test_the_data_reveals_an_external_ca_without_any_files(tmp_path: Path, key_file: str, is_external: bool) -> None:
+    command = encode_field(3, f"--cluster-signing-key-file={key_file}")
+    objects = OBJECTS | {b"/registry/pods/kube-system/kube-controller-manager-cp1": command}
+
+    assert ("rebuild.external_ca" in check(tmp_path, {}, objects)) == is_external
 
 
 def restore_accepts(config_maps: Mapping[str, Mapping[str, str]], *, etcd_version: str) -> bool:

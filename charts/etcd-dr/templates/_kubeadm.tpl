@@ -66,6 +66,7 @@ directories contain the node's passwords and the volumes of all pods, which the 
   args:
     - /etc/default/kubelet
     - /etc/sysconfig/kubelet
+    - /var/lib/kubelet/config.yaml
     - /var/lib/kubelet/instance-config.yaml
     - /var/lib/kubelet/kubeadm-flags.env
   resources: {{- include "etcd-dr.resources" . | nindent 4 }}

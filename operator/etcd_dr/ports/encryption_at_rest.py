@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider
+
 
 class ValueDecryptor(Protocol):
     def decrypt(self, key: bytes, value: bytes) -> bytes:
@@ -14,7 +16,17 @@ class ValueDecryptor(Protocol):
         """Return whether the key needed to decrypt `value` is available."""
 
 
-ReadKeys = Callable[[bytes, str], ValueDecryptor]
+class ConfiguredKeys(ValueDecryptor, Protocol):
+    """The contents of an EncryptionConfiguration."""
+
+    @property
+    def kms_providers(self) -> Sequence[KmsProvider]: ...
+
+    def with_data_keys(self, data_keys: DataKeys) -> ConfiguredKeys:
+        """Return a copy that also decrypts the values whose keys a KMS plugin has unwrapped."""
+
+
+ReadKeys = Callable[[bytes, str], ConfiguredKeys]
 """Parses an EncryptionConfiguration, given its contents and file name. Raises ConfigError if it is invalid."""
 
 

@@ -9,6 +9,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
 
+from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider, PluginPod, WrappedKey
+from etcd_dr.domain.nodes.kubeadm import NodeRegistration
 from etcd_dr.ports.control_plane import KubeletNode
 
 
@@ -26,6 +28,15 @@ class EndpointProbe:
 
     addresses: tuple[str, ...] | None
     accepts_connections: bool | None
+
+
+@dataclass(frozen=True, slots=True)
+class PluginTrial:
+    """A KMS plugin's pod, the files that it needs, and the settings of the kubelet that runs it."""
+
+    pod: PluginPod
+    files: Mapping[str, MachineFile]
+    kubelet: NodeRegistration
 
 
 @runtime_checkable
@@ -51,6 +62,15 @@ class KubeadmNode(KubeletNode, Protocol):
         """Make systemd start a unit at boot."""
 
     def probe_endpoint(self, host: str, port: int, *, deadline: float) -> EndpointProbe: ...
+
+    def query_kms_plugin(
+        self, provider: KmsProvider, keys: Sequence[WrappedKey], *, trial: PluginTrial | None, deadline: float
+    ) -> DataKeys:
+        """Check that a KMS plugin is healthy, and let it unwrap the keys.
+
+        If the plugin is not running, `trial` runs for the duration of the call. Raises NodeFault if the plugin does not
+        work, and ToolMissing if the node lacks a program for the test.
+        """
 
     def write_work_files(self, files: Mapping[str, bytes], *, recovery_id: str, deadline: float) -> str:
         """Write files to the work directory by their relative paths, and return the directory's absolute path."""

@@ -40,7 +40,7 @@ from etcd_dr.workflows.dependencies import ensure_configured
 if TYPE_CHECKING:
     from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
     from etcd_dr.adapters.platforms.shell import Shell
-    from etcd_dr.ports.encryption_at_rest import ValueDecryptor
+    from etcd_dr.ports.encryption_at_rest import ConfiguredKeys
     from etcd_dr.ports.keys import KeyClient
     from etcd_dr.ports.programs import EtcdPrograms, MemberHost, Restorer
     from etcd_dr.ports.talos import TalosFleet
@@ -273,7 +273,7 @@ def _open_node_shell(section: ControlPlaneSection, context: Context, name: str) 
 def _key_files(target: Target) -> KeyFiles:
     from etcd_dr.workflows.snapshots.key_files import KeyFiles
 
-    def read(body: bytes, subject: str) -> ValueDecryptor:
+    def read(body: bytes, subject: str) -> ConfiguredKeys:
         from etcd_dr.adapters.kubernetes.encryption import read_keys
 
         return read_keys(body, subject)

@@ -4,7 +4,7 @@
   key names need not be unique. As in kube-apiserver, every key whose prefix matches is tried.
 - aescbc uses a 16-byte IV and PKCS#7 padding. aesgcm uses a 12-byte nonce and the full etcd key as additional data.
   secretbox uses a 24-byte nonce and XSalsa20-Poly1305 (apiserver, storage/value/encrypt).
-- KMS keys are stored in an external service, so those objects can be listed but not decrypted.
+- KMS keys are stored in an external service, so those objects can be decrypted only with keys from its plugin.
 - The file is parsed as in kube-apiserver: as JSON, or else as the first YAML document. Key names are always strings,
   and line breaks in base64 are ignored.
 - A Talos machine configuration or secrets bundle stands for the EncryptionConfiguration that Talos derives from it.
@@ -12,11 +12,13 @@
 
 from __future__ import annotations
 
+import copy
 import json
 import re
 import shlex
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -26,13 +28,16 @@ from cryptography.hazmat.primitives.ciphers import Cipher
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.ciphers.algorithms import AES
 from cryptography.hazmat.primitives.ciphers.modes import CBC
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from cryptography.hazmat.primitives.padding import PKCS7
 
 from etcd_dr.adapters.local_files import read_user_file
 from etcd_dr.domain.nodes import talos_secrets
+from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider, KmsValue
 from etcd_dr.domain.nodes.talos_documents import SopsEncryptedError
 from etcd_dr.domain.objects.stored import StoredObject, read_object
-from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, key_entries
+from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, key_entries, kms_providers
 from etcd_dr.domain.yaml_loader import LimitedLoader, exceeded_limit, load_documents
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
@@ -63,15 +68,30 @@ class AtRestDecryptor:
     """
 
     def __init__(
-        self, keys: Iterable[ProviderKey], *, subject: str, on_failure: OnDecryptionFailure | None = None
+        self,
+        keys: Iterable[ProviderKey],
+        *,
+        subject: str,
+        on_failure: OnDecryptionFailure | None = None,
+        kms_providers: Iterable[KmsProvider] = (),
     ) -> None:
         # Try the longest prefix first, because one key may be called `a` and another `a:b`.
         self._keys = sorted(((key.prefix, key) for key in keys), key=lambda pair: -len(pair[0]))
         self._subject = subject
         self._on_failure = on_failure
+        self._data_keys: DataKeys = {}
+        self.kms_providers = tuple(kms_providers)
+
+    def with_data_keys(self, data_keys: DataKeys) -> AtRestDecryptor:
+        decryptor = copy.copy(self)
+        decryptor._data_keys = data_keys  # noqa: SLF001 - the same class
+        return decryptor
 
     def decrypt(self, key: bytes, value: bytes) -> bytes:
         """Decrypt the value of an etcd key. Return it unchanged if it is unencrypted or cannot be decrypted."""
+        if self._data_keys and (encrypted := KmsValue.parse(value)) and encrypted.key in self._data_keys:
+            with suppress(InvalidTag, ValueError):
+                return _decrypt_kms(self._data_keys[encrypted.key], encrypted, key)
         if not value.startswith(ENCRYPTED_PREFIXES):
             return value
         for prefix, encryption_key in self._keys:
@@ -131,6 +151,17 @@ def _decrypt_secretbox(secret: bytes, ciphertext: bytes, _key: bytes) -> bytes:
         raise ValueError(str(error)) from error
 
 
+def _decrypt_kms(secret: bytes, value: KmsValue, key: bytes) -> bytes:
+    if value.has_seed:
+        return _decrypt_aesgcm(HKDFExpand(SHA256(), 32, value.data[:32]).derive(secret), value.data[32:], key)
+    try:
+        return _decrypt_aesgcm(secret, value.data, key)
+    except InvalidTag:
+        if value.key.version != "v1":
+            raise
+        return _decrypt_aescbc(secret, value.data, key)  # Kubernetes 1.24 and earlier
+
+
 _DECRYPTORS: dict[str, Callable[[bytes, bytes, bytes], bytes]] = {
     "aescbc": _decrypt_aescbc,
     "aesgcm": _decrypt_aesgcm,
@@ -161,7 +192,8 @@ def read_encryption_config(path: Path, *, on_failure: OnDecryptionFailure | None
 
 
 def read_keys(body: bytes, subject: str) -> AtRestDecryptor:
-    return AtRestDecryptor(parse_encryption_config(body, subject=subject), subject=subject)
+    keys = parse_encryption_config(body, subject=subject)
+    return AtRestDecryptor(keys, subject=subject, kms_providers=kms_providers(_parse_document(body, subject)))
 
 
 def parse_encryption_config(body: bytes, *, subject: str) -> tuple[ProviderKey, ...]:

@@ -5,20 +5,20 @@ File contents travel in tar archives on standard input and output, so keys never
 
 from __future__ import annotations
 
-import io
 import posixpath
-import tarfile
 from collections.abc import Collection, Mapping, Sequence
 
+from etcd_dr.adapters.platforms.file_archive import pack_files, unpack_files
 from etcd_dr.adapters.platforms.inspection import parse_version_output
 from etcd_dr.adapters.platforms.node import ServiceT, ShellNode
 from etcd_dr.adapters.platforms.scripts import EXIT_CONFLICT, EXIT_NOT_FOUND
 from etcd_dr.adapters.platforms.shell import NodeSession
+from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider, WrappedKey
 from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_MANIFESTS, KUBERNETES_DIRECTORY, MANIFESTS_DIRECTORY
 from etcd_dr.domain.text import collapse_whitespace, escape_unprintable, format_size
 from etcd_dr.errors import NodeFault
 from etcd_dr.hints import hint
-from etcd_dr.ports.kubeadm import EndpointProbe, MachineFile
+from etcd_dr.ports.kubeadm import EndpointProbe, MachineFile, PluginTrial
 
 _STATE_DIRECTORY = "/var/lib/etcd-dr"
 _MAX_READ_BYTES = 32 << 20
@@ -166,7 +166,7 @@ class ShellKubeadmNode(ShellNode[ServiceT]):
                 subject=self.name,
                 next_step=f"Move any large files out of these paths: {', '.join(paths)}",
             )
-        return _unpack(archive) if archive else {}
+        return unpack_files(archive) if archive else {}
 
     def read_static_pods(self, *, deadline: float) -> Mapping[str, MachineFile]:
         session = NodeSession.start(self._shell, deadline=deadline)
@@ -196,9 +196,16 @@ class ShellKubeadmNode(ShellNode[ServiceT]):
             accepts_connections=results["open"] == ["yes"] if "open" in results else None,
         )
 
+    def query_kms_plugin(
+        self, provider: KmsProvider, keys: Sequence[WrappedKey], *, trial: PluginTrial | None, deadline: float
+    ) -> DataKeys:
+        from etcd_dr.adapters.platforms.kms_plugin import query_plugin  # noqa: PLC0415 - it imports gRPC
+
+        return query_plugin(NodeSession.start(self._shell, deadline=deadline), provider, keys, trial)
+
     def write_work_files(self, files: Mapping[str, bytes], *, recovery_id: str, deadline: float) -> str:
         session, work_dir = self._start(recovery_id, deadline)
-        archive = _pack({name: MachineFile(0o600, body) for name, body in files.items()})
+        archive = pack_files({name: MachineFile(0o600, body) for name, body in files.items()})
         session.run(_WRITE_WORK_FILES, work_dir, feed=lambda write: write(archive))
         return work_dir
 
@@ -235,7 +242,7 @@ class ShellKubeadmNode(ShellNode[ServiceT]):
         deadline: float,
     ) -> tuple[str, ...]:
         session, work_dir = self._start(recovery_id, deadline)
-        archive = _pack(files)
+        archive = pack_files(files)
         result = session.run(_INSTALL_FILES, work_dir, data_dir, *directories, feed=lambda write: write(archive))
         return tuple(sorted(result.output.decode().splitlines()))
 
@@ -254,24 +261,3 @@ def _summarize_errors(errors: str) -> str:
     failed_checks = [line for line in lines if line.startswith("[ERROR ")]
     last_error = [line for line in lines if line.startswith("error")][-1:]
     return escape_unprintable(collapse_whitespace("; ".join(failed_checks or last_error or lines[-1:])))[:1000]
-
-
-def _pack(files: Mapping[str, MachineFile]) -> bytes:
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w", format=tarfile.GNU_FORMAT) as archive:
-        for path, file in files.items():
-            header = tarfile.TarInfo(path.removeprefix("/"))
-            header.size = len(file.body)
-            header.mode = file.mode
-            archive.addfile(header, io.BytesIO(file.body))
-    return buffer.getvalue()
-
-
-def _unpack(body: bytes) -> dict[str, MachineFile]:
-    files = {}
-    with tarfile.open(fileobj=io.BytesIO(body), mode="r:") as archive:
-        for header in archive:
-            content = archive.extractfile(header) if header.isreg() or header.islnk() else None
-            if content is not None:
-                files[f"/{header.name}"] = MachineFile(header.mode & 0o777, content.read())
-    return files

@@ -271,8 +271,7 @@ def _parse_entry(config_maps: Mapping[str, Mapping[str, str]], name: str, key: s
         raise RecoveryError(
             f"cannot read kubeadm's settings: the ConfigMap has no valid {key}",
             subject=name,
-            next_step="Blank machines can join only a cluster that kubeadm has set up. If the cluster encrypts "
-            "ConfigMaps at rest, its EncryptionConfiguration is required too.",
+            next_step="Blank machines can join only a cluster that kubeadm has set up.",
         )
     return document
 

@@ -6,7 +6,7 @@ kubeadm stores neither the kubelet's flags nor the CRI socket in the cluster, so
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Self
 
@@ -14,6 +14,7 @@ import yaml
 
 from etcd_dr.domain.nodes.installation import KUBELET_FLAGS_FILE
 from etcd_dr.domain.nodes.kubeadm import NodeRegistration, mentions_host
+from etcd_dr.domain.nodes.kubelet_patch import find_overrides, required_paths
 from etcd_dr.domain.yaml_loader import load_yaml
 
 _FLAG_FILES = (
@@ -24,7 +25,8 @@ _FLAG_FILES = (
 )
 _INSTANCE_CONFIG = "/var/lib/kubelet/instance-config.yaml"
 _KUBESPRAY_CONFIG = "/etc/kubernetes/kubelet-config.yaml"
-KUBELET_FILES = (*_FLAG_FILES, _INSTANCE_CONFIG, _KUBESPRAY_CONFIG)
+_NODE_CONFIG = "/var/lib/kubelet/config.yaml"
+KUBELET_FILES = (*_FLAG_FILES, _NODE_CONFIG, _INSTANCE_CONFIG, _KUBESPRAY_CONFIG)
 CRICTL_CONFIG = "/etc/crictl.yaml"
 
 _FLAG = re.compile(r"""(?<![^\s"'=])--([\w-]+)(?:(?:=|[ \t]+(?![-\\]))["']?([^\s"'\\]*))?""")
@@ -43,6 +45,19 @@ _MACHINE_FIELDS = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
+class MachineKubelet:
+    """The kubelet settings for one new machine. `dropped` names the flags and fields that do not fit it."""
+
+    registration: NodeRegistration
+    patch: Mapping[str, Any]
+    dropped: Sequence[str]
+
+    def requests_serving_certificate(self, cluster_config: Mapping[str, Any]) -> bool:
+        setting = {**cluster_config, **self.patch}.get("serverTLSBootstrap")
+        return str(self.registration.kubelet_flags.get("rotate-server-certificates", setting)).lower() == "true"
+
+
+@dataclass(frozen=True, slots=True)
 class KubeletSettings:
     """The settings of an old kubelet. `config` has the fields that override the cluster's KubeletConfiguration."""
 
@@ -51,25 +66,31 @@ class KubeletSettings:
     config: Mapping[str, Any] = field(default_factory=dict)
 
     @classmethod
-    def parse(cls, files: Mapping[str, bytes], *, defaults: Mapping[str, str]) -> Self:
+    def parse(
+        cls, files: Mapping[str, bytes], *, defaults: Mapping[str, str], cluster_config: Mapping[str, Any] | None = None
+    ) -> Self:
         """Read `KUBELET_FILES`. `defaults` are the flags that the cluster's data implies, for a backup without them."""
         flags = {} if _FLAG_FILES[0] in files else dict(defaults)
         for path in _FLAG_FILES:
             flags |= parse_kubelet_flags(files.get(path, b""))
-        config = (
-            parse_config_file(files.get(_KUBESPRAY_CONFIG, b"")) if flags.get("config") == _KUBESPRAY_CONFIG else {}
-        )
+        is_kubespray = flags.get("config") == _KUBESPRAY_CONFIG
+        config = parse_config_file(files.get(_KUBESPRAY_CONFIG if is_kubespray else _NODE_CONFIG, b""))
         socket = (parse_config_file(files.get(_INSTANCE_CONFIG, b"")) | config).get("containerRuntimeEndpoint")
+        if is_kubespray:  # Kubespray writes the machine's own fields again when it is run.
+            overrides = {name: value for name, value in config.items() if not _MACHINE_FIELDS.fullmatch(str(name))}
+        else:
+            overrides = find_overrides(config, cluster_config or {})
         return cls(
             cri_socket=str(flags.get("container-runtime-endpoint") or socket or ""),
             flags={name: value for name, value in flags.items() if value and name not in _MACHINE_FLAGS},
-            config={name: value for name, value in config.items() if not _MACHINE_FIELDS.fullmatch(str(name))},
+            config=overrides,
         )
 
     def paths(self, crictl_config: bytes) -> list[str]:
         """Return the paths whose existence on a new machine decides whether a setting can be used there."""
         values = (*map(_socket_path, self._sockets(crictl_config)), *self.flags.values())
-        return [value for value in values if value.startswith("/")]
+        required = [path for name, value in self.config.items() for path in required_paths(name, value)]
+        return [*(value for value in values if value.startswith("/")), *required]
 
     def for_machine(
         self, name: str, address: str, *, old_hosts: Collection[str], existing: Collection[str], crictl_config: bytes

@@ -26,6 +26,7 @@ _JOIN_FLAGS = frozenset({"name", "initial-cluster", "initial-cluster-state"})
 """The flags of etcd that always differ between nodes."""
 _PORTABLE_FLAGS = frozenset({"bind-address", "listen-metrics-urls", "secure-port"})
 """The flags in `MACHINE_FLAGS` that are often set to the same value on all nodes, such as 0.0.0.0."""
+_GENERATED_METADATA = ("kubeadm.kubernetes.io/", "kubernetes.io/config.", "etcd-dr.io/")
 # kubeadm mounts whichever of these directories the machine has.
 _SYSTEM_DIRECTORIES = ("/etc/ssl", "/etc/pki", "/etc/ca-certificates", "/usr/")
 
@@ -51,15 +52,17 @@ class PodSpec:
     """The spec of a static pod. The properties describe its first container."""
 
     spec: Mapping[str, Any]
+    metadata: Mapping[str, Any] = field(default_factory=dict, compare=False)
 
     @classmethod
     def parse(cls, body: bytes) -> PodSpec | None:
         try:
-            spec = load_yaml(body)["spec"]
+            pod = load_yaml(body)
+            spec = pod["spec"]
             is_valid = all(isinstance(container, dict) for container in spec["containers"]) and spec["containers"]
         except (yaml.YAMLError, LookupError, TypeError):
             return None
-        return cls(spec) if is_valid else None
+        return cls(spec, _mapping(pod.get("metadata"))) if is_valid else None
 
     @property
     def container(self) -> Mapping[str, Any]:
@@ -131,7 +134,21 @@ def find_edits(old_manifest: bytes, generated_manifest: bytes, *, old_address: s
     for container in old.spec["containers"][1:]:
         edits.add("/spec/containers/-", for_new_machine(container))
         edits.carried.append(f"container {container.get('name')}")
+    _compare_metadata(for_new_machine(old.metadata), generated.metadata, edits)
     return edits
+
+
+def _compare_metadata(old: Mapping[str, Any], generated: Mapping[str, Any], edits: ManifestEdits) -> None:
+    for section in ("labels", "annotations"):
+        existing = _mapping(generated.get(section))
+        changed = {
+            name: value
+            for name, value in _mapping(old.get(section)).items()
+            if value != existing.get(name) and not name.startswith(_GENERATED_METADATA)
+        }
+        if changed:
+            edits.add(f"/metadata/{section}", {**existing, **changed})
+            edits.carried += (f"{section.removesuffix('s')} {name}" for name in changed)
 
 
 def _compare_flags(
@@ -236,6 +253,10 @@ def _by_name(entries: object) -> dict[str, Mapping[str, Any]]:
     return {str(entry.get("name")): entry for entry in _mappings(entries)}
 
 
+def _mapping(value: object) -> Mapping[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
 def _mappings(entries: object) -> Sequence[Mapping[str, Any]]:
     return [entry for entry in entries if isinstance(entry, dict)] if isinstance(entries, list) else []
 
@@ -248,4 +269,14 @@ def with_encryption_config(manifest: bytes, path: str) -> bytes:
     container["command"].append(f"--encryption-provider-config={path}")
     container["volumeMounts"].append({"name": "enc", "mountPath": directory, "readOnly": True})
     pod["spec"]["volumes"].append({"name": "enc", "hostPath": {"path": directory, "type": "DirectoryOrCreate"}})
+    return yaml.safe_dump(pod).encode()
+
+
+def with_signing_key(manifest: bytes, certificates_directory: str) -> bytes:
+    """Return a controller manager's manifest that signs certificates with the cluster's CA, as joining nodes require."""
+    pod = load_yaml(manifest)
+    container = pod["spec"]["containers"][0]
+    flags = {"--cluster-signing-cert-file": "ca.crt", "--cluster-signing-key-file": "ca.key"}
+    container["command"] = [word for word in container["command"] if word.partition("=")[0] not in flags]
+    container["command"] += (f"{flag}={certificates_directory}/{name}" for flag, name in flags.items())
     return yaml.safe_dump(pod).encode()

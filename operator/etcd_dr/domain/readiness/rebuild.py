@@ -1,7 +1,7 @@
 """Determines whether a backup can bring the same cluster back after all of its machines are lost.
 
 The answer is separate from the readiness verdict, which assumes that the nodes still exist. It is `yes` only if every
-check ran and passed. It is `no` only for a problem that the user can fix in etcd-dr's settings or in the files, because
+check ran and passed. It is `no` only if the backup is certain to be insufficient for a rebuild by etcd-dr, because
 an alert fires for it. Anything that the user may keep elsewhere, such as a Talos secrets bundle, makes it `unknown`.
 """
 
@@ -40,8 +40,7 @@ _NEXT_STEPS: dict[str, str] = {
         ShellCommand("etcd-dr docs back-up-companion-files"),
     ),
     RebuildCode.SETTINGS_UNREADABLE: hint(
-        "Upload the settings again with `kubeadm init phase upload-config all --config FILE`. If the cluster encrypts "
-        "ConfigMaps at rest, store its EncryptionConfiguration with the snapshots.",
+        "Upload the settings again with `kubeadm init phase upload-config all --config FILE`.",
         _NEW_SNAPSHOT,
     ),
     RebuildCode.VERSION_CONFLICT: hint(
@@ -59,7 +58,10 @@ _NEXT_STEPS: dict[str, str] = {
     RebuildCode.NOT_CHECKED: hint(
         "Check them on a machine that has the key:", ShellCommand("etcd-dr drill run --identity KEYFILE")
     ),
-    RebuildCode.EXTERNAL_CA: "Make sure that the CA can issue certificates while the cluster is down.",
+    RebuildCode.EXTERNAL_CA: hint(
+        "Keep the CA keys available for a rebuild, or be prepared to set up new machines yourself. See:",
+        ShellCommand("etcd-dr docs hardened-clusters"),
+    ),
     RebuildCode.KMS: "Make sure that the KMS, its key and its plugin are available without this cluster's machines.",
     RebuildCode.MANIFESTS_MISSING: hint(_ENABLE_FILES, _NEW_SNAPSHOT),
     RebuildCode.NOT_KUBEADM: "Keep the files that your distribution needs, such as its CA keys or its server token, "
@@ -290,7 +292,8 @@ def _to_reason(problem: RebuildProblem, *, is_talos: bool) -> Finding:
         next_step = _missing_files_hint(problem.paths)
     elif problem.code == RebuildCode.IDENTITY_MISSING:
         next_step = hint(_ENABLE_FILES, mount_hint(problem.paths), _NEW_SNAPSHOT)
-    severity = Severity.UNKNOWN if problem.is_unknown else Severity.CRITICAL
+    is_unknown = problem.is_unknown and problem.code != RebuildCode.EXTERNAL_CA  # Stored results can have both.
+    severity = Severity.UNKNOWN if is_unknown else Severity.CRITICAL
     return Finding(problem.code, severity, escape_unprintable(problem.summary), next_step)
 
 

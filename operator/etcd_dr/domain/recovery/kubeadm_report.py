@@ -11,6 +11,11 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
+    yield from _identity_tasks(checked)
+    yield from _settings_tasks(checked)
+
+
+def _identity_tasks(checked: StepFacts) -> Iterator[str]:
     new_keys = str(checked.get("new_keys") or "").split(", ")
     old_endpoint = checked.get("old_endpoint")
     endpoint = checked.get("endpoint")
@@ -31,13 +36,21 @@ def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
             "Run on each worker:",
             ShellCommand(f"sed -i {shlex.quote(expression)} {KUBELET_KUBECONFIG}"),
             ShellCommand("timeout 60 systemctl restart kubelet"),
-            "Also change the endpoint in your kubeconfigs, and in any CNI plugin that connects to it directly.",
+            "Also change the endpoint in your kubeconfigs.",
         )
     if "sa.key" in new_keys:
         yield (
             "The cluster has a new service account key, so restart all pods that use the Kubernetes API, and recreate "
             "the Secrets of long-lived tokens."
         )
+    if checked.get("uses_supplied_ca_key"):
+        yield hint(
+            "Remove the keys of the external CA from the control-plane nodes and from new snapshots. See:",
+            ShellCommand("etcd-dr docs hardened-clusters"),
+        )
+
+
+def _settings_tasks(checked: StepFacts) -> Iterator[str]:
     if dropped := checked.get("dropped_edits"):
         yield f"If you need them, apply these settings of the old manifests, which were not carried over: {dropped}."
     if carried := checked.get("carried_edits"):
@@ -45,8 +58,10 @@ def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
             "Add the manual edits of the old manifests to the kubeadm-config ConfigMap, or the next `kubeadm upgrade` "
             f"removes them. These edits were carried over: {carried}."
         )
+    if (fields := checked.get("kubelet_patch")) and not checked.get("has_etcd_service"):
+        yield f"Pass your patches to the next `kubeadm upgrade`, or it resets these kubelet settings: {fields}."
     if dropped := checked.get("dropped_kubelet_flags"):
-        yield f"If you need them, set these kubelet flags, which do not fit the new machines: {dropped}."
+        yield f"If you need them, apply these kubelet settings, which were not carried over: {dropped}."
     if labels := checked.get("location_labels"):
         yield f"Unless a cloud controller does so, label the new Nodes with their own location: {labels}."
     if files := checked.get("outdated_backends"):

@@ -43,9 +43,12 @@ def rate_files(manifest: Manifest) -> FileCoverage:
         if manifest.expects is not None and manifest.expects.is_kubernetes is False:
             return FileCoverage.NONE  # Without Kubernetes, the data does not depend on any file.
         return FileCoverage.SOME_KEYS if len(missing) < len(IDENTITY_FILES) else FileCoverage.OTHER_FILES
-    # The manifest is missing if it was moved away during an outage.
-    has_manifest = any(name.endswith("/manifests/kube-apiserver.yaml") for name in names)
-    return FileCoverage.COMPLETE if has_manifest else FileCoverage.KEYS
+    return FileCoverage.COMPLETE if has_api_server_manifest(manifest) else FileCoverage.KEYS
+
+
+def has_api_server_manifest(manifest: Manifest) -> bool:
+    """The manifest is missing if it was moved away during an outage."""
+    return any(name.endswith("/manifests/kube-apiserver.yaml") for name in _file_names(manifest))
 
 
 def machine_config_host(file_name: str) -> str:

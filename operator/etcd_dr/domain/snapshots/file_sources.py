@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.snapshots.file_coverage import FileCoverage
+from etcd_dr.domain.snapshots.file_coverage import FileCoverage, has_api_server_manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 
@@ -16,9 +16,12 @@ def find_files_snapshot(restored: Snapshot, snapshots: Sequence[Snapshot]) -> Sn
     """Return the newest snapshot that has more of the cluster's keys and settings than `restored`, or `restored`."""
     if restored.summary.file_coverage == FileCoverage.COMPLETE:
         return restored
-    others = _with_authority(reversed(snapshots), restored.summary.talos_ca)
-    with_keys = (snapshot for snapshot in others if snapshot.summary.file_coverage >= FileCoverage.KEYS)
-    return max([restored, *with_keys], key=lambda snapshot: snapshot.summary.file_coverage)
+    candidates = [restored, *_with_authority(reversed(snapshots), restored.summary.talos_ca)]
+    coverage = max(snapshot.summary.file_coverage for snapshot in candidates)
+    best = [snapshot for snapshot in candidates if snapshot.summary.file_coverage == coverage]
+    if coverage == FileCoverage.SOME_KEYS:  # This level does not depend on the static pods.
+        return next((snapshot for snapshot in best if has_api_server_manifest(snapshot.manifest)), best[0])
+    return best[0]
 
 
 def snapshots_with_needed_files(snapshots: Sequence[Snapshot], *, kept: Iterable[Snapshot]) -> set[str]:

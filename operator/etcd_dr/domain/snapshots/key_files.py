@@ -13,6 +13,7 @@ from typing import Any
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
+from etcd_dr.domain.nodes.kms import KmsProvider
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, companion_name, parse_name
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
@@ -43,6 +44,16 @@ def key_entries(encryption_config: object) -> Iterator[tuple[str, Mapping[str, A
         for entry in _mappings_in(resource, "providers"):
             for provider in PROVIDERS:
                 yield from ((provider, key) for key in _mappings_in(entry.get(provider), "keys"))
+
+
+def kms_providers(encryption_config: object) -> tuple[KmsProvider, ...]:
+    providers = []
+    for resource in _mappings_in(encryption_config, "resources"):
+        for entry in _mappings_in(resource, "providers"):
+            if isinstance(kms := entry.get("kms"), dict):
+                socket = re.sub(r"^unix:(//)?(/(?=@))?", "", str(kms.get("endpoint")))
+                providers.append(KmsProvider(str(kms.get("name")), str(kms.get("apiVersion") or "v1"), socket))
+    return tuple(dict.fromkeys(providers))
 
 
 def _mappings_in(document: object, name: str) -> list[Mapping[str, Any]]:

@@ -20,11 +20,13 @@ from etcd_dr.domain.kubernetes_version import minor_release, sorted_versions
 from etcd_dr.domain.nodes.bundled_etcd import KUBEADM_RELEASES
 from etcd_dr.domain.nodes.expectations import RebuildProblem
 from etcd_dr.domain.nodes.keys import fingerprint_pem
+from etcd_dr.domain.nodes.kms import KMS_PREFIX
 from etcd_dr.domain.nodes.kubeadm import SETTINGS_CONFIG_MAPS, KubeadmSettings
 from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.protobuf import MalformedProtobuf
 from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, RebuildFiles
 from etcd_dr.domain.text import singular_or_plural
@@ -58,10 +60,10 @@ class RebuildCode(StrEnum):
     SECRETS_UNREADABLE = "rebuild.secrets_unreadable"
     SETTINGS_UNREADABLE = "rebuild.settings_unreadable"
     VERSION_CONFLICT = "rebuild.version_conflict"
+    EXTERNAL_CA = "rebuild.external_ca"
     NO_SNAPSHOT = "rebuild.no_snapshot"
     # These codes always leave the answer unknown.
     CA_NOT_COMPARED = "rebuild.ca_not_compared"
-    EXTERNAL_CA = "rebuild.external_ca"
     EXTERNAL_ETCD = "rebuild.external_etcd"
     KMS = "rebuild.kms"
     MANIFESTS_MISSING = "rebuild.manifests_missing"
@@ -79,25 +81,32 @@ def check_stored_settings(
     files: RebuildFiles,
     *,
     etcd_version: str,
-    uses_kms: bool,
     kubernetes_versions: Sequence[str] = (),
 ) -> Iterator[RebuildProblem]:
     """Check kubeadm's settings in a snapshot. `config_maps` holds the decrypted values of `SETTINGS_KEYS`."""
+    if _needs_kms(config_maps, *SETTINGS_KEYS.values()):
+        return
+    suffixes = tuple(SETTINGS_KEYS.values())
+    if any(key.endswith(suffixes) and value.startswith(ENCRYPTED_PREFIXES) for key, value in config_maps.items()):
+        summary = "kubeadm's settings are encrypted at rest, and no stored EncryptionConfiguration decrypts them"
+        yield RebuildProblem(code=RebuildCode.SECRETS_UNREADABLE, summary=summary)
+        return
     try:
         settings = KubeadmSettings.parse(
             {name: _config_map_data(config_maps, suffix) for name, suffix in SETTINGS_KEYS.items()}
         )
     except RecoveryError as error:
-        yield RebuildProblem(
-            code=RebuildCode.SETTINGS_UNREADABLE,
-            summary=f"{error.message} ({error.subject})",
-            is_unknown=uses_kms,  # The KMS may encrypt ConfigMaps too.
-        )
+        yield RebuildProblem(code=RebuildCode.SETTINGS_UNREADABLE, summary=f"{error.message} ({error.subject})")
     else:
         problems = list(check_settings(settings, files, etcd_version=etcd_version))
         yield from problems
         if all(problem.code != RebuildCode.VERSION_CONFLICT for problem in problems):
             yield from _check_kubernetes_versions(settings, kubernetes_versions)
+
+
+def _needs_kms(config_maps: Mapping[bytes, bytes], *suffixes: bytes) -> bool:
+    """Return whether a ConfigMap can be checked only on new machines, with their plugin. `check_kms` reports that."""
+    return any(key.endswith(suffixes) and value.startswith(KMS_PREFIX) for key, value in config_maps.items())
 
 
 def _check_kubernetes_versions(settings: KubeadmSettings, running: Sequence[str]) -> Iterator[RebuildProblem]:
@@ -164,10 +173,9 @@ def check_completeness(files: RebuildFiles) -> Iterator[RebuildProblem]:
     if external:
         yield RebuildProblem(
             code=RebuildCode.EXTERNAL_CA,
-            summary=f"the cluster uses an external CA, so {_describe_missing(external)} not stored, and new machines "
-            "need certificates from that CA",
+            summary=f"the cluster uses an external CA, so {_describe_missing(external)} not stored, and etcd-dr "
+            "cannot issue certificates for new machines",
             paths=external,
-            is_unknown=True,
         )
     if files.missing_referenced:
         yield RebuildProblem(
@@ -237,7 +245,7 @@ def check_authorities(files: RebuildFiles, config_maps: Mapping[bytes, bytes]) -
                 summary=f"the stored {path} is not the CA in the snapshot's ConfigMap {config_map}",
                 paths=(path,),
             )
-        elif not published_keys:
+        elif not published_keys and not _needs_kms(config_maps, f"/configmaps/{config_map}".encode()):
             yield RebuildProblem(
                 code=RebuildCode.CA_NOT_COMPARED,
                 summary=f"cannot compare the stored {path} with the snapshot, which has no readable CA in the "
@@ -316,6 +324,6 @@ def check_kms(*, uses_kms: bool) -> Iterator[RebuildProblem]:
     if uses_kms:
         yield RebuildProblem(
             code=RebuildCode.KMS,
-            summary="the snapshot's Secrets are encrypted with a key in a KMS, which etcd-dr cannot test",
+            summary="the snapshot has objects that are encrypted with a key in a KMS, which is not in the backup",
             is_unknown=True,
         )

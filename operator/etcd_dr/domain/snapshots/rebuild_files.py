@@ -29,7 +29,7 @@ MANIFESTS_DIRECTORY = f"{KUBERNETES_DIRECTORY}/manifests"
 DEFAULT_CERTIFICATES_DIRECTORY = f"{KUBERNETES_DIRECTORY}/pki"
 KUBEADM_COMPONENTS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler")
 KUBEADM_MANIFESTS = tuple(f"{MANIFESTS_DIRECTORY}/{component}.yaml" for component in KUBEADM_COMPONENTS)
-ETCD_MANIFEST, API_SERVER_MANIFEST, _CONTROLLER_MANAGER_MANIFEST = KUBEADM_MANIFESTS[:3]
+ETCD_MANIFEST, API_SERVER_MANIFEST, CONTROLLER_MANAGER_MANIFEST = KUBEADM_MANIFESTS[:3]
 
 _ETCD_CLIENT_FILES = ("apiserver-etcd-client.crt", "apiserver-etcd-client.key")
 _ISSUED_FILES = tuple(
@@ -79,6 +79,12 @@ class RebuildFiles:
     """The external etcd member on the API server's machine, if it can be set up on a blank machine."""
     etcd_obstacle: str = ""
     """The reason why there is no `etcd_service`."""
+
+    @property
+    def absent_ca_keys(self) -> list[str]:
+        """The missing keys of the CAs whose certificates exist. kubeadm treats each such CA as external."""
+        keys = (path for path in self.missing_identity if path.endswith("ca.key"))
+        return [path for path in keys if f"{path.removesuffix('.key')}.crt" in self.identity]
 
     def identity_file(self, name: str) -> CompanionFile | None:
         """Return one of `IDENTITY_FILES`, or None if it is not stored."""
@@ -202,7 +208,7 @@ def _find_etcd_obstacle(service: SystemdEtcd, files: Mapping[str, bytes]) -> str
 
 def _has_external_ca(pods: Mapping[str, StaticPod]) -> bool:
     """Return whether the controller manager has no signing key, which is how kubeadm sets up an external CA."""
-    pod = pods.get(_CONTROLLER_MANAGER_MANIFEST)
+    pod = pods.get(CONTROLLER_MANAGER_MANIFEST)
     flags = ("cluster-signing-key-file", "cluster-signing-kubelet-client-key-file")
     return pod is not None and not any(value for flag in flags for value in _flag_values(pod, flag))
 

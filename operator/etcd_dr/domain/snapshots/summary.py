@@ -179,4 +179,6 @@ def _has_file_problem(manifest: Manifest, verifications: Sequence[Verification])
         return False
     expects = newest_expectations(manifest, verifications)
     problems = (expects.rebuild if expects is not None else None) or ()
-    return bool(manifest.companions.missing) or any(not problem.is_unknown for problem in problems)
+    # With an external CA, no snapshot has better files.
+    failed = (problem for problem in problems if not problem.is_unknown and problem.code != "rebuild.external_ca")
+    return bool(manifest.companions.missing) or any(failed)

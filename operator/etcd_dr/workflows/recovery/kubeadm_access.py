@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import TypeVar
 
 from etcd_dr.domain.nodes.kubeadm import SETTINGS_CONFIG_MAPS, KubeadmSettings, NodeRegistration
+from etcd_dr.domain.nodes.kubelet_patch import fit_overrides
+from etcd_dr.domain.nodes.kubelet_settings import CRICTL_CONFIG, KubeletSettings, MachineKubelet
+from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.serving_certificates import SIGNING_REQUESTS, find_waiting_kubelets
 from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, parse_name
 from etcd_dr.domain.snapshots.rebuild_files import RebuildFiles, find_needed_paths, select_rebuild_files
-from etcd_dr.errors import NodeUnreachable, SnapshotNotFound
+from etcd_dr.errors import KubernetesError, NodeUnreachable, SnapshotNotFound
 from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.ports.kubernetes import ApiServer, ClusterObjects
 from etcd_dr.workflows.companions import read_companions
@@ -52,6 +57,31 @@ def registered_machines(execution: RecoveryExecution) -> dict[str, KubeadmMachin
         machine.node: machine.model_copy(update={"name": registration_of(execution, machine.node).name})
         for machine in planned_setup(execution).machines
     }
+
+
+def fit_kubelet(
+    execution: RecoveryExecution, machine: KubeadmMachine, settings: KubeletSettings, *, old_hosts: Collection[str]
+) -> MachineKubelet:
+    node = execution.kubeadm_node(machine.node)
+    deadline = execution.limits.node_deadline
+    crictl_config = b"".join(file.body for file in node.read_files([CRICTL_CONFIG], deadline=deadline).values())
+    existing = node.find_existing(settings.paths(crictl_config), deadline=deadline)
+    registration, dropped_flags = settings.for_machine(
+        machine.name, machine.address, old_hosts=old_hosts, existing=existing, crictl_config=crictl_config
+    )
+    patch, dropped_fields = fit_overrides(settings.config, machine.address, existing=existing)
+    return MachineKubelet(registration, patch, [*dropped_flags, *dropped_fields])
+
+
+def read_waiting_kubelets(execution: RecoveryExecution, objects: ClusterObjects, *, since: int) -> StepFacts:
+    """Return the facts for `serving_certificate_tasks`. `since` is the restored revision."""
+    names = checked_list(execution, "serving_certificate_nodes")
+    if not names:
+        return {}
+    requests: Sequence[StoredObject] = ()
+    with suppress(KubernetesError):  # The report then names only the nodes.
+        requests = objects.list_objects(SIGNING_REQUESTS, deadline=execution.limits.call_deadline)
+    return find_waiting_kubelets(names, requests, since=since)
 
 
 def run_kubeadm(execution: RecoveryExecution, node: str, *arguments: str) -> str:

@@ -1,11 +1,12 @@
 """The recovery step that checks blank machines before kubeadm sets them up.
 
-1. Read kubeadm's settings, the Nodes and the webhooks from the recovered data, or from the API of a running cluster.
-2. Let kubeadm check each machine, and generate its manifests in a dry run.
-3. Collect the cluster's files from a surviving node or from the store, and verify them.
-4. Save the configuration and the patches for each machine in its work directory, where later steps use them.
+1. Test the KMS plugins, which also supply the keys for the next step.
+2. Read kubeadm's settings, the Nodes and the webhooks from the recovered data, or from the API of a running cluster.
+3. Let kubeadm check each machine, and generate its manifests in a dry run.
+4. Collect the cluster's files from a surviving node or from the store, and verify them.
+5. Save the configuration and the patches for each machine in its work directory, where later steps use them.
 
-Nothing else on the machines changes, except that kubeadm pulls the images.
+Nothing else on the machines changes, except that images are pulled and that a KMS plugin's pod runs briefly.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ from etcd_dr.domain.nodes.kubeadm import (
     NodeRegistration,
     endpoint_host,
 )
-from etcd_dr.domain.nodes.kubelet_settings import CRICTL_CONFIG, KubeletSettings
-from etcd_dr.domain.nodes.manifest_edits import ManifestEdits, api_server_address, find_edits
+from etcd_dr.domain.nodes.kubelet_settings import KubeletSettings, MachineKubelet
+from etcd_dr.domain.nodes.manifest_edits import ManifestEdits, api_server_address, find_edits, with_signing_key
 from etcd_dr.domain.nodes.node_objects import NodeObject, find_old_nodes
 from etcd_dr.domain.recovery import machine_checks
 from etcd_dr.domain.recovery.copied_files import find_mount_points, is_haproxy_config
@@ -33,6 +34,7 @@ from etcd_dr.domain.recovery.machine_findings import describe_machines
 from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.snapshots.rebuild_files import (
     API_SERVER_MANIFEST,
+    CONTROLLER_MANAGER_MANIFEST,
     ETCD_MANIFEST,
     KUBEADM_COMPONENTS,
     KUBEADM_MANIFESTS,
@@ -42,11 +44,13 @@ from etcd_dr.errors import NodeFault
 from etcd_dr.hints import hint
 from etcd_dr.workflows.recovery.blueprint import Blueprint
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.cluster_reader import read_cluster
+from etcd_dr.workflows.recovery.cluster_reader import ClusterReader
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.kms_check import check_kms_plugins
 from etcd_dr.workflows.recovery.kubeadm_access import (
     CONFIG_FILE,
     Files,
+    fit_kubelet,
     read_node_files,
     run_kubeadm,
     shared_files,
@@ -73,8 +77,7 @@ class _CheckedMachine:
     """`manifests` are those that kubeadm generates for the machine, by their paths."""
 
     machine: KubeadmMachine
-    registration: NodeRegistration
-    dropped_flags: Sequence[str]
+    kubelet: MachineKubelet
     manifests: Mapping[str, bytes]
 
 
@@ -91,7 +94,10 @@ def inspect_machines(step: CheckMachines, execution: RecoveryExecution) -> StepF
     """Run the checks. The problems that the user can overrule are only recorded, for `describe_machines`."""
     files = read_node_files(execution, step.donor) if step.donor else read_files_without_donor(step, execution)
     database = database_for_checks(execution)
-    settings, records = read_cluster(execution, shared_files(files)[0], database)
+    original = shared_files(files)[0]
+    kms = check_kms_plugins(step, execution, files, database)
+    reader = ClusterReader(execution, original, database, kms)
+    settings, records = reader.read_cluster()
     blueprint = _make_blueprint(step, settings, records.nodes, files)
     step = blueprint.step
     machine_checks.check_platform(execution.plan.platform, settings)
@@ -103,7 +109,13 @@ def inspect_machines(step: CheckMachines, execution: RecoveryExecution) -> StepF
     if not step.donor:
         files, old_manifests = complete_stored_files(step, execution, files, machines[0].manifests)
     selection, shared = shared_files(files)
-    verify_files(step, execution, files, selection, database)
+    replaced_authorities = verify_files(step, execution, files, database, kms)
+    ca_key = f"{selection.certificates_directory}/ca.key"
+    enables_signing = ca_key in original.external_keys and ca_key in original.missing_identity
+    if enables_signing:
+        old_manifests[CONTROLLER_MANAGER_MANIFEST] = with_signing_key(
+            old_manifests[CONTROLLER_MANAGER_MANIFEST], selection.certificates_directory
+        )
     key_paths = [*selection.identity, *selection.missing_identity, *filter(None, [selection.encryption_config])]
     if (service := blueprint.etcd_service) is not None:
         key_paths += (*service.authority_files, *service.environment_files)
@@ -140,9 +152,24 @@ def inspect_machines(step: CheckMachines, execution: RecoveryExecution) -> StepF
         "outdated_backends": ", ".join(filter(is_haproxy_config, shared)) if step.donor else "",
         "carried_edits": _format_edits((component, edit.carried) for component, edit in edits.items()),
         "dropped_edits": _format_edits((component, edit.dropped) for component, edit in edits.items()),
-        "registrations": json.dumps({entry.machine.node: entry.registration.model_dump() for entry in machines}),
-        "dropped_kubelet_flags": ", ".join(dict.fromkeys(flag for entry in machines for flag in entry.dropped_flags)),
-        **describe_nodes(blueprint, records),
+        "kms_problems": "; ".join(kms.problems),
+        "replaced_authorities": ", ".join(replaced_authorities),
+        "uses_supplied_ca_key": enables_signing and ca_key in shared,
+        **_describe_kubelets({entry.machine.node: entry.kubelet for entry in machines}, blueprint),
+        **describe_nodes(blueprint, records, execution, reader.read_objects),
+    }
+
+
+def _describe_kubelets(kubelets: Mapping[str, MachineKubelet], blueprint: Blueprint) -> StepFacts:
+    cluster_config = blueprint.settings.kubelet
+    requesting = [kubelet for kubelet in kubelets.values() if kubelet.requests_serving_certificate(cluster_config)]
+    return {
+        "registrations": json.dumps({node: kubelet.registration.model_dump() for node, kubelet in kubelets.items()}),
+        "dropped_kubelet_flags": ", ".join(
+            dict.fromkeys(name for kubelet in kubelets.values() for name in kubelet.dropped)
+        ),
+        "kubelet_patch": ", ".join(sorted({name for kubelet in kubelets.values() for name in kubelet.patch})),
+        "serving_certificate_nodes": "\n".join(kubelet.registration.name for kubelet in requesting),
     }
 
 
@@ -169,7 +196,9 @@ def _make_blueprint(
         settings=settings.without_addresses(lost_addresses).with_external_members(
             new_addresses, lost_hosts=lost_addresses
         ),
-        kubelet=KubeletSettings.parse({path: file.body for path, file in files.items()}, defaults=implied_flags),
+        kubelet=KubeletSettings.parse(
+            {path: file.body for path, file in files.items()}, defaults=implied_flags, cluster_config=settings.kubelet
+        ),
         etcd_service=selection.etcd_service,
         endpoint=endpoint,
         old_address=old_address,
@@ -203,21 +232,16 @@ def _check_machine(machine: KubeadmMachine, blueprint: Blueprint, execution: Rec
     is_refused = execution.plan.expected is None and probe.accepts_connections is False
     machine_checks.check_endpoint(step, machine, blueprint.endpoint, addresses=probe.addresses, is_refused=is_refused)
 
-    crictl_config = b"".join(file.body for file in node.read_files([CRICTL_CONFIG], deadline=deadline).values())
-    registration, dropped_flags = blueprint.kubelet.for_machine(
-        machine.name,
-        machine.address,
-        old_hosts={*blueprint.lost_hosts, blueprint.old_address},
-        existing=node.find_existing(blueprint.kubelet.paths(crictl_config), deadline=deadline),
-        crictl_config=crictl_config,
+    kubelet = fit_kubelet(
+        execution, machine, blueprint.kubelet, old_hosts={*blueprint.lost_hosts, blueprint.old_address}
     )
-    manifests = _generate_manifests(machine, registration, blueprint, execution)
+    manifests = _generate_manifests(machine, kubelet.registration, blueprint, execution)
     if (service := blueprint.etcd_service) is not None:
         etcd_version = node.read_etcd_version(service.program, deadline=deadline)
         machine_checks.check_etcd_program(step, machine, service.program, etcd_version)
     else:
         machine_checks.check_etcd_version(step, machine, manifests[ETCD_MANIFEST])
-    return _CheckedMachine(machine, registration, dropped_flags, manifests)
+    return _CheckedMachine(machine, kubelet, manifests)
 
 
 def _generate_manifests(
@@ -275,7 +299,7 @@ def _save_patches(
         for component, edit in edits.items()
         if edit.operations
     }
-    if kubelet_config := blueprint.kubelet.config:
+    if kubelet_config := checked.kubelet.patch:
         patches[f"{PATCHES_DIRECTORY}/kubeletconfiguration+merge.json"] = json.dumps(
             kubelet_config, default=str
         ).encode()

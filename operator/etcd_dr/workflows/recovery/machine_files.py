@@ -7,17 +7,19 @@ from pathlib import Path
 
 from etcd_dr.domain.nodes.manifest_edits import with_encryption_config
 from etcd_dr.domain.recovery.copied_files import find_interfaces, find_named_hosts
+from etcd_dr.domain.recovery.hardening import describe_external_ca
+from etcd_dr.domain.recovery.node_checks import with_override
 from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
 from etcd_dr.domain.snapshots.rebuild_files import (
     API_SERVER_MANIFEST,
     KUBEADM_MANIFESTS,
-    RebuildFiles,
 )
 from etcd_dr.errors import NodeFault, RecoveryError
 from etcd_dr.ports.kubeadm import MachineFile
-from etcd_dr.workflows.recovery.cluster_reader import key_reader
+from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.kms_check import KmsResult
 from etcd_dr.workflows.recovery.kubeadm_access import (
     Files,
     as_companions,
@@ -28,7 +30,7 @@ from etcd_dr.workflows.recovery.kubeadm_access import (
 from etcd_dr.workflows.snapshots.rebuild_check import check_rebuild_files
 
 _DEVICES = "/sys/class/net"
-_USUAL_ENCRYPTION_CONFIG = "/etc/kubernetes/enc/enc.yaml"
+USUAL_ENCRYPTION_CONFIG = "/etc/kubernetes/enc/enc.yaml"
 """The path in the Kubernetes documentation. It is assumed if neither a manifest nor kubeadm's settings name a path."""
 
 
@@ -37,7 +39,7 @@ def read_files_without_donor(step: CheckMachines, execution: RecoveryExecution) 
     files = read_stored_files(execution)
     selection, shared = shared_files(files)
     check_own_files(step.first_node, [path for path in selection.identity if path in shared], shared, execution)
-    path = selection.encryption_config or _USUAL_ENCRYPTION_CONFIG
+    path = selection.encryption_config or USUAL_ENCRYPTION_CONFIG
     node = execution.kubeadm_node(step.first_node)
     return {**files, **node.read_files([path, *selection.other_manifests], deadline=execution.limits.node_deadline)}
 
@@ -60,8 +62,16 @@ def complete_stored_files(
 
 
 def verify_files(
-    step: CheckMachines, execution: RecoveryExecution, files: Files, selection: RebuildFiles, database: Path
-) -> None:
+    step: CheckMachines, execution: RecoveryExecution, files: Files, database: Path, kms: KmsResult
+) -> list[str]:
+    """Check that the files fit the data. Return the certificates of the external CAs that the user lets kubeadm replace."""
+    selection, _ = shared_files(files)
+    if step.donor and selection.absent_ca_keys:
+        raise RecoveryError(
+            f"cannot issue certificates for the new machines: {step.donor} lacks {', '.join(selection.absent_ca_keys)}",
+            next_step=f"If the keys were deleted, copy them to {step.donor}. If the cluster uses an external CA, join "
+            "the machines yourself. See `etcd-dr docs hardened-clusters`.",
+        )
     source = step.donor or "the backup"
     if missing := [*selection.missing_referenced, *(selection.missing_identity if step.donor else ())]:
         raise RecoveryError(
@@ -69,14 +79,14 @@ def verify_files(
             next_step=f"Copy these files to {step.first_node}.",
         )
     if step.donor:
-        return  # The donor's own control plane uses these files.
+        return []  # The donor's own control plane uses these files.
 
-    problems = check_rebuild_files(
-        database, as_companions(files), read_keys=key_reader(execution), context=execution.context
-    )
+    problems = check_rebuild_files(database, as_companions(files), read_keys=kms.read_keys, context=execution.context)
     for problem in problems:
-        if problem.code == RebuildCode.SECRETS_UNREADABLE:
-            path = selection.encryption_config or _USUAL_ENCRYPTION_CONFIG
+        if problem.code == RebuildCode.SECRETS_UNREADABLE or (
+            problem.code == RebuildCode.KMS and not kms.is_configured
+        ):
+            path = selection.encryption_config or USUAL_ENCRYPTION_CONFIG
             raise RecoveryError(
                 problem.summary, next_step=f"Copy the cluster's EncryptionConfiguration to {path} on {step.first_node}."
             )
@@ -86,6 +96,10 @@ def verify_files(
                 next_step=f"If you have copied keys to {step.first_node}, remove or correct them. Otherwise, restore "
                 "another snapshot.",
             )
+    reported = (path for problem in problems if problem.code == RebuildCode.EXTERNAL_CA for path in problem.paths)
+    if keys := sorted({*selection.absent_ca_keys, *reported}):
+        CheckResults(raises=True).add(with_override(describe_external_ca(keys, step.first_node), execution.plan))
+    return [f"{path.removesuffix('.key')}.crt" for path in keys]
 
 
 def check_own_files(node: str, paths: Sequence[str], shared: Files, execution: RecoveryExecution) -> None:

@@ -620,7 +620,8 @@ class RecoverySession:
         except StoreError:
             return False  # The step that takes the snapshot reports the error.
         regular = [snapshot for snapshot in snapshots if snapshot.summary.reason != "recovery"]
-        return bool(regular) and not missing_identity_files(regular[-1].manifest)
+        # A cluster with an external CA or an external etcd does not have the other keys.
+        return bool(regular) and {"ca.crt", "sa.key"}.isdisjoint(missing_identity_files(regular[-1].manifest))
 
     def _takes_snapshot(self, plan: Plan) -> bool:
         return not self.no_store_writes and any(step.kind == "take-snapshot" for step in plan.steps)

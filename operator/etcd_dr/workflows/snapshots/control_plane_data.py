@@ -10,7 +10,9 @@ from pathlib import Path
 from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
+from etcd_dr.domain.nodes.kms import KMS_PREFIX
 from etcd_dr.domain.objects.components import API_SERVER_KEYS, CONTROL_PLANE_ROLE, NODE_KEYS
+from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.snapshots.rebuild_check import (
     CLUSTER_INFO,
     EXTENSION_AUTHENTICATION,
@@ -24,7 +26,8 @@ from etcd_dr.workflows.snapshots.key_files import EncryptedSample, sample_encryp
 _SECRETS = b"/secrets/"
 _KUBEADM_CONFIG = b"/configmaps/kube-system/kubeadm-config"
 _CONFIG_MAPS = (CLUSTER_INFO, EXTENSION_AUTHENTICATION, ROOT_CA, *SETTINGS_KEYS.values())
-_KMS_PREFIX = b"k8s:enc:kms:"
+_CONTROLLER_MANAGER_KEYS = b"/pods/kube-system/kube-controller"
+_NO_SIGNING_KEY = encode_field(3, "--cluster-signing-key-file=")  # an entire word of a container's command
 _HEAD_BYTES = 64  # enough for the fields of a record that precede its value
 _API_SERVER_IMAGE = re.compile(rb"kube-apiserver[\w-]*:v1\.(\d{1,3})\.")
 _TALOS_OS_IMAGE = re.compile(rb"Talos \(v1\.(\d{1,3})\.")
@@ -36,6 +39,7 @@ class ControlPlaneData:
     samples: Sequence[EncryptedSample] = ()
     """The oldest Secrets of each encryption key."""
     uses_kms: bool = False
+    has_external_ca: bool = False
     has_kubeadm_config: bool = False
     has_api_server_pod: bool = False
     kubernetes_minors: set[int] = field(default_factory=set)
@@ -57,18 +61,21 @@ class ControlPlaneData:
 def read_control_plane_data(database: Path, context: Context) -> ControlPlaneData:
     data = ControlPlaneData()
     # Only the start of each key is searched, which is too short for the full names of the ConfigMaps.
-    words = [b"/configmaps/kube-", API_SERVER_KEYS, _SECRETS, NODE_KEYS]
+    words = [b"/configmaps/kube-", API_SERVER_KEYS, _CONTROLLER_MANAGER_KEYS, _SECRETS, NODE_KEYS]
 
     def secrets() -> Iterator[tuple[bytes, memoryview]]:
         for key, record in boltdb.records_with(
             database, words, scratch=database.parent, stop=context.raise_if_cancelled
         ):
             if _SECRETS in key:
-                data.uses_kms |= _KMS_PREFIX in bytes(record[: len(key) + _HEAD_BYTES])
+                data.uses_kms |= KMS_PREFIX in bytes(record[: len(key) + _HEAD_BYTES])
                 yield key, record
             elif key.endswith(_CONFIG_MAPS):
                 data.has_kubeadm_config |= key.endswith(_KUBEADM_CONFIG)
                 data.config_maps[key] = KeyVersion.parse(record).value or b""
+                data.uses_kms |= data.config_maps[key].startswith(KMS_PREFIX)
+            elif _CONTROLLER_MANAGER_KEYS in key:
+                data.has_external_ca |= _NO_SIGNING_KEY in bytes(record)
             elif API_SERVER_KEYS in key:
                 data.has_api_server_pod = True
                 data.kubernetes_minors.update(map(int, _API_SERVER_IMAGE.findall(bytes(record))))

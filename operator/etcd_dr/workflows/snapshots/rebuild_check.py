@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem
@@ -167,6 +168,8 @@ def _check(
     kubernetes_versions: Sequence[str] = (),
 ) -> Iterator[RebuildProblem]:
     selection = select_rebuild_files(files)
+    if data.has_external_ca and not selection.external_keys:  # The controller manager's manifest is not stored.
+        selection = replace(selection, external_keys=(f"{selection.certificates_directory}/ca.key",))
     key_file = selection.referenced.get(selection.encryption_config or "")
     config_maps = data.config_maps
     trial = None
@@ -184,7 +187,6 @@ def _check(
         selection,
         etcd_version=etcd_version,
         kubernetes_versions=kubernetes_versions,
-        uses_kms=data.uses_kms,
     )
     yield from check_key_pairs(selection)
     yield from check_authorities(selection, config_maps)
