@@ -6,6 +6,7 @@ The webhook's Service lacks the webhook's port, so every call fails at once, wit
 from __future__ import annotations
 
 import base64
+import json
 import shlex
 import subprocess
 import tempfile
@@ -33,6 +34,7 @@ from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.control_plane import KubeApiServer
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.adapters.kubernetes.pod_trial import PodTrials
+from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.recovery.cluster_records import COLLECTIONS, ClusterRecords
 from etcd_dr.domain.recovery.endpoint_references import SEARCHED_COLLECTIONS, EndpointChange
@@ -40,11 +42,14 @@ from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption, predict_
 from etcd_dr.domain.stale_state import WEBHOOK_KINDS, fail_open_hint
 from etcd_dr.errors import KubernetesError
 from etcd_dr.hints import hint_commands
+from etcd_dr.wiring.members import connect_etcd
+from etcd_dr.workflows.health.read_webhooks import read_relaxed_webhooks
 from etcd_dr.workflows.recovery.endpoint_step import update_references
 from etcd_dr.workflows.recovery.worker_reports import find_stranded_webhooks
+from fakes.context import fake_context
 from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver
-from real.peers.local_cluster import EtcdBinaries, to_base64
+from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, to_base64
 
 pytestmark = pytest.mark.suite("kubernetes")
 
@@ -342,6 +347,23 @@ def test_status_reports_a_relaxed_webhook_until_its_command_has_restored_it(
         assert api.get(path)["webhooks"] == original
         assert "annotations" not in api.get(path)["metadata"]
         assert status_advice() == ""
+
+
+def test_finds_a_relaxed_webhook_under_another_etcd_prefix(kube_etcd: EtcdBinaries, tmp_path: Path) -> None:
+    configuration = webhook_configuration(matchConditions=[{"name": "etcd-dr.io/recovery", "expression": "false"}])
+    with LocalCluster(tmp_path, binaries=kube_etcd, settings=ClusterSettings(size=1)) as etcd:
+        with etcd.gateway() as gateway:
+            gateway.put_with_retries(b"/k8s/prod/apiregistration.k8s.io/apiservices/v1.", b"{}")
+            gateway.put_with_retries(
+                b"/k8s/prod/validatingwebhookconfigurations/policy", json.dumps(configuration).encode()
+            )
+        tls = etcd.client_tls
+        section = EtcdSection(endpoints=etcd.endpoints, cacert=tls.ca, cert=tls.certificate, key=tls.key)
+
+        connector = connect_etcd(section, fake_context())
+        [relaxed] = read_relaxed_webhooks(connector, etcd.endpoints, is_kubernetes=True, deadline=SECONDS)
+
+    assert relaxed.webhooks == ("pods.policy.example.com",)
 
 
 def test_finds_and_updates_the_old_endpoint_in_config_maps_and_pod_templates(

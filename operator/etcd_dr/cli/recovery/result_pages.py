@@ -32,10 +32,10 @@ from etcd_dr.domain.recovery.assessment import CurrentClusterState
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import RecoveryState, StepFacts
 from etcd_dr.domain.recovery.losses import describe_loss
-from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
+from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss, urgent_tasks
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
-from etcd_dr.domain.recovery.worker_tasks import names_in, worker_tasks
+from etcd_dr.domain.recovery.worker_tasks import names_in
 from etcd_dr.domain.text import (
     format_count,
     format_duration,
@@ -72,7 +72,7 @@ def outcome_page(
     yield warning_blocks(map(paste.complete, outcome.warnings), style="doubtful")
     yield local_copies_page(copies, verbose=verbose)
     if is_finished:
-        first_tasks = list(worker_tasks(report.kubernetes))  # These are never shortened.
+        first_tasks = urgent_tasks(report.kubernetes)
         if first_tasks:
             yield bullet_list("To finish the recovery:", [*map(paste.complete, first_tasks)])
         other_tasks = [paste.complete(task) for task in report.afterwards if task not in first_tasks]

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.recovery.hardening import KUBELET_SETTINGS, describe_hardening
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.node_checks import COPIED_FILES, WEBHOOK_DEADLOCK, with_override
 from etcd_dr.domain.recovery.plan import Plan
@@ -20,7 +21,7 @@ RELAX_WEBHOOKS_FLAG = "--relax-webhooks"
 _ENDPOINT = "api endpoint"
 _CLOUD_PROVIDER = "cloud provider"
 _WORKERS = "workers"
-MACHINE_WARNINGS = frozenset({_ENDPOINT, _WORKERS, _CLOUD_PROVIDER})
+MACHINE_WARNINGS = frozenset({_ENDPOINT, _WORKERS, _CLOUD_PROVIDER, KUBELET_SETTINGS})
 _WITHOUT_MATCH_CONDITIONS = re.compile(r"v?1\.2[0-7]\.")
 
 
@@ -73,6 +74,7 @@ def describe_machines(checked: StepFacts, plan: Plan, *, can_ask: bool) -> Itera
             "Before you continue, set KUBELET_EXTRA_ARGS to --cloud-provider=external or to --provider-id=ID in "
             "/etc/default/kubelet or /etc/sysconfig/kubelet on each new machine.",
         )
+    yield from describe_hardening(checked)
     if exemptions_of(checked):
         yield with_override(_describe_webhooks(checked, plan, can_ask=can_ask), plan)
 

@@ -26,6 +26,7 @@ from etcd_dr.domain.recovery.kubeadm_report import new_machine_tasks
 from etcd_dr.domain.recovery.kubelet_advice import KUBELET_CONFIGURATION, KUBELET_VERSION
 from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord, describe_loss
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
+from etcd_dr.domain.recovery.serving_certificates import serving_certificate_tasks
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, TalosVerifyCluster
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS, group_by_value
 from etcd_dr.domain.recovery.worker_tasks import names_in, worker_tasks
@@ -161,7 +162,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
 
     follow_up = [
         *unrecovered_member_advice(plan, unrecovered, facts_by_kind["await-cluster"] | verification | joined),
-        *worker_tasks(kubernetes),
+        *urgent_tasks(kubernetes),
         *_endpoint_advice(facts_by_kind["check-machines"], facts_by_kind["update-endpoint"]),
         *_workload_tasks(workloads, safety_snapshot),
         *_safety_snapshot_advice(safety_snapshot),
@@ -217,6 +218,11 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
             TimelineEntry(at=e.at, kind=e.kind.value, step=e.step, detail=e.detail, seconds=e.seconds) for e in entries
         ),
     )
+
+
+def urgent_tasks(kubernetes: StepFacts) -> list[str]:
+    """Return the tasks without which the cluster does not work as before. The result shows them in full."""
+    return [*worker_tasks(kubernetes), *serving_certificate_tasks(kubernetes)]
 
 
 def _seconds_between(started_at: datetime | None, ended_at: datetime | None) -> float | None:

@@ -29,6 +29,7 @@ from etcd_dr.workflows.recovery.api_server import (
     open_api_server,
 )
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.kubeadm_access import read_waiting_kubelets
 from etcd_dr.workflows.recovery.webhook_steps import list_relaxed_webhooks
 from etcd_dr.workflows.recovery.worker_reports import HEARTBEAT_WAIT_SECONDS, await_workers, find_stranded_webhooks
 
@@ -204,6 +205,7 @@ def await_nodes(step: steps.AwaitNodes, execution: RecoveryExecution) -> StepFac
             with suppress(KubernetesError):
                 facts |= list_relaxed_webhooks(poller.server, execution)
         if has_new_machines:
+            facts |= read_waiting_kubelets(execution, poller.server.objects, since=restored_revision)
             with suppress(KubernetesError):  # The operator also works with all replicas on one node.
                 poller.server.objects.spread_operator(deadline=limits.change_deadline)
         if unchecked := [f"{node}: {NO_API_ACCESS}" for node in step.nodes if node not in hosts]:
