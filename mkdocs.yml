@@ -161,6 +161,7 @@ nav:
       - concepts/workloads.md
       - concepts/histories.md
       - concepts/machine-replacement.md
+      - concepts/hardened-clusters.md
       - concepts/point-in-time-recovery.md
       - concepts/etcd-in-pods.md
       - concepts/security-model.md

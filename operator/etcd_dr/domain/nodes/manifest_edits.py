@@ -261,7 +261,7 @@ def _mappings(entries: object) -> Sequence[Mapping[str, Any]]:
     return [entry for entry in entries if isinstance(entry, dict)] if isinstance(entries, list) else []
 
 
-def with_encryption_config(manifest: bytes, path: str) -> bytes:
+def with_encryption_config(manifest: bytes, path: str, *, kms_sockets: Sequence[str] = ()) -> bytes:
     """Return a generated kube-apiserver manifest with the edit that enables encryption at rest."""
     pod = load_yaml(manifest)
     container = pod["spec"]["containers"][0]
@@ -269,6 +269,9 @@ def with_encryption_config(manifest: bytes, path: str) -> bytes:
     container["command"].append(f"--encryption-provider-config={path}")
     container["volumeMounts"].append({"name": "enc", "mountPath": directory, "readOnly": True})
     pod["spec"]["volumes"].append({"name": "enc", "hostPath": {"path": directory, "type": "DirectoryOrCreate"}})
+    for number, parent in enumerate(sorted({*map(posixpath.dirname, kms_sockets)} - {"", directory})):
+        container["volumeMounts"].append({"name": f"kms{number}", "mountPath": parent})
+        pod["spec"]["volumes"].append({"name": f"kms{number}", "hostPath": {"path": parent}})
     return yaml.safe_dump(pod).encode()
 
 

@@ -26,8 +26,8 @@ def describe_external_ca(keys: Sequence[str], node: str) -> Finding:
         EXTERNAL_CA,
         Severity.CRITICAL,
         f"the backup lacks {', '.join(keys)}, so kubeadm would replace an external CA with a self-signed CA",
-        f"To keep the CA, copy each key and its certificate to {node}. For a method that does not need the keys, see "
-        "`etcd-dr docs hardened-clusters`. Skipping this check replaces the CA.",
+        f"To keep the CA, copy each key and its certificate to {node}. Later snapshots then include the keys. For a "
+        "method without the keys, see `etcd-dr docs hardened-clusters`. Skipping this check replaces the CA.",
     )
 
 

@@ -16,6 +16,7 @@ from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider, KmsValue, WrappedKey
 from etcd_dr.domain.nodes.kubelet_settings import KubeletSettings
 from etcd_dr.domain.recovery.cluster_records import COLLECTIONS
+from etcd_dr.domain.recovery.endpoint_references import SEARCHED_COLLECTIONS
 from etcd_dr.domain.recovery.hardening import describe_kms_failure
 from etcd_dr.domain.recovery.kms_plugins import locate_plugin
 from etcd_dr.domain.recovery.node_checks import with_override
@@ -34,7 +35,7 @@ from etcd_dr.workflows.recovery.kubeadm_access import (
 )
 
 _SECRETS = b"/secrets/"
-_READ_RESOURCES = (b"/configmaps/", b"/deployments/", b"/statefulsets/", *COLLECTIONS)
+_READ_RESOURCES = tuple({b"/configmaps/", *COLLECTIONS, *SEARCHED_COLLECTIONS})
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +43,7 @@ class KmsResult:
     """`read_keys` also decrypts with the data keys. `problems` are those that do not stop the recovery."""
 
     read_keys: ReadKeys
-    is_configured: bool = False
+    providers: Sequence[KmsProvider] = ()
     problems: Sequence[str] = ()
 
 
@@ -90,7 +91,7 @@ def check_kms_plugins(step: CheckMachines, execution: RecoveryExecution, files: 
         CheckResults(raises=True).add(with_override(describe_kms_failure(sorted(results.failures)), execution.plan))
     return KmsResult(
         lambda body, name: key_files.read(body, name).with_data_keys(results.data_keys),
-        is_configured=True,
+        providers=providers,
         problems=sorted({*results.failures, *results.untested}),
     )
 

@@ -107,7 +107,9 @@ def inspect_machines(step: CheckMachines, execution: RecoveryExecution) -> StepF
     machines = run_all(lambda machine: _check_machine(machine, blueprint, execution), step.machines, limit=limit)
     old_manifests = {path: files[path].body for path in KUBEADM_MANIFESTS if path in files}
     if not step.donor:
-        files, old_manifests = complete_stored_files(step, execution, files, machines[0].manifests)
+        files, old_manifests = complete_stored_files(step, execution, files, machines[0].manifests, kms)
+        if not kms.providers:  # Without a stored manifest, only kubeadm's settings name the EncryptionConfiguration.
+            kms = check_kms_plugins(step, execution, files, database)
     selection, shared = shared_files(files)
     replaced_authorities = verify_files(step, execution, files, database, kms)
     ca_key = f"{selection.certificates_directory}/ca.key"

@@ -45,7 +45,7 @@ def read_files_without_donor(step: CheckMachines, execution: RecoveryExecution) 
 
 
 def complete_stored_files(
-    step: CheckMachines, execution: RecoveryExecution, files: Files, generated: Mapping[str, bytes]
+    step: CheckMachines, execution: RecoveryExecution, files: Files, generated: Mapping[str, bytes], kms: KmsResult
 ) -> tuple[Files, dict[str, bytes]]:
     """Add the files that the user has put on the first machine. Return all files, and the old manifests.
 
@@ -56,7 +56,8 @@ def complete_stored_files(
     api_server = generated[API_SERVER_MANIFEST]
     is_unconfigured = API_SERVER_MANIFEST not in files and b"--encryption-provider-config=" not in api_server
     if encryption_config is not None and is_unconfigured:
-        old_manifests[API_SERVER_MANIFEST] = with_encryption_config(api_server, encryption_config)
+        sockets = [provider.socket for provider in kms.providers]
+        old_manifests[API_SERVER_MANIFEST] = with_encryption_config(api_server, encryption_config, kms_sockets=sockets)
     manifests = {path: MachineFile(0o600, body) for path, body in {**generated, **old_manifests}.items()}
     return with_files_of_node(execution, step.first_node, {**files, **manifests}), old_manifests
 
@@ -83,9 +84,7 @@ def verify_files(
 
     problems = check_rebuild_files(database, as_companions(files), read_keys=kms.read_keys, context=execution.context)
     for problem in problems:
-        if problem.code == RebuildCode.SECRETS_UNREADABLE or (
-            problem.code == RebuildCode.KMS and not kms.is_configured
-        ):
+        if problem.code == RebuildCode.SECRETS_UNREADABLE or (problem.code == RebuildCode.KMS and not kms.providers):
             path = selection.encryption_config or USUAL_ENCRYPTION_CONFIG
             raise RecoveryError(
                 problem.summary, next_step=f"Copy the cluster's EncryptionConfiguration to {path} on {step.first_node}."

@@ -27,7 +27,8 @@ def generated(program: str, address: str) -> dict[str, Any]:
         "volumeMounts": [{"name": "certs", "mountPath": "/etc/kubernetes/pki"}],
     }
     volumes = [{"name": "certs", "hostPath": {"path": "/etc/kubernetes/pki"}}]
-    return {"spec": {"containers": [container], "volumes": volumes}}
+    metadata = {"annotations": {"kubeadm.kubernetes.io/address": f"at-{address[-1]}"}}
+    return {"metadata": metadata, "spec": {"containers": [container], "volumes": volumes}}
 
 
 def container_of(pod: dict[str, Any]) -> dict[str, Any]:
@@ -64,6 +65,27 @@ def test_carries_over_encryption_at_rest() -> None:
 
     assert pod == encrypted(NEW)
     assert edits.carried == ["--encryption-provider-config", "volume /etc/kubernetes/enc"]
+
+
+def test_encryption_at_rest_mounts_the_sockets_of_kms_plugins() -> None:
+    manifest = yaml.safe_dump(generated("kube-apiserver", OLD)).encode()
+
+    edited = with_encryption_config(manifest, "/enc/enc.yaml", kms_sockets=["/run/kms/a", "/run/kms/b", "@abstract"])
+
+    assert compare(yaml.safe_load(edited))[0].carried[1:] == ["volume /enc", "volume /run/kms"]
+
+
+def test_carries_over_labels_and_annotations_except_those_of_kubeadm() -> None:
+    old = generated("etcd", OLD)
+    old["metadata"]["labels"] = {"audited": "yes"}
+    old["metadata"]["annotations"]["scrape"] = f"{OLD}:2381"
+
+    _, pod = compare(old)
+
+    assert pod["metadata"] == {
+        "labels": {"audited": "yes"},
+        "annotations": {"kubeadm.kubernetes.io/address": "at-7", "scrape": f"{NEW}:2381"},
+    }
 
 
 def test_carries_over_removed_repeated_and_two_word_flags() -> None:
