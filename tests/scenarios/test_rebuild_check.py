@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from itertools import product
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -32,10 +33,14 @@ from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
-from etcd_dr.errors import RecoveryError, UsageError
+from etcd_dr.errors import CheckFailed, RecoveryError, UsageError
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.files import GatheredFiles
+from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.workflows.companions import CompanionRequest, choose_replacement_files
+from etcd_dr.workflows.recovery.kms_check import KmsResult
+from etcd_dr.workflows.recovery.machine_files import verify_files
+from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.rebuild_check import check_rebuild_files
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
@@ -236,6 +241,35 @@ def test_the_data_reveals_an_external_ca_without_any_files(tmp_path: Path, key_f
     objects = OBJECTS | {b"/registry/pods/kube-system/kube-controller-manager-cp1": command}
 
     assert ("rebuild.external_ca" in check(tmp_path, {}, objects)) == is_external
+
+
+@pytest.mark.parametrize("authority", ["ca", "front-proxy-ca", "etcd/ca"])
+def test_a_ca_without_its_key_is_replaced_only_with_consent(tmp_path: Path, authority: str) -> None:
+    database = tmp_path / "snapshot.db"
+    database.write_bytes(snapshot_bytes_of(database_of(OBJECTS)))
+    files = {path: MachineFile(0o600, body) for path, body in without(NODE, f"{PKI}/{authority}.key").items()}
+
+    def verify_with(*ignored_checks: str) -> list[str]:
+        execution = Mock(context=fake_context(), plan=Mock(ignored_checks=ignored_checks))
+        return verify_files(Mock(donor=""), execution, files, database, KmsResult(read_keys))
+
+    with pytest.raises(CheckFailed) as error:
+        verify_with()
+
+    assert "--ignore-check rebuild.external_ca" in error.value.next_step
+    assert verify_with("rebuild.external_ca") == [f"{PKI}/{authority}.crt"]
+
+
+@pytest.mark.parametrize(("files", "has_files"), [(NODE, True), (EXTERNAL_CA_NODE, True), ({}, False)])
+def test_the_snapshots_of_a_recovery_have_files_if_regular_ones_do(
+    tmp_path: Path, files: dict, has_files: bool
+) -> None:
+    env = FakeEnvironment(tmp_path)
+    take(env, files)
+    session = Mock(archive=env.ports.archive)
+    session.target.control_plane_files.model_fields_set = set()
+
+    assert RecoverySession._inherits_kubeadm_files(session, Mock(platform="static-pod")) is has_files
 
 
 def restore_accepts(config_maps: Mapping[str, Mapping[str, str]], *, etcd_version: str) -> bool:
