@@ -41,10 +41,10 @@ def manifests(node: str, version: str, *, data_dir: str = "/var/lib/etcd") -> di
     return files
 
 
-def node_object(name: str, kubelet: str) -> dict[bytes, bytes]:
+def node_object(name: str, kubelet: str, *, ready: str = "True") -> dict[bytes, bytes]:
     labels = {"node-role.kubernetes.io/control-plane": ""} if name.startswith("cp") else {}
     node = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": labels}}
-    node["status"] = {"nodeInfo": {"kubeletVersion": f"v{kubelet}"}}
+    node["status"] = {"nodeInfo": {"kubeletVersion": f"v{kubelet}"}, "conditions": [{"type": "Ready", "status": ready}]}
     return {f"/registry/minions/{name}".encode(): json.dumps(node).encode()}
 
 

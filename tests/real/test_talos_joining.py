@@ -83,7 +83,8 @@ def test_does_not_replace_the_member_at_the_endpoint_until_it_can_find_the_other
     first, second, _ = harness.simulator.machines
     harness.wipe(first)
 
-    refused = harness("restore", "--yes", "-o", "json")
+    assert harness.plan()["chosen"]["way"] == "replace"
+    refused = harness.run_plan()
     assert refused.error["context"]["checks"] == "talos.endpoint"
     assert f"https://{second.address}:6443" in refused.error["next_step"]
     harness.simulator.patch_config(first, endpoint_at(second))

@@ -24,7 +24,7 @@ from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, R
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, UpgradeBackup
 from etcd_dr.domain.nodes.report import NodeReport, UnitState
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict
+from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.recovery.needs import needs_by_node
@@ -78,7 +78,14 @@ def with_static_pods(member: MemberAssessment, files: Mapping[str, bytes]) -> Me
     return replace(member, node_state=ProbeResult(report))
 
 
-def plan_restore(recovery: RecoveryHarness, *, catalog=None, **flags) -> Plan:
+def as_serving(member: MemberAssessment) -> MemberAssessment:
+    state = ProbeResult(replace(member.node_state.value, is_apiserver_running=True))
+    return replace(
+        member, verdict=MemberVerdict.HEALTHY, is_live=True, endpoint=member.client_urls[0], node_state=state
+    )
+
+
+def plan_restore(recovery: RecoveryHarness, *, catalog=None, is_serving: bool = False, **flags) -> Plan:
     options = PlanOptions(method=RecoveryMethod.RESTORE, **flags)
     now = recovery.clock.now()
     assessment = recovery.assessment()
@@ -92,6 +99,9 @@ def plan_restore(recovery: RecoveryHarness, *, catalog=None, **flags) -> Plan:
     log = read_log(result, RecoveryLogReader(recovery.archive, lambda: recovery.decoder), options=options)
     candidates = propose_recovery(result, options=options, log_reading=log)
     plan = plan_recovery(result, candidates, author=PlanAuthor("me", "0", recovery.context), options=options)
+    if is_serving:
+        serving = tuple(map(as_serving, members))
+        result = replace(result, assessment=replace(assessment, members=serving, quorum=QuorumStatus.HELD))
     return with_version_choice(plan, compare_versions(plan, result, recovery.recovery_ports), options, inputs.snapshots)
 
 
@@ -261,6 +271,21 @@ class TestMatchingTheVersion:
         assert failed_checks(ignored) == []
         assert "--delete-emptydir-data" in differences(ignored)["kubelet.version"].after
         assert failed_checks(plan_restore(upgraded, match_snapshot_version=True)) == []
+
+    @pytest.mark.parametrize(
+        ("version", "ready", "codes"),
+        [(NEW, "True", {"kubelet.newer"}), (NEW, "Unknown", {"kubelet.version"}), (OLD, "True", set())],
+    )
+    def test_newer_worker_blocks_only_while_it_reports(self, upgraded: RecoveryHarness, version, ready, codes) -> None:
+        downgrade_kubelets(upgraded)
+        write(upgraded, node_object("worker", version, ready=ready))
+        upgraded.cluster.set_history(upgraded.database)
+        upgraded.cluster.live_keys[b"/registry/minions/worker"] = 1
+        upgraded.start_members()
+
+        plan = plan_restore(upgraded, match_snapshot_version=True, is_serving=True)
+
+        assert differences(plan).keys() == {"kubernetes.version", *codes}
 
     def test_stops_nothing_while_a_kubelet_is_newer(self, upgraded: RecoveryHarness) -> None:
         plan = plan_restore(upgraded, match_snapshot_version=True).model_copy(update={"surroundings": ()})

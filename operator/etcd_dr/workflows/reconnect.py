@@ -1,4 +1,4 @@
-"""Repeats a transfer whose connection has dropped or stalled."""
+"""Repeats a transfer whose connection has dropped."""
 
 from __future__ import annotations
 
@@ -13,11 +13,18 @@ _MAX_ATTEMPTS = 4
 ResultT = TypeVar("ResultT")
 
 
-def repeat_if_dropped(transfer: Callable[[], ResultT], *, before_retry: Callable[[EtcdError], object]) -> ResultT:
-    """Return the result of `transfer`, which must start from the beginning each time that it is called."""
+def repeat_if_dropped(
+    transfer: Callable[[], ResultT], *, before_retry: Callable[[EtcdError], object], repeats_stalled: bool = False
+) -> ResultT:
+    """Return the result of `transfer`, which must start from the beginning each time that it is called.
+
+    Set `repeats_stalled` only if the caller has no alternative, because each stalled attempt takes the full timeout.
+    """
     for _ in range(_MAX_ATTEMPTS - 1):
         try:
             return transfer()
         except CONNECTION_ERRORS as error:
+            if isinstance(error, MemberTimeout) and not repeats_stalled:
+                raise
             before_retry(error)
     return transfer()

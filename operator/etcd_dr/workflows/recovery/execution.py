@@ -339,7 +339,7 @@ class RecoveryExecution:
             yield node
 
     def talos_transfer(self, name: str, transfer: Callable[[TalosAdmin], ResultT]) -> ResultT:
-        """Run a transfer. If its connection drops, wait until the node responds, and start it again."""
+        """Run a transfer. If its connection drops or stalls, wait until the node responds, and start it again."""
 
         def attempt() -> ResultT:
             with self.talos(name) as node:
@@ -354,7 +354,7 @@ class RecoveryExecution:
             self.ports.pause(self.limits.poll_interval_seconds)
             self.retry(contact, seconds=self.limits.reboot_deadline)
 
-        return repeat_if_dropped(attempt, before_retry=wait_for_node)
+        return repeat_if_dropped(attempt, before_retry=wait_for_node, repeats_stalled=True)
 
     @contextmanager
     def member(self, endpoint: str) -> Iterator[EtcdMember]:

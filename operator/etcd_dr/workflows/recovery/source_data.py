@@ -310,15 +310,11 @@ def database_for_checks(execution: RecoveryExecution) -> Path:
 
 def _stream_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> Digest | None:
     """Save a snapshot of the surviving member and return its digest, or None if the etcd API fails."""
-
-    def stream() -> Digest:
+    try:
         with execution.member(step.endpoint) as member:
             pin_by_name(member, step.member, deadline=execution.limits.snapshot.call_deadline)
             size_bytes = member.status(deadline=execution.limits.snapshot.call_deadline).db_size_bytes
             return save_snapshot(execution, member, path, subject=step.endpoint, size_bytes=size_bytes)
-
-    try:
-        return stream() if execution.ports.talos is None else execution.talos_transfer(step.node, lambda _: stream())
     except EtcdError as error:
         execution.warn("recovery.survivor_api_failed", node=step.node or step.member, error=error)
         return None
