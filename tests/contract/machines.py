@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 
 from etcd_dr.adapters.processes import command_line
-from etcd_dr.ports.control_plane import FencingNode, KubeletNode, Node
+from etcd_dr.ports.control_plane import CheckableNode, FencingNode, KubeletNode, Node
 from fakes.control_plane import FakeControlPlane
 from real.kubeadm.pods import EtcdStatefulSet
 from real.peers.control_planes import RunningControlPlane
@@ -40,6 +40,9 @@ class RecoveryNode:
         self.read_wal_position = partial(node.read_wal_position, deadline=TIMEOUT_SECONDS)
 
         recovery = {"recovery_id": self.id, "deadline": TIMEOUT_SECONDS}
+        self.upload_source = partial(node.upload_source, **recovery)
+        self.stage_data = partial(node.stage_data, **recovery)
+        self.discard_staged = partial(node.discard_staged, **recovery)
         self.place_data = partial(node.place_data, **recovery)
         self.replace_file = partial(node.replace_file, **recovery)
         self.restore_launch_settings = partial(node.restore_launch_settings, **recovery)
@@ -49,6 +52,8 @@ class RecoveryNode:
         self.start_etcd = partial(node.start_etcd, **recovery)
         self.stop_etcd = partial(node.stop_etcd, **recovery)
 
+        if isinstance(node, CheckableNode):
+            self.try_settings = partial(node.try_settings, deadline=TIMEOUT_SECONDS)
         if isinstance(node, FencingNode):
             self.fence_writers = partial(node.fence_writers, **recovery)
             self.lift_fence = partial(node.lift_fence, **recovery)

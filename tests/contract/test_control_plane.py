@@ -245,6 +245,39 @@ class DataContract:
         assert machine.database() == before
         assert node.read(key) == b"key"
 
+    def test_data_that_was_staged_while_etcd_ran_is_placed_without_a_transfer(
+        self, machine: Machine, node: RecoveryNode
+    ) -> None:
+        node.stop_etcd()
+        built = machine.build_data_directory()
+        node.start_etcd()
+        database = built / "member" / "snap" / "db"
+        expected = database.read_bytes()
+
+        node.upload_source(database, lambda _: None)
+        node.stage_data(built)
+        assert machine.is_etcd_running()
+        database.unlink()
+        node.stop_etcd()
+        node.set_data_aside()
+        node.place_data(built)
+
+        assert machine.database() == expected
+
+    def test_discarded_data_is_not_placed(self, machine: Machine, node: RecoveryNode) -> None:
+        node.stop_etcd()
+        built = machine.build_data_directory()
+        before = machine.database()
+        node.stage_data(built)
+
+        node.discard_staged()
+
+        assert machine.database() == before
+        shutil.rmtree(built / "member" / "wal")
+        node.set_data_aside()
+        with pytest.raises(FileUnreadable):
+            node.place_data(built)
+
     def test_missing_data_is_not_set_aside_and_cannot_be_read(self, machine: Machine, node: RecoveryNode) -> None:
         """A lost disk is expected, but reads must fail, because empty output would look like an empty database."""
         node.stop_etcd()
@@ -397,6 +430,15 @@ class RealProcessContract(RealNode, ProcessContract):
 
 
 class RealDataContract(RealNode, DataContract):
+    def test_trial_of_the_settings_leaves_the_member_alone(self, machine: RealMachine, node: RecoveryNode) -> None:
+        before = node.inspect().data
+
+        trial = node.try_settings()
+
+        assert trial.is_accepted, trial.reason
+        machine.member.wait_until_healthy()
+        assert node.inspect().data.cluster_id == before.cluster_id
+
     def test_placed_data_keeps_the_owner_and_mode_and_is_served_by_etcd(
         self, machine: RealMachine, node: RecoveryNode
     ) -> None:
@@ -458,6 +500,27 @@ class RemoteDataContract(RealDataContract):
 
         machine.member.wait_until_healthy()
         assert not list(machine.member.data_dir.parent.glob("*.partial*"))
+
+    def test_upload_continues_where_the_connection_dropped(
+        self, machine: RealMachine, node: RecoveryNode, tmp_path: Path
+    ) -> None:
+        source = tmp_path / "source.db"
+        source.write_bytes(os.urandom(24 << 20))
+        positions = []
+
+        def drop_connection(position: int) -> None:
+            if position == 12 << 20:
+                machine.plane.hosts["m1"].drop_connections()
+
+        with pytest.raises(NodeUnreachable):
+            node.upload_source(source, drop_connection)
+        node.upload_source(source, positions.append)
+
+        [uploaded] = machine.member.data_dir.parent.glob(f"*{node.id}.partial-fetched/db")
+        assert uploaded.read_bytes() == source.read_bytes()
+        assert positions[0] > 1 << 20
+        node.discard_staged()
+        assert not uploaded.parent.exists()
 
     def test_node_is_unreachable_until_sshd_restarts(self, machine: RealMachine, node: RecoveryNode) -> None:
         machine.plane.hosts["m1"].power_off()

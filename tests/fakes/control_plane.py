@@ -97,6 +97,8 @@ class FakeNode:
         )
         self.data: FakeData | None = data if data is not None else FakeData()
         self.aside: dict[str, FakeData] = {}
+        self.staged: dict[str, Mapping[str, bytes]] = {}
+        """The staged files by recovery ID. An entry is empty if only the source has been uploaded."""
         self.abandoned: list[FakeData] = []
         self.held_open: FakeData | None = None
         self.is_running = True
@@ -134,6 +136,7 @@ class FakeNode:
         """Simulate a lost disk: remove the data directory and all directories that were set aside."""
         self.data = None
         self.aside.clear()
+        self.staged.clear()
         self.is_running = False
         self.held_open = None
 
@@ -297,15 +300,41 @@ class FakeNode:
 
         return self._call("set_data_aside", deadline, set_aside)
 
+    def upload_source(
+        self, database: Path, on_progress: Callable[[int], object], *, recovery_id: str, deadline: float
+    ) -> None:
+        def upload() -> None:
+            self._require_space(database.stat().st_size)
+            self.staged[recovery_id] = {}
+            on_progress(database.stat().st_size)
+
+        self._call("upload_source", deadline, upload)
+
+    def stage_data(self, source: Path, *, recovery_id: str, deadline: float) -> int:
+        return self._call("stage_data", deadline, lambda: self._stage(source, recovery_id))
+
+    def discard_staged(self, *, recovery_id: str, deadline: float) -> None:
+        self._call("discard_staged", deadline, lambda: self.staged.pop(recovery_id, None))
+
+    def _stage(self, source: Path, recovery_id: str) -> int:
+        files = _files(source)
+        self._require_space(sum(map(len, files.values())))
+        self.staged[recovery_id] = files
+        return len(files["member/snap/db"])
+
+    def _require_space(self, size_bytes: int) -> None:
+        if self.free_bytes is not None and size_bytes > self.free_bytes:
+            raise NodeFault("no space left on the node", subject=self._name, context={"reason": "disk-full"})
+
     def place_data(self, source: Path, *, recovery_id: str, deadline: float) -> DataState:
         def place() -> DataState:
-            files = _files(source)
             if self.data is not None:
                 if self.data.placed_by == recovery_id:
                     return self._data_state()
                 raise NodeFault("another data directory is in the way", subject=self._name)
-            if self.free_bytes is not None and sum(map(len, files.values())) > self.free_bytes:
-                raise NodeFault("no space left on the node", subject=self._name, context={"reason": "disk-full"})
+            if not self.staged.get(recovery_id):
+                self._stage(source, recovery_id)
+            files = self.staged.pop(recovery_id)
             self.data = FakeData(
                 database=files["member/snap/db"],
                 cluster_id=None,
@@ -320,6 +349,7 @@ class FakeNode:
 
     def revert_data(self, *, recovery_id: str, deadline: float) -> bool:
         def revert() -> bool:
+            self.staged.pop(recovery_id, None)
             before = self.aside.pop(recovery_id, None)
             if before is None and (self.data is None or self.data.placed_by != recovery_id):
                 return False

@@ -25,6 +25,7 @@ from etcd_dr.domain.nodes.report import (
 from etcd_dr.domain.stored_membership import RaftMembers
 from etcd_dr.errors import Failure
 from fakes.catalog import catalog_of, snapshot
+from fakes.certificate_chains import issue
 from fakes.etcd_logs import ETCD_LOGS
 from fakes.statefulset import StatefulSetDocuments
 
@@ -60,16 +61,17 @@ def launch_config(number: int, **overrides: str) -> LaunchConfig:
     return replace(LAUNCH, member_name=flags["name"], settings=flags)
 
 
-def certificate(number: int, flag: str, **overrides: Any) -> HostCertificate:
+def certificate(number: int, flag: str, *, authority: str = "caca", **overrides: Any) -> HostCertificate:
+    is_authority = flag.endswith("trusted-ca-file")
     file = {"cert-file": "server.crt", "peer-cert-file": "peer.crt"}.get(flag, "ca.crt")
     defaults: dict[str, Any] = {
         "subject": "CN=etcd",
         "not_before": NOW - timedelta(days=360),
         "not_after": NOW + timedelta(days=300),
         "names": frozenset({"localhost", "127.0.0.1", f"10.0.0.{number}"}),
-        "key_id": "caca" if flag.endswith("trusted-ca-file") else f"{number}",
-        "issuer_key_id": "caca",
-        "is_authority": flag.endswith("trusted-ca-file"),
+        "key_id": authority if is_authority else f"{number}",
+        "chain": (issue(authority if is_authority else "etcd", by=authority, is_authority=is_authority),),
+        "is_authority": is_authority,
     }
     return HostCertificate(f"{PKI}/{file}", flag, **{**defaults, **overrides})
 
@@ -191,8 +193,8 @@ NO_DISK = MissingDisk("/var/lib/etcd", "/var/lib/etcd")
 UNMOUNTED: dict[str, Any] = {**ETCD_STOPPED, "data": None, "disk": None, "data_paths": (), "missing_disk": NO_DISK}
 NO_ETCD_POD = ProbeResult((api_server(),))
 V2_KEYS = RaftSnapshot(9, 2, RaftMembers(frozenset({1, 2, 3})), user_paths=("/skydns",))
-SIGNED_BY_OTHER_CA = {flag: {"issuer_key_id": "beef"} for flag in ("cert_file", "peer_cert_file")}
-TRUSTS_OTHER_CA = {flag: {"key_id": "beef"} for flag in ("trusted_ca_file", "peer_trusted_ca_file")}
+SIGNED_BY_OTHER_CA = {flag: {"authority": "beef"} for flag in ("cert_file", "peer_cert_file")}
+TRUSTS_OTHER_CA = {flag: {"authority": "beef"} for flag in ("trusted_ca_file", "peer_trusted_ca_file")}
 QUOTA_LOG = ETCD_LOGS["log.quota"]
 LEARNER_LOG = ETCD_LOGS["log.learner"]
 STARTUP_LINE = '{"msg":"starting an etcd server"}'
@@ -246,7 +248,7 @@ HOST_EXAMPLES = {
     "cert.missing": with_third_node(files=(PathStatus(f"{PKI}/server.crt"),)),
     "cert.key_readable": with_third_node(files=(PathStatus(f"{PKI}/server.key", "regular file", mode=0o644),)),
     "cert.names": with_third_node(certificates=certificates(3, peer_cert_file={"names": frozenset({"10.0.0.9"})})),
-    "cert.foreign": with_third_node(certificates=certificates(3, cert_file={"issuer_key_id": "beef"})),
+    "cert.foreign": with_third_node(certificates=certificates(3, cert_file={"authority": "beef"})),
     "cert.authorities_differ": with_third_node(certificates=certificates(3, **SIGNED_BY_OTHER_CA, **TRUSTS_OTHER_CA)),
     "member.no_node": observe_hosts(members=(*MEMBERS, Member(9, "old", ("https://10.0.0.9:2380",), ()))),
     "node.no_member": observe_hosts(members=MEMBERS[:2]),

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_dr.domain.nodes.certificate_chains import is_trusted
 from fakes.etcd_section import create_authority
 from real.peers.stub_node import CRICTL_PS_OUTPUT, StubNode
 
@@ -88,8 +89,8 @@ def test_certificates_are_read_and_keys_are_not(node: StubNode) -> None:
     assert set(by_flag) == {"cert-file", "trusted-ca-file", "etcd-certfile", "etcd-cafile"}
     assert server.is_authority is False
     assert ca.is_authority
-    assert by_flag["etcd-certfile"].issuer_key_id != ca.key_id
-    assert server.issuer_key_id == ca.key_id != ""
+    assert is_trusted(by_flag["etcd-certfile"], [ca], now=datetime.now(UTC)) is False
+    assert is_trusted(server, [ca], now=datetime.now(UTC)) is True
     assert "127.0.0.1" in server.names
     assert server.not_after > datetime.now(UTC)
     by_path = {path.path: path for path in evidence.files}

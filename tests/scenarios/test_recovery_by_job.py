@@ -99,9 +99,12 @@ class Volume:
             pause=lambda _: None,
         )
 
-    def install(self, download: Download) -> int | None:
+    def install(self, download: Download) -> int:
         """Install the restored data with a Job, and return the number of bytes sent directly to the pod."""
-        return self._node.place_fetched(self._restored, download, recovery_id="r1", deadline=600)
+        self._node.fetch_source(download, recovery_id="r1", deadline=600)
+        sent_bytes = self._node.stage_data(self._restored, recovery_id="r1", deadline=600)
+        self._node.place_data(self._restored, recovery_id="r1", deadline=600)
+        return sent_bytes
 
     def file_names(self) -> list[str]:
         return sorted(path.name for path in self.root.rglob("*") if path.is_file())
@@ -151,7 +154,7 @@ def test_resume_reuses_the_job_and_sends_only_changed_blocks(volume: Volume, buc
     assert volume.file_names()[:-1] == ["0.wal", "db"]
 
     # Repeating the call has no effect.
-    assert volume.install(download) is None
+    assert volume.install(download) == 0
     assert volume.api.resources == []
 
 
@@ -242,13 +245,12 @@ def test_reports_an_image_without_the_fetcher() -> None:
 def test_journal_records_the_transfer_method_and_the_reason(recovery: RecoveryHarness) -> None:
     downloads: list[Download] = []
 
-    def place_fetched(_directory: Path, download: Download, **_options: object) -> int:
+    def fetch_source(download: Download, **_options: object) -> None:
         downloads.append(download)
-        return 7
 
     for node, min_fetch_bytes in zip(recovery.control_plane.nodes, (0, 0, 1 << 30), strict=True):
         node.min_fetch_bytes = min_fetch_bytes
-        node.place_fetched = place_fetched
+        node.fetch_source = fetch_source
     recovery.store.fail("presign", StoreError("no such URLs"))
 
     recovery.run()
@@ -256,7 +258,6 @@ def test_journal_records_the_transfer_method_and_the_reason(recovery: RecoveryHa
     transfers = [entry.facts for entry in recovery.journal if "through" in entry.facts]
     first_exec, second_exec, job = sorted(transfers, key=lambda facts: facts["through"])
     assert job["through"] == "job"
-    assert job["sent_bytes"] == 7
     assert "why_no_job" not in job
     assert first_exec["through"] == second_exec["through"] == "exec"
     assert {first_exec["why_no_job"], second_exec["why_no_job"]} == {

@@ -288,13 +288,12 @@ def test_fetch_jobs_use_the_copy_if_the_main_store_fails_after_the_download(
 ) -> None:
     urls = []
 
-    def place_fetched(_directory, download, **_options):
+    def fetch_source(download, **_options):
         urls.append(download.presigned.url)
-        return 1
 
     for node in recovery.control_plane.nodes:
         node.min_fetch_bytes = 0
-        node.place_fetched = place_fetched
+        node.fetch_source = fetch_source
 
     recovery.run(on_entry=after_step("fetch-snapshot", lambda: fail(recovery.store)))
 

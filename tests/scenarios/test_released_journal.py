@@ -1,10 +1,12 @@
-"""A recovery that the release c2a01c16 left unfinished can be resumed and aborted.
+"""A recovery that an earlier release left unfinished can be resumed and aborted.
 
-That release wrote the plan and the journal in journal_c2a01c16.jsonl, with `run_until_node_fails("place_data")`.
+Each release wrote its plan and journal in journal_RELEASE.jsonl, with `run_until_node_fails("place_data")`. For
+95bda187, the nodes had old data, which that release copied to this machine.
 """
 
 from __future__ import annotations
 
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -15,17 +17,34 @@ from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.run import resume_recovery
 
 
-@pytest.fixture
-def ports(recovery: RecoveryHarness) -> RecoveryPorts:
-    """Bring the nodes into the state that the journal describes, and return a state directory that has the journal."""
-    plan, *entries = Path(__file__).with_name("journal_c2a01c16.jsonl").read_bytes().splitlines()
+@pytest.fixture(params=["c2a01c16", "95bda187"])
+def entries(request: pytest.FixtureRequest, recovery: RecoveryHarness) -> list[bytes]:
+    """Select the released plan, and return its journal."""
+    plan, *entries = Path(__file__).with_name(f"journal_{request.param}.jsonl").read_bytes().splitlines()
     recovery.plan = parse_plan_file(plan, subject="plan")
+    if any(step.kind == "copy-data" for step in recovery.plan.steps):
+        recovery.keep_old_data()
+    return entries
+
+
+@pytest.fixture
+def ports(recovery: RecoveryHarness, entries: list[bytes]) -> RecoveryPorts:
+    """Bring the nodes into the state that the journal describes, and return a state directory that has the journal."""
     recovery.run_until_node_fails("place_data")
     ports = recovery.recovery_ports(state="released", no_store_writes=True)
     ports.journal.create(recovery.plan)
     for entry in entries:
         ports.journal.append(JournalEntry.model_validate_json(entry))
     return ports
+
+
+@pytest.mark.usefixtures("entries")
+def test_runs_the_saved_plan(recovery: RecoveryHarness) -> None:
+    copies = recovery.run().report.safety_copies
+
+    assert recovery.is_recovered()
+    assert set(copies) == {step.node for step in recovery.plan.steps if step.kind == "copy-data"}
+    assert all(tarfile.is_tarfile(path) for path in copies.values())
 
 
 def test_resumes(recovery: RecoveryHarness, ports: RecoveryPorts) -> None:

@@ -77,7 +77,7 @@ _CONFIG_FILE = "config-file"
 _FORCE_NEW_CLUSTER = "force-new-cluster"
 # Matches a script line that runs etcd directly with "$@", which also passes on the environment.
 _FORWARDS_ARGUMENTS = re.compile(r'^\s*(exec\s+)?[^\s=]*etcd[^\s/=]*\s+(\S.*\s)?"\$@"\s*$', re.MULTILINE)
-_DISABLED_BOOTSTRAP_SETTINGS = {
+DISABLED_BOOTSTRAP_SETTINGS = {
     "discovery": "",
     "discovery-srv": "",
     "discovery-token": "",
@@ -367,7 +367,7 @@ class EtcdSettings:
         overrides = settings_to_join(members)
         overrides |= {
             name: disabled
-            for name, disabled in _DISABLED_BOOTSTRAP_SETTINGS.items()
+            for name, disabled in DISABLED_BOOTSTRAP_SETTINGS.items()
             if self.get(name) not in (None, "", disabled)
         }
         for name, value in overrides.items():
@@ -389,10 +389,21 @@ def config_to_join(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
     The bootstrap settings are replaced, and comments are not preserved.
     """
     settings = settings_to_join(members)
-    replaced = {*settings, *_DISABLED_BOOTSTRAP_SETTINGS}
+    replaced = {*settings, *DISABLED_BOOTSTRAP_SETTINGS}
     document = {name: value for name, value in (_load(text) or {}).items() if str(name).lower() not in replaced}
     header = _LEGACY_MODIFIED_HEADER if text.startswith(_LEGACY_MODIFIED_HEADER.encode()) else _MODIFIED_HEADER
     return f"{header}{dump_yaml({**document, **settings})}".encode()
+
+
+def config_with(text: bytes, flags: Mapping[str, str]) -> str:
+    """Return a copy of an etcd configuration file, with settings that are given as the values of flags."""
+    document = {name: value for name, value in (_load(text) or {}).items() if str(name).lower() not in flags}
+    for name, value in flags.items():
+        if name.startswith("log-output"):
+            document[name] = [value]
+        elif value not in ("", "false"):
+            document[name] = int(value) if value.isdecimal() else value
+    return dump_yaml(document)
 
 
 def wrapper_problem(program: str, script: bytes) -> str:

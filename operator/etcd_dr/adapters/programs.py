@@ -13,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass
@@ -77,8 +78,11 @@ def run_program(
     write: Write | None = None,
     environ: Mapping[str, str] | None = None,
     merge_stderr: bool = False,
+    is_transfer: bool = False,
 ) -> ProgramResult:
     """Run a program to completion, with an optional `deadline` in seconds.
+
+    If `is_transfer` is set, the deadline starts again whenever `feed` or `write` has moved data.
 
     On any error, the process group is killed and the program is reaped. Raises ProgramTimeout, Cancelled or
     ToolMissing, and propagates exceptions from `feed` and `write`.
@@ -105,8 +109,9 @@ def run_program(
                 next_step=f"Install {command[0]}, or add its directory to PATH.",
             ) from error
         with _ProcessGuard(process, seconds=deadline) as guard, cancellation.on_cancel(guard.kill):
-            feeding = start_call(_feed_stdin, process, feed, kill=guard.kill)
-            output = _read_all(process, write)
+            on_progress = guard.restart_deadline if is_transfer else lambda: None
+            feeding = start_call(_feed_stdin, process, feed, kill=guard.kill, on_progress=on_progress)
+            output = _read_all(process, write, on_progress)
             wait([feeding])
             status = process.wait()
         if status != 0:
@@ -122,8 +127,13 @@ class _ProcessGuard:
 
     def __init__(self, process: subprocess.Popen[bytes], *, seconds: float | None) -> None:
         self._process = process
-        self._timer = threading.Timer(max(0.0, seconds or 0.0), self._on_timeout) if seconds is not None else None
+        self._seconds = seconds
+        self._started_at = time.monotonic()
+        self._finished = threading.Event()
         self.timed_out = False
+
+    def restart_deadline(self) -> None:
+        self._started_at = time.monotonic()
 
     def kill(self) -> None:
         """Kill the process group, unless the process has already been reaped.
@@ -135,19 +145,20 @@ class _ProcessGuard:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self._process.pid, signal.SIGKILL)
 
-    def _on_timeout(self) -> None:
+    def _enforce_deadline(self, seconds: float) -> None:
+        while (seconds_left := self._started_at + seconds - time.monotonic()) > 0:
+            if self._finished.wait(seconds_left):
+                return
         self.timed_out = True
         self.kill()
 
     def __enter__(self) -> _ProcessGuard:
-        if self._timer is not None:
-            self._timer.daemon = True
-            self._timer.start()
+        if self._seconds is not None:
+            threading.Thread(target=self._enforce_deadline, args=(self._seconds,), daemon=True).start()
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        self._finished.set()
         if self._process.returncode is None:
             self.kill()
             self._process.wait()
@@ -157,7 +168,13 @@ class _ProcessGuard:
                     stream.close()
 
 
-def _feed_stdin(process: subprocess.Popen[bytes], feed: StdinFeed | None, *, kill: Callable[[], None]) -> None:
+def _feed_stdin(
+    process: subprocess.Popen[bytes],
+    feed: StdinFeed | None,
+    *,
+    kill: Callable[[], None],
+    on_progress: Callable[[], None],
+) -> None:
     """Write a program's stdin. Call this in the background, so that the program's output can be read concurrently."""
     stdin = process.stdin
     if stdin is None or feed is None:
@@ -166,6 +183,7 @@ def _feed_stdin(process: subprocess.Popen[bytes], feed: StdinFeed | None, *, kil
     def write(chunk: bytes) -> int:
         size = stdin.write(chunk)
         stdin.flush()  # the feed may wait for the program's response
+        on_progress()
         return size
 
     try:
@@ -178,13 +196,14 @@ def _feed_stdin(process: subprocess.Popen[bytes], feed: StdinFeed | None, *, kil
         raise
 
 
-def _read_all(process: subprocess.Popen[bytes], write: Write | None) -> bytes:
+def _read_all(process: subprocess.Popen[bytes], write: Write | None, on_progress: Callable[[], None]) -> bytes:
     assert process.stdout is not None  # noqa: S101 - opened with stdout=PIPE
     if write is None:
         return process.stdout.read()
     read = process.stdout.read1  # type: ignore[attr-defined]  # Popen's pipes are BufferedReader
     while chunk := read(_CHUNK_BYTES):
         write(chunk)
+        on_progress()
     return b""
 
 

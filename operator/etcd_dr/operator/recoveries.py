@@ -1,7 +1,7 @@
 """The controller for EtcdRecovery resources. Its rules are in domain/operator/recovery_requests.py.
 
-- The controller uses the same planner, journal and executor as `etcd-dr recover`, so a user can continue a recovery
-  from the CLI at any point.
+- The controller uses the same planner, checks, journal and executor as `etcd-dr restore`, so a user can continue a
+  recovery from the CLI at any point.
 - The leader runs one thread per cluster. It claims each action with a conditional status update, so it never acts on an
   outdated version of a resource.
 - A plan that awaits approval is kept in the state directory. The controller loads plans only from that directory or
@@ -46,9 +46,10 @@ from etcd_dr.domain.operator.recovery_requests import (
     unsupported_platform_status,
 )
 from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestResource, RequestStatus, rejected_status
-from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
+from etcd_dr.domain.recovery.planner import choose_candidate
 from etcd_dr.errors import (
     Cancelled,
     ConfigError,
@@ -87,6 +88,7 @@ from etcd_dr.workflows.recovery.run import (
     unblock_scheduling,
 )
 from etcd_dr.workflows.recovery.session import RecoveryOverview, RecoverySession, require_tls_verification
+from etcd_dr.workflows.recovery.unattended import plan_unattended
 
 _RECONCILE_INTERVAL_SECONDS = 5.0
 _HOLD_TIMEOUT_SECONDS = 120.0
@@ -320,7 +322,8 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
         self.claim(recovery_status(RequestPhase.ASSESSING, self._details))
         try:
             with self._open_session() as session:
-                plan = self._plan(replace(session, author=self._owner))
+                warn = partial(self.create_event, "CheckWarning", is_warning=True)
+                plan = self._plan(replace(session, author=self._owner, warn=warn))
         except Cancelled:
             raise
         except Exception as error:  # noqa: BLE001 - every error is reported in the status
@@ -355,14 +358,16 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
             **assessment_fields(self.request, overview.assessment, overview.candidates)
         )
         try:
-            plan = session.plan(overview, choice.options)
+            _require_decryption_key(
+                choose_candidate(overview.candidates, choice.options, assessment=overview.assessment), overview
+            )
+            plan = plan_unattended(session, overview, choice)
         except NothingPossible as error:
             error.next_step = (
                 "See status.options for the list of recovery methods. Each entry shows how to select the method or "
                 "why it is unavailable."
             )
             raise
-        _require_decryption_key(plan, overview)
         _open_proposals(session).create(plan)
         return plan
 
@@ -516,14 +521,14 @@ def _raise_if_locked(session: RecoverySession) -> None:
         )
 
 
-def _require_decryption_key(plan: Plan, overview: RecoveryOverview) -> None:
-    if plan.method is RecoveryMethod.RESTORE and overview.key_error is not None:
+def _require_decryption_key(method: Candidate, overview: RecoveryOverview) -> None:
+    if method.way is RecoveryMethod.RESTORE and overview.key_error is not None:
         raise IdentityMissing(
-            f"the operator has no private key that can decrypt snapshot {plan.chosen.target}: {overview.key_error}",
+            f"the operator has no private key that can decrypt snapshot {method.target}: {overview.key_error}",
             next_step=hint(
                 "Set the Helm value recovery.identitySecretName to a Secret that contains the key. Alternatively, "
                 "run the recovery on a machine that has the key:",
-                ShellCommand(f"etcd-dr restore --cluster {plan.cluster} --identity FILE"),
+                ShellCommand(f"etcd-dr restore --cluster {overview.assessment.cluster} --identity FILE"),
             ),
         )
 

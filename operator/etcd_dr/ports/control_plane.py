@@ -1,7 +1,8 @@
 """Protocols for inspecting and controlling the nodes that run etcd.
 
 `deadline` is a timeout in seconds for the entire call, including connecting, and applies even if the node hangs. Nodes
-are thread-safe, and unrelated operations can run on one node concurrently.
+are thread-safe, and unrelated operations can run on one node concurrently. A call that transfers a database or a data
+directory times out only after it has made no progress for that long.
 
 `Node` and `ControlPlane` contain the operations that every platform has. Every other operation belongs to an optional
 protocol, which a platform either implements completely or omits:
@@ -16,7 +17,7 @@ protocol, which a platform either implements completely or omits:
 The following rules apply to `Node` and to the optional protocols:
 
 - Every operation is idempotent. Repeating an interrupted call completes it, even if the process was killed.
-- Nothing is deleted. Data directories are renamed on the same file system, and manifests are moved instead of edited.
+- Only staged data is deleted. Data directories are renamed, and manifests are moved instead of edited.
 - Names are derived from `recovery_id`, so two recoveries never use the same name.
 - Failures raise NodeUnreachable (including timeouts), NodeDenied (including host key problems) or NodeFault.
 - For NodeFault, `context["said"]` contains the end of the command's output, and `context["reason"]` is `disk-full` if
@@ -33,7 +34,7 @@ from pathlib import Path
 from typing import Protocol, runtime_checkable
 
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.etcd import DataState, SettingsTrial
 from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
 from etcd_dr.domain.wal_position import WalPosition
@@ -175,19 +176,36 @@ class Node(InspectableNode, ComparableNode, Protocol):
         Returns the backup path, or None if there was nothing to move.
         """
 
-    def place_data(self, source: Path, *, recovery_id: str, deadline: float) -> DataState:
-        """Install a locally built data directory on the node, and return the state of the installed data.
+    def upload_source(
+        self, database: Path, on_progress: Callable[[int], object], *, recovery_id: str, deadline: float
+    ) -> None:
+        """Copy the database from which the new data will be built to the node. etcd may be running.
 
-        The data is uploaded to a temporary path and renamed atomically. It gets the owner and mode of the old
-        directory. Raises NodeFault if the destination contains data that this recovery did not install, so call
-        `set_data_aside` first.
+        An interrupted upload continues where it ended. `on_progress` receives the position in the file.
+        """
+
+    def stage_data(self, source: Path, *, recovery_id: str, deadline: float) -> int:
+        """Put a locally built data directory next to the member's data, and verify it there. etcd may be running.
+
+        It gets the owner and mode of the old directory, and replaces any earlier staged data. After `upload_source`,
+        only the differences are sent. Returns the number of database bytes sent.
+        """
+
+    def discard_staged(self, *, recovery_id: str, deadline: float) -> None:
+        """Undo `upload_source` and `stage_data`."""
+
+    def place_data(self, source: Path, *, recovery_id: str, deadline: float) -> DataState:
+        """Rename the staged data into place, and return its state. If nothing is staged, `source` is staged first.
+
+        Raises NodeFault if the destination contains data that this recovery did not install, so call `set_data_aside`
+        first.
         """
 
     def revert_data(self, *, recovery_id: str, deadline: float) -> bool:
         """Undo `place_data` and `set_data_aside`, and return whether any original data was restored.
 
-        The data that `place_data` installed is renamed with the suffix `-abandoned` instead of being deleted. etcd must
-        be stopped.
+        The data that `place_data` installed is renamed with the suffix `-abandoned` instead of being deleted. Staged
+        data is discarded. etcd must be stopped.
         """
 
     def member_files(self, *, deadline: float) -> MemberFiles:
@@ -226,6 +244,12 @@ class CheckableNode(Protocol):
 
     def examine_setup(self, *, deadline: float) -> NodeReport:
         """Return the report of `DiagnosableNode.examine`, without the parts that require reading etcd's database."""
+
+    def try_settings(self, *, gets_files: bool = False, deadline: float) -> SettingsTrial:
+        """Start the node's etcd briefly on scratch data and other ports, without peers. The member is not affected.
+
+        If `gets_files` is set, a missing file is not a failure, because the recovery may restore it.
+        """
 
     def find_unmet_needs(
         self,
@@ -313,13 +337,8 @@ class FetchingNode(Protocol):
     def min_fetch_bytes(self) -> int:
         """The minimum database size for which a direct download is worthwhile."""
 
-    def place_fetched(self, source: Path, download: Download, *, recovery_id: str, deadline: float) -> int | None:
-        """Install a data directory like `Node.place_data`, but let the node download the snapshot from the store.
-
-        Only the differences between `source` and the snapshot are sent to the node. Returns the number of database
-        bytes sent, or None if the data was already installed. The installation is atomic, so the caller can fall back
-        to `place_data` after any EtcdDrError.
-        """
+    def fetch_source(self, download: Download, *, recovery_id: str, deadline: float) -> None:
+        """Download a snapshot in place of `Node.upload_source`, to which the caller can fall back after any error."""
 
 
 class ControlPlane(InspectableControlPlane, Protocol):

@@ -88,7 +88,7 @@ def test_exactly_these_findings_of_doctor_block_a_restore(restore: Plan) -> None
     ("code", "overrides"),
     [
         ("pod.unreadable", {"manifests": pod_manifests(3, PodManifest("kube-apiserver.yaml", problem="is not YAML"))}),
-        ("cert.foreign", {"certificates": certificates(3, peer_cert_file={"issuer_key_id": "beef"})}),
+        ("cert.foreign", {"certificates": certificates(3, peer_cert_file={"authority": "beef"})}),
         (
             "host.runtime",
             {
@@ -171,7 +171,7 @@ def assert_fixes_are_timely(node_steps: list[steps.Step]) -> None:
         pytest.param(
             replace(
                 spoiled_node(steps.RenewCertificates),
-                certificates=certificates(3, peer_cert_file={"not_after": YESTERDAY, "issuer_key_id": "beef"}),
+                certificates=certificates(3, peer_cert_file={"not_after": YESTERDAY, "authority": "beef"}),
             ),
             id="another CA",
         ),

@@ -12,7 +12,7 @@ _CA_FLAGS = ("trusted-ca-file", "peer-trusted-ca-file", "etcd-cafile", "client-c
 
 
 def parse_certificates(path: str, text: str, flag: str) -> Iterator[HostCertificate]:
-    """Yield every certificate of a CA bundle, or the first certificate of a chain with the issuer of the last."""
+    """Yield every certificate of a CA bundle, or the first certificate of a chain."""
     # Both imports load cryptography, which is slow to import.
     from cryptography import x509  # noqa: PLC0415
 
@@ -25,7 +25,6 @@ def parse_certificates(path: str, text: str, flag: str) -> Iterator[HostCertific
     is_authority = flag in _CA_FLAGS
     for certificate in certificates if is_authority else certificates[:1]:
         key_id, _, names = parse_extensions(certificate)
-        _, issuer_key_id, _ = parse_extensions(certificate if is_authority else certificates[-1])
         yield HostCertificate(
             path=path,
             flag=flag,
@@ -34,7 +33,7 @@ def parse_certificates(path: str, text: str, flag: str) -> Iterator[HostCertific
             not_after=certificate.not_valid_after_utc,
             names=frozenset(names),
             key_id=key_id,
-            issuer_key_id=issuer_key_id,
+            chain=(certificate,) if is_authority else tuple(certificates),
             is_authority=is_authority,
         )
 

@@ -2,8 +2,8 @@
 
 The archive ends with the SHA-256 digests of its files, which the node verifies before it installs the data.
 
-If the node has downloaded the snapshot itself, the archive contains only the database blocks that differ from the
-snapshot. Block checksums are used only to find those blocks. The node still verifies the digest of the entire database.
+If the node already has the source database, the archive contains only the database blocks that differ from the
+source. Block checksums are used only to find those blocks. The node still verifies the digest of the entire database.
 """
 
 from __future__ import annotations

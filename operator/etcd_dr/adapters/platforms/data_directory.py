@@ -1,6 +1,5 @@
-"""Inspects, exports, replaces and restores a member's data directory on any platform.
+"""Inspects, exports, moves and restores a member's data directory on any platform.
 
-- Transferred files are verified against their SHA-256 digests on the node before they are renamed into place.
 - A running member can modify its database at any time, so page reads are discarded if the file changed during the read.
 - Deleted files that etcd still has open may be the last copy of the data, so they are read through /proc. Deleted
   directories are recreated, because etcd exits if they are missing.
@@ -12,20 +11,16 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
-import secrets
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
-from pathlib import Path
 
-from etcd_dr.adapters.fetcher import BLOCK_BYTES, CHECKSUMS_FILE_NAME, checksum
 from etcd_dr.adapters.platforms import scripts
-from etcd_dr.adapters.platforms.data_archive import DatabaseDelta, archive_feed, compute_checksums
 from etcd_dr.adapters.platforms.member_files import ShellMemberFiles
 from etcd_dr.adapters.platforms.scripts import EXIT_NOT_FOUND
 from etcd_dr.adapters.platforms.shell import NodeSession
-from etcd_dr.adapters.programs import ProgramResult, StdinFeed, Write
+from etcd_dr.adapters.platforms.staging import StagingArea
+from etcd_dr.adapters.programs import ProgramResult, Write
 from etcd_dr.boltdb.peek import EmptyDatabase, peek, records_up_to
 from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH, DatabasePeek
@@ -34,7 +29,7 @@ from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, MissingDisk
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport, PathStatus
 from etcd_dr.domain.wal_position import WalPosition, is_wal_name, read_wal_position
 from etcd_dr.domain.write_ahead_log import WalIdentity, WalUnreadable, has_wal_entries, read_wal_identity
-from etcd_dr.errors import FileUnreadable, NodeFault, NodeUnreachable
+from etcd_dr.errors import NodeFault, NodeUnreachable
 
 # Prints the state of a data directory as NAME=VALUE lines. Arguments: DATA_DIR WAL_DIR (empty for the default).
 #
@@ -197,7 +192,6 @@ if [ ! -d "$process/root${{held%/*}}" ]; then exit {EXIT_NOT_FOUND}; fi
 """
 
 
-_SPARE_BYTES = 16 << 20
 _PEEK_BLOCK_BYTES = 1024
 _MAX_PEEK_ATTEMPTS = 3
 _UNUSED_DATABASE = DatabasePeek(revision=1, consistent_index=None, term=None)
@@ -390,73 +384,8 @@ class DataDirectory:
         """Restore the directory to its state before this recovery, and return whether anything changed."""
         return bool(self._run(scripts.REVERT_DATA, self._session.recovery_id).output.strip())
 
-    def install(self, source: Path) -> None:
-        """Atomically install the local data directory `source` on the node."""
-        lines = self._prepare(scripts.PREPARE_INSTALL, source)
-        if not lines:
-            return
-        self._check_disk_space(source, free=_parse_free_bytes(lines[0]))
-        arguments = (self._session.recovery_id, self._owner, "700", secrets.token_hex(4))
-        if self._session.shell.can_copy_locally:
-            self._run(scripts.COPY_LOCAL, *arguments, str(source.absolute()))
-        else:
-            self._run(scripts.RECEIVE, *arguments, feed=archive_feed(source))
-
-    def install_fetched(self, source: Path, fetching: Callable[[str], AbstractContextManager[object]]) -> int | None:
-        """Install the data directory `source` by having the node download the snapshot.
-
-        Only the differences between `source` and the snapshot are uploaded. `fetching` takes a directory on the node
-        and returns a context manager that starts the download in `__enter__` and waits for it in `__exit__` (see
-        `adapters.fetcher`).
-
-        Returns the number of database bytes sent, or None if the data was already installed.
-        """
-        lines = self._prepare(scripts.PREPARE_FETCH, source)
-        if not lines:
-            return None
-
-        download_dir = lines[0]
-        is_downloaded = "whole" in lines
-        with nullcontext() if is_downloaded else fetching(download_dir):
-            local_checksums, digest = compute_checksums(source / MEMBER_DATABASE_PATH)
-
-        remote_checksums = self._session.output(scripts.READ_FILE, f"{download_dir}/{CHECKSUMS_FILE_NAME}").split()
-        # The node pads the snapshot with zeros to the size of the database.
-        remote_checksums += [checksum(bytes(BLOCK_BYTES))] * (len(local_checksums) - len(remote_checksums))
-        blocks = [number for number, expected in enumerate(local_checksums) if expected != remote_checksums[number]]
-
-        sizes = (str((source / MEMBER_DATABASE_PATH).stat().st_size), str(BLOCK_BYTES))
-        arguments = (self._session.recovery_id, self._owner, "700", secrets.token_hex(4), *sizes)
-        self._run(scripts.RECEIVE, *arguments, feed=archive_feed(source, DatabaseDelta(blocks, digest)))
-        return len(blocks) * BLOCK_BYTES
-
-    def _prepare(self, script: str, source: Path) -> list[str]:
-        """Run a script that prepares the node to receive a data directory, and return its output lines.
-
-        The list is empty if the data is already installed.
-        """
-        if not (source / MEMBER_DATABASE_PATH).is_file() or not any((source / "member" / "wal").glob("*.wal")):
-            raise FileUnreadable(
-                "the data directory is incomplete: the database or the WAL is missing", subject=str(source)
-            )
-        prepared = self._run(script, self._session.recovery_id)
-        if prepared.status == scripts.EXIT_CONFLICT:
-            raise self._session.fault(
-                f"cannot install the data because other etcd data already exists at {prepared.output.decode().strip()}",
-                next_step="Move the existing data aside first. Nothing was changed.",
-            )
-        return prepared.output.decode().splitlines()
-
-    def _check_disk_space(self, source: Path, *, free: int | None) -> None:
-        needed = sum(path.stat().st_size for path in source.rglob("*") if path.is_file()) + _SPARE_BYTES
-        if free is not None and free < needed:
-            raise self._session.fault(
-                f"not enough disk space on the node: the data for {self._data_dir} requires {needed} bytes, but only "
-                f"{free} bytes are free",
-                next_step="Free disk space on the data directory's file system, then run the same command again. "
-                "Old data from earlier recoveries can be deleted if you no longer need it.",
-                context={"needed_bytes": needed, "free_bytes": free, "reason": "disk-full"},
-            )
+    def staging(self) -> StagingArea:
+        return StagingArea(self._session, self._data_dir, self._wal_dir or "", self._owner)
 
     def _find_deleted_open_file(self, directory: str, pattern: str) -> tuple[str, int] | None:
         result = self._session.run(FIND_DELETED_OPEN_FILE, directory, pattern)
@@ -465,11 +394,9 @@ class DataDirectory:
         path, size = result.output.decode().splitlines()[:2]
         return path, int(size)
 
-    def _run(
-        self, script: str, *arguments: str, write: Write | None = None, feed: StdinFeed | None = None
-    ) -> ProgramResult:
+    def _run(self, script: str, *arguments: str, write: Write | None = None) -> ProgramResult:
         directories = (self._data_dir, self._wal_dir or "")
-        return self._session.run(script, *directories, *arguments, write=write, feed=feed)
+        return self._session.run(script, *directories, *arguments, write=write)
 
     def _missing_path_error(self, path: str) -> NodeFault:
         return NodeFault("the path does not exist on the node", subject=f"{self._session.node}:{path}")
@@ -547,8 +474,3 @@ def _parse_disk_space(stat_output: str) -> DiskSpace | None:
         total_inodes=inodes or None,
         filesystem=words[5],
     )
-
-
-def _parse_free_bytes(stat_output: str) -> int | None:
-    parts = stat_output.split()
-    return int(parts[0]) * int(parts[1]) if len(parts) == 2 and all(part.isdigit() for part in parts) else None

@@ -17,10 +17,9 @@ from __future__ import annotations
 import hashlib
 import secrets
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 from etcd_dr import __version__
@@ -75,7 +74,7 @@ class FetchingPod(ShellNode[ServiceT], FetchingNode):
     def min_fetch_bytes(self) -> int:
         return self._min_fetch_bytes
 
-    def place_fetched(self, source: Path, download: Download, *, recovery_id: str, deadline: float) -> int | None:
+    def fetch_source(self, download: Download, *, recovery_id: str, deadline: float) -> None:
         if not self._image:
             raise ConfigError(
                 "cannot run a download Job because pods.image is not set to the etcd-dr image", subject=self.name
@@ -83,19 +82,25 @@ class FetchingPod(ShellNode[ServiceT], FetchingNode):
         service = self._open_service(deadline, recovery_id)
         job = self._create_job(service.session)
         try:
-            sent_bytes = service.data_directory().install_fetched(source, partial(job.fetching, download=download))
+            service.data_directory().staging().fetch_source(partial(job.run, download=download))
         except Cancelled:
             raise  # leave the Job running so that a resumed recovery can reuse it
         except EtcdDrError:
             job.delete()
             raise
         job.delete()
-        return sent_bytes
+
+    def discard_staged(self, *, recovery_id: str, deadline: float) -> None:
+        self._delete_job(recovery_id, deadline)
+        super().discard_staged(recovery_id=recovery_id, deadline=deadline)
 
     def revert_data(self, *, recovery_id: str, deadline: float) -> bool:
+        self._delete_job(recovery_id, deadline)
+        return super().revert_data(recovery_id=recovery_id, deadline=deadline)
+
+    def _delete_job(self, recovery_id: str, deadline: float) -> None:
         if self._image:
             self._create_job(NodeSession.start(self._shell, deadline=deadline, recovery_id=recovery_id)).delete()
-        return super().revert_data(recovery_id=recovery_id, deadline=deadline)
 
 
 class FetchJob:
@@ -118,15 +123,9 @@ class FetchJob:
         self.name = f"{session.node[:40].rstrip('.-')}-fetch-{suffix}"
         self._jobs_path = f"/apis/batch/v1/namespaces/{pods.namespace}/jobs"
 
-    @contextmanager
-    def fetching(self, directory: str, download: Download) -> Iterator[None]:
-        """Return a context manager that starts the download Job on entry and waits for it on exit.
-
-        A Job that is already running is reused. Raises NodeFault or KubernetesError on failure.
-        """
-        job = self._start(directory, download)
-        yield
-        self._wait(job)
+    def run(self, directory: str, download: Download) -> None:
+        """Start the Job unless it is already running, and wait for it. Raises NodeFault or KubernetesError."""
+        self._wait(self._start(directory, download))
 
     def delete(self) -> None:
         """Delete the Job along with its pod and Secret, ignoring API errors.

@@ -28,6 +28,7 @@ from etcd_dr.adapters.etcd_settings import READ_CONFIG, EtcdConfigFile, EtcdSett
 from etcd_dr.adapters.local_files import write_atomically
 from etcd_dr.adapters.platforms.inspection import PRINT_VERSION, NodeProbe, parse_version_output, with_setup
 from etcd_dr.adapters.platforms.node import FencingService, FencingShellNode, NodeGroup
+from etcd_dr.adapters.platforms.settings_trial import NextStart
 from etcd_dr.adapters.platforms.shell import LOG_LINES, LocalShell, NodeSession, Shell
 from etcd_dr.adapters.processes import CommandMatcher, etcd_flag_matcher, find_process
 from etcd_dr.adapters.programs import log_tail, start_detached
@@ -182,6 +183,13 @@ class LocalProcessService(FencingService):
 
     def read_launch(self) -> tuple[LaunchConfig | None, str]:
         return self._read_node_file().launch(), ""
+
+    def read_next_start(self) -> NextStart:
+        node = self._read_node_file()
+        settings, _ = node.settings()
+        if (_read_head(node.etcd[0]) or b"").startswith(b"#!"):
+            settings = replace(settings, uncertainty=f"{node.etcd[0]} is a script")
+        return NextStart(node.etcd[0], settings, directory=".")
 
     def fence_writers(self) -> tuple[str, ...]:
         node = self._read_node_file()

@@ -60,6 +60,7 @@ class EtcdManifest:
     program: str
     container: str
     version: str | None
+    settings: EtcdSettings
 
 
 def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], bytes] = lambda _: b"") -> EtcdManifest:
@@ -85,6 +86,7 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
         program=start.command.name,
         container=str(container.get("name", "etcd")),
         version=version_match[1] if version_match else None,
+        settings=start.settings,
     )
 
 

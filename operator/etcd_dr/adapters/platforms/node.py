@@ -22,13 +22,14 @@ from etcd_dr.adapters.platforms.data_directory import DataDirectory
 from etcd_dr.adapters.platforms.inspection import NodeProbe
 from etcd_dr.adapters.platforms.member_files import ShellMemberFiles, read_member_records
 from etcd_dr.adapters.platforms.script_files import load_script
+from etcd_dr.adapters.platforms.settings_trial import NextStart, try_settings
 from etcd_dr.adapters.platforms.shell import NodeSession, Shell
 from etcd_dr.adapters.platforms.this_host import open_shell
 from etcd_dr.adapters.programs import Write
 from etcd_dr.config.connections import ControlPlaneSection, NodeSection
 from etcd_dr.domain.health.log_causes import has_served
 from etcd_dr.domain.members.member_records import FILES, MemberRecords
-from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
+from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, SettingsTrial
 from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import NodeError, NodeFault, UsageError
@@ -127,6 +128,10 @@ class FencingService(EtcdService):
     """A service that also controls etcd's clients, as described in `ports.control_plane.FencingNode`."""
 
     @abstractmethod
+    def read_next_start(self) -> NextStart | None:
+        """Return how etcd will start, or None if its program cannot be run on the host."""
+
+    @abstractmethod
     def fence_writers(self) -> tuple[str, ...]: ...
 
     @abstractmethod
@@ -154,6 +159,10 @@ class ShellNode(Generic[ServiceT]):
 
     def _open_service(self, deadline: float, recovery_id: str | None = None) -> ServiceT:
         return self._create_service(NodeSession.start(self._shell, deadline=deadline, recovery_id=recovery_id))
+
+    def _open_for_transfer(self, stall_seconds: float, recovery_id: str | None = None) -> DataDirectory:
+        session = NodeSession.start(self._shell, deadline=stall_seconds, recovery_id=recovery_id)
+        return self._create_service(replace(session, stall_seconds=stall_seconds)).data_directory()
 
     def inspect(self, *, deadline: float) -> NodeReport:
         service = self._open_service(deadline)
@@ -219,10 +228,10 @@ class ShellNode(Generic[ServiceT]):
         service.restore_launch()
 
     def export_data(self, write: Write, *, deadline: float) -> None:
-        self._open_service(deadline).data_directory().export(write)
+        self._open_for_transfer(deadline).export(write)
 
     def read_database(self, write: Write, *, deadline: float) -> None:
-        self._open_service(deadline).data_directory().read_database(write)
+        self._open_for_transfer(deadline).read_database(write)
 
     def read_records(self, revisions: Collection[int], *, deadline: float) -> Mapping[bytes, bytes]:
         return self._open_service(deadline).data_directory().read_records(revisions)
@@ -233,9 +242,20 @@ class ShellNode(Generic[ServiceT]):
     def set_data_aside(self, *, recovery_id: str, deadline: float) -> str | None:
         return self._open_service(deadline, recovery_id).data_directory().set_aside()
 
+    def upload_source(
+        self, database: Path, on_progress: Callable[[int], object], *, recovery_id: str, deadline: float
+    ) -> None:
+        self._open_for_transfer(deadline, recovery_id).staging().upload_source(database, on_progress)
+
+    def stage_data(self, source: Path, *, recovery_id: str, deadline: float) -> int:
+        return self._open_for_transfer(deadline, recovery_id).staging().stage(source)
+
+    def discard_staged(self, *, recovery_id: str, deadline: float) -> None:
+        self._open_service(deadline, recovery_id).data_directory().staging().discard()
+
     def place_data(self, source: Path, *, recovery_id: str, deadline: float) -> DataState:
-        directory = self._open_service(deadline, recovery_id).data_directory()
-        directory.install(source)
+        directory = self._open_for_transfer(deadline, recovery_id)
+        directory.staging().place(source)
         installed = directory.inspect(is_running=False, reads_pages=False)
         if installed.data is None:
             raise NodeFault(
@@ -294,6 +314,13 @@ class FencingShellNode(ShellNode[_FencingServiceT], FencingNode, CheckableNode):
         service = self._open_service(deadline)
         probe = NodeProbe(service.session, is_for_doctor=True, reads_database=False)
         return replace(service.inspect(probe), failure=probe.failure, failed_section=probe.failed_section)
+
+    def try_settings(self, *, gets_files: bool = False, deadline: float) -> SettingsTrial:
+        service = self._open_service(deadline)
+        start = service.read_next_start()
+        if start is None:
+            return SettingsTrial(None, "its program is not available on the host")
+        return try_settings(replace(start, has_other_surroundings=True) if gets_files else start, service.session)
 
     def find_unmet_needs(
         self,

@@ -59,11 +59,17 @@ def open_exec(api: KubernetesApi, pod_path: str, container: str, *, seconds: flo
 
 
 class ExecSession:
-    """Runs one command over a stream from `open_exec`. `until` is a deadline on the monotonic clock."""
+    """Runs one command over a stream from `open_exec`. `until` is a deadline on the monotonic clock.
 
-    def __init__(self, stream: PodStream, *, until: float, write: Write | None) -> None:
+    If `stall_seconds` is set, the deadline moves that far ahead whenever data is sent or received.
+    """
+
+    def __init__(
+        self, stream: PodStream, *, until: float, write: Write | None, stall_seconds: float | None = None
+    ) -> None:
+        self._stall_seconds = stall_seconds
         self._stream = stream
-        self._until = until
+        self.until = until
         self._stdout = bytearray()
         self._write = write or self._stdout.extend
         self._streams_output = write is not None
@@ -114,6 +120,7 @@ class ExecSession:
             if self._exit_status is not None:
                 raise _InputClosed
             self._send(_STDIN + chunk[start : start + _MESSAGE_BYTES])
+            self._note_progress()
 
     def _send(self, message: bytes) -> None:
         while not self._is_closed and self._receive(wait_seconds=0):
@@ -143,6 +150,7 @@ class ExecSession:
         payload = message[1:]
         if channel == _STDOUT and payload:
             self._handle_output(payload)
+            self._note_progress()
         elif channel == _STDERR:
             self._stderr = (self._stderr + payload)[-_STDERR_BYTES:]
         elif channel == _STATUS:
@@ -159,8 +167,12 @@ class ExecSession:
         if self._possible_trailer[:-_STATUS_DIGITS] == self._marker.encode():
             self._exit_status = int(self._possible_trailer[-_STATUS_DIGITS:])
 
+    def _note_progress(self) -> None:
+        if self._stall_seconds is not None:
+            self.until = time.monotonic() + self._stall_seconds
+
     def _seconds_left(self) -> float:
-        seconds = self._until - time.monotonic()
+        seconds = self.until - time.monotonic()
         if seconds <= 0:
             raise ExecInterrupted("timed out")
         return seconds

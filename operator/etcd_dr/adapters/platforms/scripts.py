@@ -12,11 +12,12 @@ The data scripts take DATA_DIR, WAL_DIR and RECOVERY_ID as their first arguments
 - `member` is `$d/member`. It contains everything that etcd writes, and it is the directory that gets renamed.
 - `aside` (`$kept$tail`) is the destination for the old data. Normally, `kept` is `$d.etcd-dr-<recovery id>` and `tail`
   is `/member`. If `d` is a separate file system, `kept` is `$member.etcd-dr-<recovery id>` and `tail` is empty.
-- `partial` is the staging directory for new data. Only staged data is ever deleted. Each attempt has its own directory,
-  which is renamed before deletion, so an orphaned script either fails or installs complete data.
-- `fetched` is a staging directory for a snapshot that the node downloads. It is kept between attempts.
-- `w` is the WAL directory if it is outside `member`, and empty otherwise. `w_aside` and `w_partial` correspond to
-  `aside` and `partial`.
+- `partial` receives new data, and is the prefix of every path that is ever deleted. Each attempt has its own directory,
+  which is renamed before deletion, so an orphaned script either fails or stages complete data.
+- `fetched` holds the source database and the checksums of its blocks. It is kept between attempts.
+- `staged` is the verified data directory, which only has to be renamed.
+- `w` is the WAL directory if it is outside `member`, and empty otherwise. `w_aside`, `w_partial` and `w_staged`
+  correspond to `aside`, `partial` and `staged`.
 - `mark` is a marker file in the member and WAL directories that this recovery installed. etcd ignores unknown files in
   `member` and `*.tmp` files in the WAL directory (etcdmain/etcd.go, identifyDataDirOrDie; wal/util.go, checkWalNames).
 """
@@ -29,6 +30,7 @@ EXIT_CONFLICT = 10
 EXIT_ALREADY_EXISTS = 11
 EXIT_NOT_FOUND = 12
 EXIT_STILL_RUNNING = 13
+EXIT_INTERRUPTED = 14
 
 FILTER_LOG = """grep -v 'rejected connection' | tail -n "$2\""""
 """A shell pipeline that removes "rejected connection" messages from a log and prints the last $2 lines.
@@ -93,14 +95,14 @@ kept=$d.$suffix tail=/member partial=$d.$suffix.partial
 if is_disk "$d"; then
   kept=$member.$suffix tail= partial=$d/.$suffix.partial
 fi
-aside=$kept$tail fetched=$partial-fetched
-w=$2 w_aside= w_partial=
+aside=$kept$tail fetched=$partial-fetched staged=$partial-staged
+w=$2 w_aside= w_partial= w_staged=
 if [ -n "$w" ]; then
   w=$(resolved "$w")
   case $w/ in "$member"/*) w= ;; esac
 fi
 if [ -n "$w" ]; then
-  w_aside=$w.$suffix w_partial=$w.$suffix.partial
+  w_aside=$w.$suffix w_partial=$w.$suffix.partial w_staged=$w.$suffix.partial-staged
 fi
 is_ours() { [ -f "$1/$mark" ] && [ "$(cat -- "$1/$mark")" = "$id" ]; }
 clear_partials() {
@@ -156,39 +158,30 @@ fi
 """
 )
 
-_CHECK_DESTINATION = f"""\
-if is_ours "$member"; then exit 0; fi
-in_the_way() {{ printf '%s\\n' "$1"; exit {EXIT_CONFLICT}; }}
-if [ -e "$member" ]; then in_the_way "$member"; fi
-if [ -n "$w" ] && [ -e "$w" ] && ! is_ours "$w"; then
-  for name in "$w"/*; do if [ -e "$name" ]; then in_the_way "$name"; fi; done
-fi
-"""
-
-# Prints the free disk space and the staging path, or nothing if the data is already installed.
-PREPARE_INSTALL = (
+# Deletes the data of earlier attempts. Prints `fetched`, the free disk space, and either `whole` or the number of bytes
+# of version $4 of the source database that have arrived. Prints nothing if the new data is installed.
+PREPARE_STAGING = (
     _DATA_PREAMBLE
-    + _CHECK_DESTINATION
-    + """\
-clear_partials
-mkdir -p -- "$(dirname -- "$partial")"
-printf '%s\\n' "$(stat -f -c '%a %S' -- "$(dirname -- "$partial")")"
-printf '%s\\n' "$partial"
-"""
-)
-
-# Prints the download directory, followed by `whole` if an earlier attempt completed the download. Prints nothing if the
-# data is already installed.
-PREPARE_FETCH = (
-    _DATA_PREAMBLE
-    + _CHECK_DESTINATION
     + f"""\
+if is_ours "$member"; then exit 0; fi
 clear_partials "$fetched"
 mkdir -p -- "$fetched"
-printf '%s\\n' "$fetched"
-if [ -f "$fetched/{SNAPSHOT_FILE_NAME}" ]; then echo whole; fi
+printf '%s\\n' "$fetched" "$(stat -f -c '%a %S' -- "$fetched")"
+if [ -f "$fetched/{SNAPSHOT_FILE_NAME}" ]; then echo whole; else stat -c %s -- "$fetched/part-${{4:-}}" 2>/dev/null || echo 0; fi
 """
 )
+
+# Continues the upload of the source database. Arguments: FETCHED VERSION BLOCK_BYTES FIRST_BLOCK TOTAL_BYTES. An orphan
+# of an earlier attempt does no harm, because it writes the same bytes to the same positions.
+UPLOAD_SOURCE = f"""\
+cd -- "$1"
+for other in part-*; do if [ "$other" != "part-$2" ]; then rm -f -- "$other"; fi; done
+if ! said=$(dd of="part-$2" bs="$3" seek="$4" conv=notrunc 2>&1); then printf '%s\\n' "$said" | head -n 1 >&2; exit 1; fi
+if [ "$(stat -c %s -- "part-$2")" != "$5" ]; then exit {EXIT_INTERRUPTED}; fi
+mv -- "part-$2" {SNAPSHOT_FILE_NAME}
+"""
+
+DISCARD_STAGED = _DATA_PREAMBLE + "clear_partials\n"
 
 _SET_UP_STAGING = """\
 owner=$4 mode=$5
@@ -197,30 +190,32 @@ if [ -n "$w" ]; then w_partial=$w_partial-$6; fi
 trap 'rm -rf -- "$partial" ${w_partial:+"$w_partial"}' EXIT
 """
 
-# Renames the staged data into place. SELinux labels are copied from the old data if possible. restorecon(8) is only a
-# fallback, because policies often have no rule for the directory.
-_COMMIT = """\
+# Gives the new data the owner, mode and SELinux label of the old data, and writes it to disk.
+_STAGE = """\
 if is_ours "$member"; then exit 0; fi
-for old in "$aside" "$w_aside"; do
+old_member=$member old_w=$w
+if [ -e "$aside" ]; then old_member=$aside; fi
+if [ -e "$w_aside" ]; then old_w=$w_aside; fi
+for old in "$old_member" "$old_w"; do
   if [ -n "$old" ] && [ -e "$old" ]; then
     mode=$(stat -c %a -- "$old")
-    case $old in "$aside") old=$d ;; esac
+    case $old in "$old_member") old=$d ;; esac
     owner=$(stat -c %u:%g -- "$old")
     break
   fi
 done
 if [ -z "$owner" ] && [ -e "$d" ]; then owner=$(stat -c %u:%g -- "$d"); fi
 printf '%s\\n' "$id" > "$partial/member/$mark"
+chmod -- "$mode" "$partial/member"
 if [ -n "$w" ]; then
   mkdir -p -- "$(dirname -- "$w")"
   mv -- "$partial/member/wal" "$w_partial"
   printf '%s\\n' "$id" > "$w_partial/$mark"
 fi
-is_labelled=
 for new in "$partial" "$w_partial"; do
   if [ -z "$new" ]; then continue; fi
-  case $new in "$partial") old=$aside like=$d ;; *) old=$w_aside like=$w_aside ;; esac
-  if [ -e "$old" ] && chcon -R --reference="$like" -- "$new" 2>/dev/null; then is_labelled=1; fi
+  case $new in "$partial") old=$old_member like=$d ;; *) old=$old_w like=$old_w ;; esac
+  if [ -e "$old" ]; then chcon -R --reference="$like" -- "$new" 2>/dev/null || true; fi
   if [ -n "$owner" ]; then chown -R -- "$owner" "$new"; fi
   chmod -- "$mode" "$new"
   set -- "$new"
@@ -229,23 +224,37 @@ for new in "$partial" "$w_partial"; do
   done
   settle "$@"
 done
-if [ -n "$w" ]; then
-  if [ -e "$w" ] && is_ours "$w"; then rm -rf -- "$w"; fi
-  if [ -e "$w" ]; then rmdir -- "$w"; fi
-  mv -- "$w_partial" "$w"
-fi
-if [ ! -e "$aside" ]; then rmdir -- "$d" 2>/dev/null || true; fi  # an empty directory may have the wrong owner
-if [ -e "$d" ]; then
-  chmod -- "$mode" "$partial/member"
-  mv -- "$partial/member" "$member"
-  rm -rf -- "$partial"
-else
-  mv -- "$partial" "$d"
-fi
-settle "$(dirname -- "$d")"
-trap - EXIT
-if [ -z "$is_labelled" ]; then restorecon -R -- "$d" >/dev/null 2>&1 || true; fi
+rm -rf -- "$fetched" "$staged" ${w_staged:+"$w_staged"}
+if [ -n "$w" ]; then mv -- "$w_partial" "$w_staged"; fi
+mv -- "$partial" "$staged"
 """
+
+# Renames the staged data into place. restorecon(8) is used only if there was no label to copy, because policies often
+# have no rule for the directory.
+PLACE_STAGED = (
+    _DATA_PREAMBLE
+    + f"""\
+if is_ours "$member"; then clear_partials; exit 0; fi
+in_the_way() {{ printf '%s\\n' "$1"; exit {EXIT_CONFLICT}; }}
+if [ -e "$member" ]; then in_the_way "$member"; fi
+if [ -n "$w" ] && [ -e "$w" ] && ! is_ours "$w"; then
+  for name in "$w"/*; do if [ -e "$name" ]; then in_the_way "$name"; fi; done
+fi
+if ! is_ours "$staged/member" || [ ! -f "$staged/member/snap/db" ]; then exit {EXIT_NOT_FOUND}; fi
+if [ -n "$w" ] && is_ours "$w_staged"; then
+  if is_ours "$w"; then rm -rf -- "$w"; fi
+  if [ -e "$w" ]; then rmdir -- "$w"; fi
+  mv -- "$w_staged" "$w"
+  settle "$(dirname -- "$w")"
+fi
+if [ -n "$w" ] && ! is_ours "$w"; then exit {EXIT_NOT_FOUND}; fi
+if [ ! -e "$aside" ]; then rmdir -- "$d" 2>/dev/null || true; fi  # an empty directory may have the wrong owner
+if [ -e "$d" ]; then mv -- "$staged/member" "$member"; else mv -- "$staged" "$d"; fi
+settle "$d" "$(dirname -- "$d")"
+clear_partials
+if [ ! -e "$aside" ] && [ ! -e "$w_aside" ]; then restorecon -R -- "$d" >/dev/null 2>&1 || true; fi
+"""
+)
 
 DIGESTS_FILE = "etcd-dr-digests"
 """The last file in a streamed archive. It lists the digests of the data files in sha256sum(1) format."""
@@ -260,8 +269,8 @@ CHUNK_PREFIX = "etcd-dr-piece-"
 The prefix is followed by the number of the first block in the entry.
 """
 
-# Unpacks an archive from standard input, verifies it and installs it. If $7 (database size) and $8 (block size) are
-# set, the archive contains changed blocks to apply to the downloaded snapshot instead of a complete database.
+# Unpacks an archive from standard input, verifies it and stages it. If $7 (database size) and $8 (block size) are
+# set, the archive contains changed blocks to apply to the source database instead of a complete database.
 RECEIVE = (
     _DATA_PREAMBLE
     + _SET_UP_STAGING
@@ -284,10 +293,10 @@ while read -r size name; do dd if=/dev/null of="$name" bs=1 seek="$size" 2>/dev/
 rm -f -- {DIGESTS_FILE} {SIZES_FILE}
 cd /
 """
-    + _COMMIT
+    + _STAGE
 )
 
-# Installs the local directory $7, using hard links if it is on the same file system. This is safe because the source is
+# Stages the local directory $7, using hard links if it is on the same file system. This is safe because the source is
 # not used again after etcd starts.
 COPY_LOCAL = (
     _DATA_PREAMBLE
@@ -297,7 +306,7 @@ source=$7
 copy() { rm -rf -- "$partial"; cp -a "$@" -- "$source" "$partial"; }
 cp -al -- "$source" "$partial" 2>/dev/null || copy --reflink=auto 2>/dev/null || copy
 """
-    + _COMMIT
+    + _STAGE
 )
 
 # Prints its result last. If etcd-dr was killed, printing ends the script with SIGPIPE.

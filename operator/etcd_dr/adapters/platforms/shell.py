@@ -86,9 +86,17 @@ class Shell(Protocol):
     def can_copy_locally(self) -> bool: ...
 
     def run(
-        self, script: str, *arguments: str, deadline: float, feed: StdinFeed | None = None, write: Write | None = None
+        self,
+        script: str,
+        *arguments: str,
+        deadline: float,
+        feed: StdinFeed | None = None,
+        write: Write | None = None,
+        is_transfer: bool = False,
     ) -> ProgramResult:
         """Run a script as root, with a timeout of `deadline` seconds.
+
+        If `is_transfer` is set, the timeout starts again whenever `feed` or `write` has moved data.
 
         A result is returned if the script exits with status 0 or with a script-specific status from 10 to 39. For any
         other outcome, the method raises NodeUnreachable, NodeDenied, NodeFault or Cancelled.
@@ -100,11 +108,15 @@ class Shell(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class NodeSession:
-    """Runs a series of scripts on one node. `until` is their shared deadline, in monotonic time."""
+    """Runs a series of scripts on one node. `until` is their shared deadline, in monotonic time.
+
+    If `stall_seconds` is set, a script instead times out after it has moved no data for that long.
+    """
 
     shell: Shell
     until: float
     recovery_id: str = ""
+    stall_seconds: float | None = None
 
     @classmethod
     def start(cls, shell: Shell, *, deadline: float, recovery_id: str | None = None) -> NodeSession:
@@ -130,6 +142,10 @@ class NodeSession:
     def run(
         self, script: str, *arguments: str, feed: StdinFeed | None = None, write: Write | None = None
     ) -> ProgramResult:
+        if self.stall_seconds is not None:
+            return self.shell.run(
+                script, *arguments, deadline=self.stall_seconds, feed=feed, write=write, is_transfer=True
+            )
         return self.shell.run(script, *arguments, deadline=self.seconds_left, feed=feed, write=write)
 
     def output(self, script: str, *arguments: str) -> bytes:
@@ -171,11 +187,24 @@ class LocalShell:
         self._cancellation = cancellation
 
     def run(
-        self, script: str, *arguments: str, deadline: float, feed: StdinFeed | None = None, write: Write | None = None
+        self,
+        script: str,
+        *arguments: str,
+        deadline: float,
+        feed: StdinFeed | None = None,
+        write: Write | None = None,
+        is_transfer: bool = False,
     ) -> ProgramResult:
         command = [*self._program, "-c", PREAMBLE + script, "etcd-dr", *arguments]
         try:
-            result = run_program(command, deadline=deadline, cancellation=self._cancellation, feed=feed, write=write)
+            result = run_program(
+                command,
+                deadline=deadline,
+                cancellation=self._cancellation,
+                feed=feed,
+                write=write,
+                is_transfer=is_transfer,
+            )
         except ProgramTimeout as error:
             raise NodeFault(
                 f"the command did not finish within {round(deadline, 1):g} s",
@@ -205,7 +234,13 @@ class SshShell:
         self._socket_dir_lock = threading.Lock()
 
     def run(
-        self, script: str, *arguments: str, deadline: float, feed: StdinFeed | None = None, write: Write | None = None
+        self,
+        script: str,
+        *arguments: str,
+        deadline: float,
+        feed: StdinFeed | None = None,
+        write: Write | None = None,
+        is_transfer: bool = False,
     ) -> ProgramResult:
         token = secrets.token_hex(8)
         start_marker = f"etcd-dr-began-{token}\n".encode()
@@ -227,7 +262,12 @@ class SshShell:
         command = [*self._ssh_command(), "-T", "--", self._address, remote_command]
         try:
             result = run_program(
-                command, deadline=deadline, cancellation=self._cancellation, feed=feed, write=filtered_write
+                command,
+                deadline=deadline,
+                cancellation=self._cancellation,
+                feed=feed,
+                write=filtered_write,
+                is_transfer=is_transfer,
             )
         except ProgramTimeout as error:
             # Earlier scripts may have used almost all of the time, so avoid reporting a timeout of 0 s.

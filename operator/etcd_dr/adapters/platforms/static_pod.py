@@ -32,6 +32,7 @@ from etcd_dr.adapters.platforms.manifest import (
     read_manifest,
 )
 from etcd_dr.adapters.platforms.node import NodeGroup, open_over_ssh
+from etcd_dr.adapters.platforms.settings_trial import NextStart
 from etcd_dr.adapters.platforms.shell import NodeSession, Shell
 from etcd_dr.config.connections import ControlPlaneSection, NodeSection, StaticPodSection
 from etcd_dr.domain.nodes.etcd import LaunchConfig, raise_if_forces_new_cluster
@@ -42,6 +43,7 @@ from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.control_plane import POD_NOT_STARTED
 
 _KUBELET_STOP_SECONDS = 2
+_FIND_PROCESS = f'{scripts.FIND_PROCESS_FUNCTION}find_process "$1" "$2"\n'
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup:
@@ -139,6 +141,22 @@ class StaticPodService(KubernetesService):
         manifest = self._manifest()
         return (manifest.launch if manifest is not None else None), ""
 
+    def read_next_start(self) -> NextStart | None:
+        """Use the program of the running container. If there is none, the log shows why the kubelet's attempts fail."""
+        file = self.kubelet.find_manifests(self._file).get(self._file)
+        if file is None:
+            return None
+        manifest = self._parse_manifest(*file)
+        pids = self.session.output(_FIND_PROCESS, manifest.program, manifest.signature).split()
+        if not pids:
+            return None
+        return NextStart(
+            f"/proc/{int(pids[0])}/exe",
+            manifest.settings,
+            has_other_surroundings=True,
+            to_host_path=lambda path: host_path(file.text, path) or path,
+        )
+
     def control_directories(self) -> tuple[str, ...]:
         return self.kubelet.manifests_dir, self.kubelet.parent_dir
 
@@ -235,8 +253,7 @@ def _check_open_files(report: NodeReport, manifest: EtcdManifest, probe: NodePro
     The kubelet restarts etcd when its manifest changes, but not when its configuration file changes.
     """
     launch = manifest.launch
-    script = f'{scripts.FIND_PROCESS_FUNCTION}find_process "$1" "$2"\n'
-    for pid in probe.output(script, manifest.program, manifest.signature).split()[:1]:
+    for pid in probe.output(_FIND_PROCESS, manifest.program, manifest.signature).split()[:1]:
         path = find_unexpected_file(probe, data_dir=launch.data_dir, wal_dir=launch.wal_dir, pid=int(pid))
         if path and not path.endswith(" (deleted)"):  # a deleted file has only its path in the container
             return replace(

@@ -16,6 +16,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
@@ -30,7 +31,9 @@ from etcd_dr.adapters.platforms.kubelet import (
 )
 from etcd_dr.adapters.platforms.kubernetes_pods import KubernetesNode, KubernetesService
 from etcd_dr.adapters.platforms.launch.settings import find_join_settings
+from etcd_dr.adapters.platforms.launch.values import UNKNOWN
 from etcd_dr.adapters.platforms.node import NodeGroup, open_over_ssh
+from etcd_dr.adapters.platforms.settings_trial import NextStart
 from etcd_dr.adapters.platforms.shell import NodeSession, Shell, check_script_result
 from etcd_dr.adapters.platforms.systemd_discovery import find_etcd_units
 from etcd_dr.adapters.platforms.systemd_startup import (
@@ -55,6 +58,12 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 
+# The settings with which systemd gives a service additional files, permissions or addresses (systemd.exec(5)).
+_CHANGES_SURROUNDINGS = re.compile(
+    r"^\s*(ExecStartPre|SupplementaryGroups|AmbientCapabilities|DynamicUser|Bind\w*Paths|\w+Credential\w*"
+    r"|NetworkNamespacePath|WorkingDirectory(?==~)|ExecStart(?==[+!]))\s*=",
+    re.MULTILINE,
+)
 _SHOW = 'systemctl show -p "$2" -- "$1"\n'
 _HAS_KUBEADM_AND_ETCD = "if command -v kubeadm >/dev/null 2>&1; then command -v etcd || true; fi\n"
 # Stops and fences a unit, and prints whether it was running. Arguments: UNIT RECOVERY_ID DROP_IN_DIR STATE_DIR.
@@ -294,6 +303,19 @@ class SystemdService(KubernetesService):
     def read_launch(self) -> tuple[LaunchConfig | None, str]:
         report, startup = self._inspect_unit(NodeProbe(self.session, is_for_doctor=False))
         return report.etcd, startup.unit.owner if startup is not None else ""
+
+    def read_next_start(self) -> NextStart | None:
+        _, startup = self._inspect_unit(NodeProbe(self.session, is_for_doctor=False))
+        if startup is None or not startup.program:
+            return None
+        is_direct = startup.command.words[0] == startup.program
+        return NextStart(
+            startup.program,
+            startup.settings,
+            directory=startup.command.directory.replace(UNKNOWN, "/"),
+            owner=startup.unit.owner,
+            has_other_surroundings=not is_direct or bool(_CHANGES_SURROUNDINGS.search(startup.unit.text)),
+        )
 
     def control_directories(self) -> tuple[str, ...]:
         for_pods = (self.kubelet.manifests_dir, self.kubelet.parent_dir) if self._has_client_pods else ()

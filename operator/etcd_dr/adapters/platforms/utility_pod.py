@@ -315,7 +315,13 @@ class UtilityPodShell:
         self._is_running = False
 
     def run(
-        self, script: str, *arguments: str, deadline: float, feed: StdinFeed | None = None, write: Write | None = None
+        self,
+        script: str,
+        *arguments: str,
+        deadline: float,
+        feed: StdinFeed | None = None,
+        write: Write | None = None,
+        is_transfer: bool = False,
     ) -> ProgramResult:
         until = time.monotonic() + deadline
         try:
@@ -330,7 +336,10 @@ class UtilityPodShell:
             raise NodeUnreachable(
                 error.message, subject=self.node, next_step=error.next_step, context=error.context
             ) from error
-        return self._run_script(stream, script, arguments, until=until, feed=feed, write=write)
+        stall_seconds = deadline if is_transfer else None
+        return self._run_script(
+            stream, script, arguments, until=until, feed=feed, write=write, stall_seconds=stall_seconds
+        )
 
     def check_transport(self, *, deadline: float, mounts_volumes: bool, with_port_forward: bool) -> None:
         """Check that a utility pod can start, has the required programs, and receives streamed data intact.
@@ -378,15 +387,17 @@ class UtilityPodShell:
         until: float,
         feed: StdinFeed | None = None,
         write: Write | None = None,
+        stall_seconds: float | None = None,
     ) -> ProgramResult:
         command = ("sh", "-c", f"{PREAMBLE}{_SKIP_CHOWN_UNLESS_ROOT}{script}", "etcd-dr", *arguments)
         seconds = max(1.0, until - time.monotonic())
+        session = ExecSession(stream, until=until, write=write, stall_seconds=stall_seconds)
         with closing(stream), self._cancellation.on_cancel(stream.abort):
             try:
-                result = ExecSession(stream, until=until, write=write).run(command, feed)
+                result = session.run(command, feed)
             except ExecInterrupted as error:
                 raise_if_cancelled(self._cancellation)
-                timed_out = time.monotonic() >= until
+                timed_out = time.monotonic() >= session.until
                 message = (
                     f"no response within {seconds:.0f} s"
                     if timed_out

@@ -102,6 +102,14 @@ class LaunchConfig:
         return members
 
 
+@dataclass(frozen=True, slots=True)
+class SettingsTrial:
+    """Whether a node's etcd has started with its settings on scratch data. `reason` explains False and None (unknown)."""
+
+    is_accepted: bool | None
+    reason: str = ""
+
+
 def raise_if_forces_new_cluster(launch: LaunchConfig | None, *, node: str) -> None:
     """Raise NodeFault if etcd would start with --force-new-cluster, which removes all other members."""
     if launch is not None and launch.forces_new_cluster:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 
+from etcd_dr.domain.nodes.certificate_chains import is_trusted
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.hints import ShellCommand, hint
 
@@ -71,5 +72,6 @@ def can_renew(node: NodeReport, certificate: HostCertificate, *, now: datetime) 
         return False  # Without the symbolic link, kubeadm would renew another file.
     authorities = [other for other in node.certificates if _default_path(other.path) == f"{leaf.authority}.crt"]
     return not authorities or any(
-        authority.not_after > now and certificate.issuer_key_id in ("", authority.key_id) for authority in authorities
+        authority.not_after > now and is_trusted(certificate, [authority], now=now) is not False
+        for authority in authorities
     )

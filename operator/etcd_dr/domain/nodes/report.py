@@ -12,6 +12,7 @@ import shlex
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
+from typing import TYPE_CHECKING
 
 from etcd_dr.domain.members.member_records import MemberRecords
 from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeResult
@@ -24,6 +25,9 @@ from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
 from etcd_dr.domain.stored_membership import StoredMembers, raft_members_in_log
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ROOT_SHELL, ShellCommand, hint
+
+if TYPE_CHECKING:
+    from cryptography import x509
 
 _IMAGE_TAG = re.compile(r":v?(\d+\.\d+\.\d+[^@]*)")
 _SHELL_METACHARACTERS = frozenset(";|&<>$*^")
@@ -119,7 +123,7 @@ class HostCertificate:
     """A certificate stored on a node.
 
     `flag` is the flag of etcd or kube-apiserver that refers to the file, or the name of a kubeconfig. `names` contains
-    the certificate's DNS names and IP addresses.
+    the certificate's DNS names and IP addresses. `chain` is the certificate, followed by its file's intermediates.
     """
 
     path: str
@@ -129,7 +133,7 @@ class HostCertificate:
     not_after: datetime
     names: frozenset[str] = frozenset()
     key_id: str = ""
-    issuer_key_id: str = ""
+    chain: tuple[x509.Certificate, ...] = ()
     is_authority: bool = False
 
 

@@ -95,6 +95,8 @@ STEP_NEEDS: Mapping[type[steps.PlanStep], Needs] = {
     steps.LiftFence: _CONTROL,
     steps.StopEtcd: _CONTROL | _programs("sha256sum"),
     steps.StartEtcd: _START_ETCD,
+    steps.UploadSource: _SHELL,
+    steps.StageData: _SHELL | _ARCHIVE | _programs("sha256sum"),
     steps.CopyData: _SHELL | _ARCHIVE,
     steps.SetDataAside: _CHANGE_DATA,
     steps.PlaceData: _CHANGE_DATA | _ARCHIVE | _programs("sha256sum"),

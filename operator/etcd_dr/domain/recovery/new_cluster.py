@@ -8,8 +8,10 @@ The steps are for nodes that provide shell access.
 - Member names and URLs come from the nodes' etcd settings, because the restored data must match those settings. If
   several members have the same name, which etcd allows, the node name is appended to each.
 - The source data is verified before any node is changed. The exception is a stopped member, whose database is read
-  after its data directory has been copied. If a database file was deleted but is still open in a process, it is always
-  fetched first.
+  after all members have stopped. If a database file was deleted but is still open in a process, it is always fetched
+  first.
+- The new data is staged on the nodes before anything is stopped. The slow upload of the source comes first, so that
+  the safety snapshot, the protection of the workloads and the revision bump are based on a recent state.
 - Old data directories are moved aside and never deleted.
 - A restore preserves the NOSPACE alarm and the space used by deleted keys. A full database is defragmented before the
   alarm is disarmed, so that the first write does not raise the alarm again.
@@ -28,7 +30,7 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.cluster import format_etcd_id, outgrows_default_quota
 from etcd_dr.domain.health.report import quota_bytes
 from etcd_dr.domain.members.observation import Observation
-from etcd_dr.domain.nodes.disk_space import WAL_BYTES, restored_size_bytes
+from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.nodes.kubeadm_certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import kubeadm_steps, steps
@@ -41,7 +43,6 @@ from etcd_dr.domain.recovery.candidate import (
     Preconditions,
     format_size_estimate,
 )
-from etcd_dr.domain.recovery.histories import diverged_members
 from etcd_dr.domain.recovery.kubernetes_layout import separate_writers
 from etcd_dr.domain.recovery.new_machines import machine_name, pair_machines
 from etcd_dr.domain.recovery.plan import (
@@ -60,7 +61,6 @@ from etcd_dr.hints import ShellCommand, combine_problems, hint
 FIRST_SNAPSHOT_REASON = "this snapshot is the first restore point of the recovered cluster"
 _UPDATE_PASSWORD = ", then update the etcd user's password in the downloaded data"  # noqa: S105 - a step title
 _GIB = 1 << 30
-_COPIED_WAL_BYTES = 2 * WAL_BYTES  # A member retains several WAL files and preallocates the last one.
 _MIN_DEADLINE_SECONDS = 180.0
 _STARTUP_KEYS_PER_SECOND = 30_000  # One fifth of the measured rate, to allow for slow disks.
 
@@ -246,9 +246,9 @@ class NewClusterSpec:
 def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     """Add the steps that create a new cluster to `plan`.
 
-    1. Fetch and verify the source data, wait for any manual steps, and protect the workloads.
-    2. Stop the etcd clients, and build the new data directories.
-    3. Stop etcd, and back up the surviving data.
+    1. Fetch and verify the source data, and wait for any manual steps.
+    2. Upload the source, protect the workloads, and stage the new data directories.
+    3. Stop the clients and etcd.
     4. Replace the data and start the members.
     5. Disarm inherited alarms and verify the cluster.
     6. Start the clients and take a snapshot. The clients on all nodes are started before any lengthy readiness check.
@@ -260,13 +260,14 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     survivor = spec.survivor
     is_deleted_but_open = survivor is not None and survivor.data is not None and survivor.data.is_lost_on_exit
     is_stopped = survivor is not None and not _can_stream(assessment, survivor) and not is_deleted_but_open
-    copied = _members_to_copy(assessment, spec.membership)
+    early = [member for member in members if not is_stopped and _can_stage_early(assessment, member.node)]
+    late = [member for member in members if member not in early]
 
     # 1. Prepare the source.
     plan.add(
         steps.Preflight,
         etcdutl_minor=spec.etcdutl_minor,
-        local_bytes_needed=_required_local_bytes(assessment, spec, copied=copied),
+        local_bytes_needed=_required_local_bytes(assessment, spec),
         node_bytes_needed=dict.fromkeys(nodes, restored_size_bytes(spec.source.plain_size_bytes or 0)),
     )
     if not is_stopped:
@@ -277,19 +278,24 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
         return
     for instruction in spec.manual_steps:  # These come after the fetch, because they may stop the survivor.
         plan.add(steps.ManualStep, instruction=instruction)
-    add_safety_snapshot(plan, spec)
-    add_protection_step(plan, spec)
 
-    # 2. Stop the clients.
+    # 2. Stage the new data.
+    if not is_stopped:
+        _upload_source(plan, early)
+        plan.add(steps.CheckNewWrites, endpoints=[member.endpoint for member in members])
+        add_safety_snapshot(plan, spec)
+        add_protection_step(plan, spec)
+        plan.start_phase()
+        add_build_steps(plan, spec)
+        _stage_data(plan, early)
+
+    # 3. Stop the clients and etcd.
     plan.start_phase()
     writers = writers_by_node(assessment, spec.membership)
     for node, names in writers.items():
         plan.add(steps.FenceWriters, node=node, title=f"stop {' and '.join(names)} on {node}")
-    if not is_stopped:
-        add_build_steps(plan, spec)
-
-    # 3. Stop etcd. The leader stops last, because it would otherwise wait 7 s trying to transfer leadership to a member
-    # that is also shutting down.
+    # The leader stops last, because it would otherwise wait 7 s trying to transfer leadership to a member that is also
+    # shutting down.
     leaders = {
         member.node for member in assessment.members if member.is_leader and len(assessment.reachable_members) > 1
     }
@@ -300,11 +306,12 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
             steps.StopEtcd, group, why="members of the old cluster must not run at the same time as the new cluster"
         )
     plan.add_on_nodes(steps.RestartKubelet, api_server_nodes(assessment, writers), why=KUBELET_BACKOFF_REASON)
-    plan.add_on_nodes(steps.CopyData, [member.node for member in copied], in_parallel=True)
     if is_stopped:
         add_fetch_step(plan, spec)
         plan.start_phase()
         add_build_steps(plan, spec)
+    _upload_source(plan, late)
+    _stage_data(plan, late)
 
     # 4. Replace the data and start the members.
     plan.add_on_nodes(steps.SetDataAside, nodes)
@@ -315,6 +322,23 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     _start_members(plan, nodes)
     _verify(plan, spec)
     _start_clients(plan, spec)
+
+
+def _can_stage_early(assessment: Assessment, node: str) -> bool:
+    """Return False for a pod whose volume can be created or mounted only after the pod has been stopped."""
+    report = next(member.node_state.value for member in assessment.members if member.node == node)
+    return report is None or report.pods is None or report.disk is not None
+
+
+def _upload_source(plan: StepList, members: Sequence[NewMember]) -> None:
+    if not get_platform(plan.assessment.platform).uses_local_files:
+        plan.add_on_nodes(steps.UploadSource, [member.node for member in members])
+
+
+def _stage_data(plan: StepList, members: Sequence[NewMember]) -> None:
+    plan.start_phase()
+    for member in members:
+        plan.add(steps.StageData, node=member.node, member=member.name)
 
 
 def writers_by_node(assessment: Assessment, membership: NewMembers) -> dict[str, tuple[str, ...]]:
@@ -358,6 +382,8 @@ def _start_on_blank_machine(plan: StepList, spec: NewClusterSpec) -> None:
     add_protection_step(plan, spec)
     plan.add_on_nodes(steps.PrepareMachine, [member.node])
     add_build_steps(plan, spec)
+    _upload_source(plan, [member])
+    _stage_data(plan, [member])
     plan.add_on_nodes(steps.PlaceData, [member.node], member=member.name)
     plan.add_on_nodes(steps.StartKubelet, [member.node])
     plan.add_on_nodes(steps.StartEtcd, [member.node], why="the cluster starts with a single member")
@@ -379,7 +405,7 @@ def _join_and_finish(plan: StepList, spec: NewClusterSpec, api_nodes: Sequence[s
     plan.take_snapshot(in_parallel=True, why=FIRST_SNAPSHOT_REASON)
 
 
-def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec, *, copied: Sequence[MemberAssessment]) -> int:
+def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec) -> int:
     source_bytes = spec.source.plain_size_bytes or 0
     member_count = len(spec.membership.members)
     # The new data directories share one database file, unless etcd will run directly on these files.
@@ -387,23 +413,7 @@ def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec, *, copie
     directory_bytes = (
         restored_size_bytes(source_bytes) * (member_count - shared_count) + restored_size_bytes(0) * shared_count
     )
-    return source_bytes + directory_bytes + sum((m.database_bytes or 0) + _COPIED_WAL_BYTES for m in copied)
-
-
-def _members_to_copy(assessment: Assessment, membership: NewMembers) -> list[MemberAssessment]:
-    """Return the members to back up locally before the new cluster reuses their nodes.
-
-    A member that is down is included even if its database was unreadable, because the file may only have been in use.
-    Diverged members are included because the user may need their data later.
-    """
-    diverged = diverged_members(assessment)
-    return [
-        member
-        for member in assessment.members
-        if member.node in membership.nodes
-        and not member.is_empty
-        and (member.can_be_source or member.verdict is MemberVerdict.DOWN or member in diverged)
-    ]
+    return source_bytes + directory_bytes
 
 
 def _restore_companions(plan: StepList, spec: NewClusterSpec) -> None:

@@ -30,6 +30,7 @@ COPIED_FILES = "node.copied_files"
 KMS_PLUGIN = "node.kms_plugin"
 EXTERNAL_CA = "rebuild.external_ca"
 WEBHOOK_DEADLOCK = "kubernetes.webhook_deadlock"
+ETCD_SETTINGS = "node.etcd_settings"
 _PROGRAMS = "node.programs"
 _READ_ONLY = "node.read_only"
 _IMAGES = "node.images"
@@ -47,6 +48,7 @@ IGNORABLE_CHECKS = CHECKED_FINDINGS.union(
     (_PROGRAMS, _READ_ONLY, _IMAGES, COPIED_FILES, KMS_PLUGIN, EXTERNAL_CA, WEBHOOK_DEADLOCK, DATA_DESTRUCTION_CHECK),
     (KUBELET_NEWER,),
     _UNREADABLE_DATA,
+    [ETCD_SETTINGS],
     BLOCKING_CODES,
     *_CODES_BY_REPAIR.values(),
 )

@@ -201,7 +201,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         kubernetes_seconds=_seconds_between(started_at, pod_ran_at),
         planned_loss=plan.chosen.loss,
         real_loss_revisions=_count_discarded_revisions(
-            plan, fetched.get("revision"), by_node("final_revision", "copy-data")
+            plan, fetched.get("revision"), by_node("final_revision", "copy-data", "set-data-aside")
         ),
         phases=_phase_times(plan, entries),
         expected=plan.expected,

@@ -171,6 +171,31 @@ class BuildData(NodeStep):
         return super().placeholder_values() | {"change": change, "with_token": with_token}
 
 
+class UploadSource(NodeStep):
+    kind: Literal["upload-source"] = "upload-source"
+    title: str = "upload the database to {node}"
+    why: str = "afterward, only the differences to the new data directory have to be sent"
+    check: str = "the file is complete. The old data is not changed"
+    undo: str = "delete the uploaded file"
+
+
+class CheckNewWrites(PlanStep):
+    kind: Literal["check-new-writes"] = "check-new-writes"
+    title: str = "check how far the old cluster has advanced"
+    why: str = "the cluster may have accepted writes since the plan was created"
+    check: str = "a lost quorum has not returned, and the revision bump is increased if necessary"
+    endpoints: tuple[str, ...]
+
+
+class StageData(NodeStep):
+    kind: Literal["stage-data"] = "stage-data"
+    title: str = "prepare the new data directory on {node}"
+    why: str = "the directory then only has to be renamed while etcd is stopped"
+    check: str = "the files have the expected checksums, and the same owner and mode as the old ones"
+    undo: str = "delete the prepared directory"
+    member: str
+
+
 class NodeFix(NodeStep):
     """A step that fixes a problem that would make a later step fail (`node_fixes.py`)."""
 
@@ -234,7 +259,7 @@ class StopEtcd(NodeStep):
 
 
 class CopyData(NodeStep):
-    """Back up a node's data directory to this machine before the recovery modifies it."""
+    """Back up a node's data directory to this machine before it is moved aside. Only earlier releases plan this."""
 
     kind: Literal["copy-data"] = "copy-data"
     title: str = "copy the data directory of {node} to this machine"
@@ -252,9 +277,9 @@ class SetDataAside(NodeStep):
 
 class PlaceData(NodeStep):
     kind: Literal["place-data"] = "place-data"
-    title: str = "upload the new data directory to {node}"
+    title: str = "move the new data directory into place on {node}"
     why: str = "member {member} starts with this data"
-    check: str = "the data directory is complete and has the same owner and mode as the old one"
+    check: str = "the data directory belongs to the new cluster"
     undo: str = 'rename the new data directory with the suffix "-abandoned". Nothing is deleted'
     member: str
 
@@ -1127,7 +1152,7 @@ class ManualStep(PlanStep):
         return super().placeholder_values() | {"place": place, "task": task}
 
 
-_SourceStep = Preflight | FetchSnapshot | FetchSurvivor | ProtectWorkloads
+_SourceStep = Preflight | FetchSnapshot | FetchSurvivor | ProtectWorkloads | UploadSource | CheckNewWrites | StageData
 _HostStep = FenceWriters | LiftFence | StopEtcd | CopyData | BuildData | SetDataAside | PlaceData | StartEtcd
 _ClusterStep = AwaitJoined | AwaitCluster | DisarmAlarms | VerifyCluster | VerifyJoinedMembers
 _MemberChangeStep = RemoveMember | UpdatePeerUrls | AddLearner | PromoteLearner | CompactHistory | DefragmentMember

@@ -18,33 +18,28 @@ from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.steps import (
     BuildData,
+    CheckNewWrites,
     FetchSnapshot,
     FetchSurvivor,
-    PlaceData,
     Preflight,
     ProtectWorkloads,
     TalosPreflight,
 )
-from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.write_ahead_log import WAL_HEAD_BYTES, WalUnreadable, is_first_wal, read_wal_identity
 from etcd_dr.errors import (
-    Cancelled,
     EtcdDrError,
     RecoveryError,
     VerificationFailed,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.control_plane import FetchingNode
-from etcd_dr.ports.object_store import Download
 from etcd_dr.ports.programs import MemberRestoreRequest
-from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.fallback import try_each_store
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.source_data import early_copy_paths, planned_bump, read_source_manifest, source_file
+from etcd_dr.workflows.recovery.source_data import early_copy_paths, planned_bump, source_file
 
 
-def _effective_bump(facts: StepFacts, planned: int) -> int:
+def _effective_bump(execution: RecoveryExecution, planned: int) -> int:
     """Return the revision bump from the journal, or `planned` if the journal predates that field."""
+    facts = (execution.facts_of(FetchSnapshot, FetchSurvivor) or {}) | (execution.facts_of(CheckNewWrites) or {})
     bump = facts.get("bump_revision")
     return bump if isinstance(bump, int) else planned
 
@@ -84,7 +79,7 @@ def predicted_hash(execution: RecoveryExecution) -> HashKv | None:
         )
     source_hash = facts.get("hash")
     compacted_hash = facts.get("hash_compacted")
-    bump = _effective_bump(facts, bump)
+    bump = _effective_bump(execution, bump)
     if bump and isinstance(compacted_hash, int):
         return bumped_hash_kv(compacted_hash, last_revision=_integer_fact(facts, "last_record"), bump=bump)
     if not bump and isinstance(source_hash, int):
@@ -123,7 +118,7 @@ def _restore(step: BuildData, execution: RecoveryExecution, database: Path | Non
         peer_urls=step.peer_urls,
         initial_cluster=step.initial_cluster,
         token=step.token,
-        bump_revision=_effective_bump(execution.facts_of(FetchSnapshot, FetchSurvivor) or {}, step.bump_revision),
+        bump_revision=_effective_bump(execution, step.bump_revision),
         skip_hash_check=True,  # The source was verified when it was fetched, and the result is verified separately.
         database=database,
         may_link=not get_platform(execution.plan.platform).uses_local_files,
@@ -205,57 +200,3 @@ def _integer_fact(facts: StepFacts, name: str) -> int:
             f"cannot continue the recovery because the journal entry of the download step has no {name}"
         )
     return value
-
-
-def install_from_store(
-    step: PlaceData, node: FetchingNode, execution: RecoveryExecution, *, size_bytes: int
-) -> StepFacts:
-    """Try to install a member's data by having its node download the snapshot directly from the store.
-
-    This is faster than sending the data from this machine. The resulting data directory is identical to the directory
-    that was built and verified locally.
-    """
-    fetch = next((planned for planned in execution.plan.steps if isinstance(planned, FetchSnapshot)), None)
-    if fetch is None:
-        return {
-            "through": "exec",
-            "why_no_job": "a Job cannot be used because the data comes from a surviving member, not from the store",
-        }
-    if size_bytes < node.min_fetch_bytes:
-        return {
-            "through": "exec",
-            "why_no_job": "a Job is not needed because the database is smaller than "
-            "control_plane.pods.job_threshold_bytes",
-        }
-    built = built_directory(execution, step.member)
-    deadline = execution.limits.copy_deadline(size_bytes)
-    try:
-        download = _presign_download(fetch, execution, seconds=int(deadline))
-        sent_bytes = node.place_fetched(built, download, recovery_id=execution.recovery_id, deadline=deadline)
-    except Cancelled:
-        raise
-    except EtcdDrError as error:
-        execution.warn("recovery.data_through_exec", node=step.node, error=error)
-        return {"through": "exec", "why_no_job": error.message}
-    return {} if sent_bytes is None else {"through": "job", "sent_bytes": sent_bytes}
-
-
-def _presign_download(step: FetchSnapshot, execution: RecoveryExecution, *, seconds: int) -> Download:
-    presign = partial(_presign_in_store, read_source_manifest(step, execution), execution, seconds=seconds)
-    return try_each_store(
-        execution.archive(), presign, description=f"snapshot {step.snapshot_id} with a Job", item=step.snapshot_id
-    )
-
-
-def _presign_in_store(manifest: Manifest, execution: RecoveryExecution, archive: Archive, *, seconds: int) -> Download:
-    store = archive.store
-    key = archive.layout.data(manifest.snapshot_id)
-    presigned = store.presign(key, seconds=seconds)
-    if execution.archive().copies:
-        store.head(key)  # Presigning succeeds even if the store is down or does not have the object.
-    file_key = b""
-    stages = tuple(stage for stage in manifest.stages if stage.name != "age")
-    if stages != manifest.stages:
-        with store.read(key) as chunks:
-            file_key = execution.ports.tools.decoder.file_key(next(chunks, b""), subject=store.url(key))
-    return Download(presigned, file_key, stages, manifest.database.size_bytes)

@@ -55,11 +55,20 @@ class RecoveryProgress(Protocol):
         """Note why a step has not finished yet. This is called on every retry."""
 
 
-class RecoveryDialog(Protocol):
-    """The methods named `ask_*` and `confirm_*` raise Cancelled if the user quits or declines."""
+class PlanningDialog(Protocol):
+    """The part of the dialog that accompanies the creation and the checks of a plan."""
 
     def waiting_for(self, description: str) -> AbstractContextManager[None]:
         """Show the description of the enclosed operation if it takes long."""
+
+    def show_plan(self, plan: Plan) -> None: ...
+
+    def ask_to_match_version(self, comparison: VersionComparison) -> bool:
+        """Return whether the control plane should return to the version of the restore point."""
+
+
+class RecoveryDialog(PlanningDialog, Protocol):
+    """The methods named `ask_*` and `confirm_*` raise Cancelled if the user quits or declines."""
 
     def show_inspection(self) -> None: ...
 
@@ -67,8 +76,6 @@ class RecoveryDialog(Protocol):
 
     def show_methods(self, methods: Sequence[Candidate], *, are_alternatives: bool = False) -> None:
         """List methods. If `are_alternatives` is set, the last is a restore, and the others may lose less data."""
-
-    def show_plan(self, plan: Plan) -> None: ...
 
     def show_consequences(self, plan: Plan) -> None:
         """Show what the comparison with the newest state has added to a plan that was already shown."""
@@ -90,9 +97,6 @@ class RecoveryDialog(Protocol):
 
     def ask_for_restore_point(self, *, until: datetime) -> Selector | None:
         """Return a point in the change log, or None for the newest snapshot."""
-
-    def ask_to_match_version(self, comparison: VersionComparison) -> bool:
-        """Return whether the control plane should return to the version of the restore point."""
 
     def ask_to_delete_nodes(self, names: Sequence[str]) -> bool:
         """Return whether the Nodes that were removed after the restore point should stay deleted."""

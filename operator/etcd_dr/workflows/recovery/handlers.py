@@ -24,10 +24,12 @@ from etcd_dr.workflows.recovery import (
     machine_steps,
     manual_step,
     member_steps,
+    new_writes,
     node_fix_steps,
     node_steps,
     preflight,
     source_data,
+    staging_steps,
     talos_backup,
     talos_config_check,
     talos_joining,
@@ -77,6 +79,9 @@ _HANDLERS = (
     _handler(steps.FetchSurvivor, source_data.fetch_survivor),
     _handler(steps.ProtectWorkloads, workload_step.protect_workloads),
     _handler(steps.BuildData, data_directories.build_data),
+    _handler(steps.UploadSource, staging_steps.upload_source, undo=staging_steps.discard_staged),
+    _handler(steps.CheckNewWrites, new_writes.check_new_writes),
+    _handler(steps.StageData, staging_steps.stage_data, undo=staging_steps.discard_staged),
     # Fixing the nodes
     _handler(steps.RenewCertificates, node_fix_steps.renew_certificates, requires=KubeletNode),
     _handler(

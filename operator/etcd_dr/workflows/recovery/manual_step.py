@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.needs import Needs, needs_by_node
 from etcd_dr.domain.recovery.node_checks import check_manual_repair
@@ -13,6 +13,7 @@ from etcd_dr.errors import HandsNeeded
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.preflight import examine_nodes
+from etcd_dr.workflows.recovery.settings_check import describe_trial, try_etcd_settings
 
 
 def await_manual_step(step: ManualStep, execution: RecoveryExecution) -> StepFacts:
@@ -53,7 +54,13 @@ def _find_remaining_problems(step: ManualStep, execution: RecoveryExecution) -> 
     needs = needs_by_node(later_steps, plan.platform).get(step.node, Needs())
     reports, findings = examine_nodes(execution, [step.node])
     now = execution.context.clock.now()
-    return [problem for report in reports for problem in check_manual_repair(plan, report, needs, findings, now=now)]
+    problems = [
+        problem for report in reports for problem in check_manual_repair(plan, report, needs, findings, now=now)
+    ]
+    for name in [step.node] if step.node else plan.required_nodes:
+        checks = describe_trial(name, try_etcd_settings(name, later_steps, execution), execution)
+        problems += [check for check in checks if check.severity is Severity.CRITICAL]
+    return problems
 
 
 def _incomplete_error(step: ManualStep, problems: Sequence[Finding], execution: RecoveryExecution) -> HandsNeeded:

@@ -8,10 +8,11 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.plan import aside_suffix
@@ -19,11 +20,13 @@ from etcd_dr.domain.snapshots.companions import find_companion
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import NodeError, NodeFault, RecoveryError, SnapshotNotFound
 from etcd_dr.hints import hint
-from etcd_dr.ports.control_plane import FetchingNode, Node
 from etcd_dr.workflows.companions import read_companions
-from etcd_dr.workflows.recovery.data_directories import built_directory, install_from_store
+from etcd_dr.workflows.recovery.data_directories import built_directory
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.new_writes import check_final_revision
 from etcd_dr.workflows.recovery.node_fix_steps import start_etcd_as_before
+from etcd_dr.workflows.recovery.node_transfers import download_from_node
+from etcd_dr.workflows.recovery.staging_steps import fetch_on_node
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _MAX_COMPANION_SNAPSHOTS = 24
@@ -36,24 +39,9 @@ def copy_data(step: steps.CopyData, execution: RecoveryExecution) -> StepFacts:
     previous_facts = execution.recorder.progress.facts.get(step.id, {})
     if previous_facts and str(execution.workspace.digest(path)) == previous_facts.get("digest"):
         return previous_facts
-    deadline = execution.limits.copy_deadline()
-    digest, size_bytes = execution.save(path, lambda write: node.export_data(write, deadline=deadline))
-    return {"digest": str(digest), "size_bytes": size_bytes, "copy": str(path), **_final_revision(node, execution)}
-
-
-def _final_revision(node: Node, execution: RecoveryExecution) -> StepFacts:
-    """Return a step result with a stopped member's last revision.
-
-    The recovery report uses this revision to count the writes made since the plan was created. The result is empty if
-    the revision is not needed or cannot be read.
-    """
-    if execution.plan.facts.standing != QuorumStatus.HELD or execution.plan.chosen.loss.revisions is None:
-        return {}
-    try:
-        data = node.inspect(deadline=execution.limits.node_deadline).data
-    except NodeError:
-        return {}  # The report shows the data loss as unknown.
-    return {"final_revision": data.peek.revision} if data is not None and data.peek is not None else {}
+    export = partial(node.export_data, deadline=execution.limits.node_deadline)
+    digest, size_bytes = download_from_node(execution, path, export)
+    return {"digest": str(digest), "size_bytes": size_bytes, "copy": str(path)}
 
 
 def fence_writers(
@@ -103,7 +91,8 @@ def set_data_aside(step: steps.SetDataAside, execution: RecoveryExecution) -> St
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
     node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
-    return {"aside": node.set_data_aside(recovery_id=execution.recovery_id, deadline=deadline)}
+    facts = check_final_revision(step.node, execution)
+    return facts | {"aside": node.set_data_aside(recovery_id=execution.recovery_id, deadline=deadline)}
 
 
 def revert_data(step: steps.SetDataAside | steps.PlaceData, execution: RecoveryExecution) -> StepFacts:
@@ -125,9 +114,8 @@ def install_data(step: steps.PlaceData, execution: RecoveryExecution) -> StepFac
     node.stop_etcd(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
     size_bytes = int(built.get("database_bytes") or 0)
     deadline = limits.copy_deadline(size_bytes)
-    transfer_facts = (
-        install_from_store(step, node, execution, size_bytes=size_bytes) if isinstance(node, FetchingNode) else {}
-    )
+    is_staged = execution.facts_of(steps.StageData, node=step.node) is not None  # Earlier releases do not plan this.
+    transfer_facts = {} if is_staged else fetch_on_node(step.node, execution)
     data = node.place_data(
         built_directory(execution, step.member), recovery_id=execution.recovery_id, deadline=deadline
     )

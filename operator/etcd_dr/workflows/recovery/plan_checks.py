@@ -17,6 +17,7 @@ from etcd_dr.domain.readiness.kit import passed_check, skipped_check, warning_ch
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts
+from etcd_dr.domain.recovery.machine_findings import describe_machines
 from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.plan import Plan
@@ -27,9 +28,10 @@ from etcd_dr.ports.context import Clock
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery import machine_check, preflight, source_data, talos_config_check
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.dialog import RecoveryDialog, RestoreRequest
+from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.handlers import check_platform_supports
+from etcd_dr.workflows.recovery.input_checks import check_inputs
 from etcd_dr.workflows.recovery.method_selection import Selection
 from etcd_dr.workflows.recovery.run_steps import run_step
 from etcd_dr.workflows.recovery.session import RecoverySession
@@ -69,8 +71,23 @@ class CheckedSteps:
         return {step: entry for step, entry in self.entries.items() if is_fresh or step == self.download_id}
 
 
+def make_checked_plan(
+    selection: Selection, request: RestoreRequest, checks: CheckResults, dialog: PlanningDialog, cleanup: ExitStack
+) -> tuple[Plan | None, CheckedSteps]:
+    """Check the inputs, make the plan, and check it. There is no plan only if `checks` has collected a failure."""
+    check_inputs(selection, request, checks)
+    plan = make_plan(selection, request, checks, dialog)
+    if plan is None:
+        return None, CheckedSteps()
+    dialog.show_plan(plan)
+    checked = check_plan(selection.session, plan, checks, dialog, cleanup)
+    if checked.machine_facts is not None:
+        checks.add(*describe_machines(checked.machine_facts, plan, can_ask=not request.yes))
+    return add_consequences(selection, plan, checked, dialog), checked
+
+
 def make_plan(
-    selection: Selection, request: RestoreRequest, checks: CheckResults, dialog: RecoveryDialog
+    selection: Selection, request: RestoreRequest, checks: CheckResults, dialog: PlanningDialog
 ) -> Plan | None:
     """Return the plan, or None if an earlier check has failed or no plan can be made."""
     if checks.failures:
@@ -115,7 +132,7 @@ def _describe_plan(plan: Plan, selection: Selection) -> Finding:
 
 
 def check_plan(
-    session: RecoverySession, plan: Plan, checks: CheckResults, dialog: RecoveryDialog, cleanup: ExitStack
+    session: RecoverySession, plan: Plan, checks: CheckResults, dialog: PlanningDialog, cleanup: ExitStack
 ) -> CheckedSteps:
     """Run the plan's read-only steps. `cleanup` gets the callbacks that remove their files if the plan never runs."""
     checks.add(*check_environment(plan))
@@ -140,7 +157,7 @@ def check_plan(
     return CheckedSteps()
 
 
-def add_consequences(selection: Selection, plan: Plan, checked: CheckedSteps, dialog: RecoveryDialog) -> Plan:
+def add_consequences(selection: Selection, plan: Plan, checked: CheckedSteps, dialog: PlanningDialog) -> Plan:
     """Return the plan with its consequences for workloads. They are not a check, because they are never a fault."""
     options = selection.choice.options
     if checked.download_id not in checked.entries or not needs_preview(plan, options):

@@ -27,6 +27,7 @@ from etcd_dr.workflows.nodes.examine_setup import examine_setup
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.data_directories import check_restore_tool
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.settings_check import LOG_FINDINGS, describe_trial, try_etcd_settings
 from etcd_dr.workflows.snapshots.commit import check_can_store
 from etcd_dr.workflows.store_writes import write_to_each_store
 
@@ -179,9 +180,13 @@ def _check_node(
             failure = error.message
     if failure:
         yield skipped_check(f"node {report.name}", f"not all checks could be made: {failure}")
+    trial = try_etcd_settings(report.name, plan.steps, execution)
+    if trial is not None and trial.is_accepted is not None:
+        findings = tuple(finding for finding in findings if finding.code not in LOG_FINDINGS)
     is_blank = report.name in plan.new_machines and any(step.kind == "check-machines" for step in plan.steps)
     if not is_deferred and not is_blank:
         yield from node_checks.check_findings(plan, report, needs, findings, now=execution.context.clock.now())
+    yield from describe_trial(report.name, trial, execution)
 
 
 def _data_directories(report: NodeReport) -> list[str]:

@@ -12,7 +12,6 @@ from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.kubeadm_steps import with_webhook_steps
 from etcd_dr.domain.recovery.machine_findings import (
     RELAX_WEBHOOKS_FLAG,
-    describe_machines,
     is_deadlock_certain,
     needs_consent,
 )
@@ -24,9 +23,11 @@ from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.dialog import RecoveryDialog, RestoreRequest
 from etcd_dr.workflows.recovery.dry_run_record import record_dry_run
-from etcd_dr.workflows.recovery.input_checks import check_inputs
 from etcd_dr.workflows.recovery.method_selection import choose_method, inspect_cluster, offer_to_block_scheduling
-from etcd_dr.workflows.recovery.plan_checks import CheckedSteps, add_consequences, check_plan, make_plan
+from etcd_dr.workflows.recovery.plan_checks import (
+    CheckedSteps,
+    make_checked_plan,
+)
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, run_plan
 from etcd_dr.workflows.recovery.session import RecoverySession
 
@@ -56,15 +57,7 @@ def restore_cluster(
         selection = choose_method(session, overview, request, dialog)
         if selection is None:
             return None
-        check_inputs(selection, request, checks)
-        plan = make_plan(selection, request, checks, dialog)
-        checked = CheckedSteps()
-        if plan is not None:
-            dialog.show_plan(plan)
-            checked = check_plan(selection.session, plan, checks, dialog, unless_started)
-            if checked.machine_facts is not None:
-                checks.add(*describe_machines(checked.machine_facts, plan, can_ask=not request.yes))
-            plan = add_consequences(selection, plan, checked, dialog)
+        plan, checked = make_checked_plan(selection, request, checks, dialog, unless_started)
         if request.is_dry_run and plan is not None and plan.kubernetes_gap:  # A dry run does not show the plan.
             checks.add(skipped_check("API servers", plan.kubernetes_gap))
         if request.is_dry_run or plan is None:

@@ -5,6 +5,8 @@
   later steps and to the report.
 - Cancellation is checked between steps and while a step is waiting.
 - Local files may be missing if the recovery started on another machine. They are recreated as needed.
+- If a recovery is resumed before it has stopped anything, its preparation is repeated, because the old cluster has
+  kept running.
 - On resume, etcd is restarted if an earlier step started it and it has since exited, because some service managers give
   up after repeated failures.
 """
@@ -25,15 +27,18 @@ from etcd_dr.domain.recovery.steps import (
     AwaitNodes,
     BuildData,
     CheckMachines,
+    CheckNewWrites,
     FetchSnapshot,
     FetchSurvivor,
     ManualStep,
     PlaceData,
     ProtectWorkloads,
+    StageData,
     StartEtcd,
     Step,
     TakeSnapshot,
     TalosBootstrap,
+    UploadSource,
     VerifyClusterStep,
     VerifyKubernetes,
 )
@@ -42,6 +47,7 @@ from etcd_dr.errors import (
     Cancelled,
     EtcdDrError,
     HandsNeeded,
+    PlanStale,
     StepFailed,
     StoreError,
 )
@@ -49,6 +55,9 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery import data_directories, node_steps, source_data, webhook_steps
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
+from etcd_dr.workflows.recovery.new_writes import is_preparing
+
+_PREPARATION = UploadSource | CheckNewWrites | TakeSnapshot | ProtectWorkloads | BuildData | StageData
 
 
 def execute_steps(execution: RecoveryExecution) -> None:
@@ -83,14 +92,16 @@ def _pending_step_ids(execution: RecoveryExecution) -> set[str]:
     steps = execution.plan.steps
     done = execution.recorder.progress.done
     pending = {step.id for step in steps if step.id not in done}
+    if is_preparing(execution):
+        pending |= {step.id for step in steps if isinstance(step, _PREPARATION)}
     unplaced = {step.member for step in steps if isinstance(step, PlaceData | TalosBootstrap) and step.id in pending}
     builds = [step for step in steps if isinstance(step, BuildData)]
     pending |= {
         step.id for step in builds if step.member in unplaced and not data_directories.is_built(step, execution)
     }
-    if any(isinstance(step, BuildData | CheckMachines) and step.id in pending for step in steps):
+    if any(isinstance(step, BuildData | CheckMachines | UploadSource) and step.id in pending for step in steps):
         source_steps = (step for step in steps if isinstance(step, FetchSnapshot | FetchSurvivor | ProtectWorkloads))
-        finished = [step for step in source_steps if step.id in done]
+        finished = [step for step in source_steps if step.id not in pending]
         if finished and not source_data.is_fetched(finished[-1], execution):
             pending |= {step.id for step in finished}
     if any(isinstance(step, AwaitMembersStep) and step.id in pending for step in steps):
@@ -189,7 +200,8 @@ def _step_failed_error(
             "If the store remains unavailable, continue without it:",
             ShellCommand(f"etcd-dr recover resume {execution.recovery_id} --no-store-writes"),
         )
-    if any(fault in error.context for fault in DataFault):  # Resuming would find the same fault again.
+    is_permanent = isinstance(error, PlanStale) or any(fault in error.context for fault in DataFault)
+    if is_permanent:  # Resuming would find the same fault again.
         advice = hint(
             "Abort this recovery, then create a new plan. The new plan takes this failure into account:",
             ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
@@ -244,4 +256,5 @@ def _resume_or_abort_hint(execution: RecoveryExecution, *, undo: bool) -> str:
             "Aborting now discards all writes made since the cluster was recovered. To abort anyway, run:",
             abort_command,
         )
-    return hint(resume_hint, "To abort the recovery, run:", abort_command)
+    state = "The recovery has not stopped etcd or replaced any data." if is_preparing(execution) else ""
+    return hint(state, resume_hint, "To abort the recovery, run:", abort_command)

@@ -60,6 +60,7 @@ from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.fallback import try_each_store
 from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.node_transfers import download_from_node
 from etcd_dr.workflows.recovery.promises import promised_snapshot_hash
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import record_with_snapshot
@@ -304,7 +305,7 @@ def database_for_checks(execution: RecoveryExecution) -> Path:
     path = execution.workspace.path("source", "unverified.db")
     if not (step.endpoint and _stream_survivor(step, execution, path)):
         node = execution.node(step.node)
-        execution.save(path, lambda write: node.read_database(write, deadline=execution.limits.copy_deadline()))
+        download_from_node(execution, path, partial(node.read_database, deadline=execution.limits.copy_deadline(0)))
     return path
 
 
@@ -397,7 +398,7 @@ def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path
         node.stop_etcd(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
     if was_set_aside:
         node.revert_data(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
-    digest, _ = execution.save(path, lambda write: node.read_database(write, deadline=limits.copy_deadline()))
+    digest, _ = download_from_node(execution, path, partial(node.read_database, deadline=limits.copy_deadline(0)))
     if was_set_aside:
         node.set_data_aside(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
     return digest

@@ -3,8 +3,8 @@
 - No client can see the data without the edits, because they precede the data directories. This also holds on Talos,
   where the clients cannot be stopped. An abort discards the edits together with the new cluster.
 - The step compares the states again, because the cluster has kept running since the plan was shown.
-- All members must get the same data, so a repeated step uses the edits of its first run. They can contain pod
-  specifications, so the journal has them encrypted like a snapshot.
+- All members must get the same data, so a step that is repeated after the cluster was stopped uses the earlier edits.
+  They can contain pod specifications, so the journal has them encrypted like a snapshot.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import ConfigError, FileUnreadable, RecoveryError, VerificationFailed
 from etcd_dr.workflows.recovery.compare_workloads import compare_workloads
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.new_writes import is_preparing
 from etcd_dr.workflows.recovery.source_data import describe_edited_source, source_file
 
 _MAX_FACT_BYTES = MAX_ENTRY_BYTES // 3  # An entry has two large facts, which grow when they are encoded.
@@ -37,7 +38,7 @@ _MAX_FACT_BYTES = MAX_ENTRY_BYTES // 3  # An entry has two large facts, which gr
 def protect_workloads(step: ProtectWorkloads, execution: RecoveryExecution) -> StepFacts:
     fetched = execution.facts_of(FetchSnapshot) or {}
     facts = execution.recorder.progress.facts.get(step.id)
-    if facts is None:
+    if facts is None or is_preparing(execution):
         comparison = compare_workloads(step, execution)
         require_confirmed_impact(execution.plan, comparison.impact)
         facts = {"workloads": comparison.impact.limited_to(_MAX_FACT_BYTES).model_dump_json()}

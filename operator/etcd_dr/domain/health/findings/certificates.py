@@ -18,6 +18,7 @@ from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation
+from etcd_dr.domain.nodes.certificate_chains import is_trusted
 from etcd_dr.domain.nodes.kubeadm_certificates import KUBECONFIGS, KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.nodes.platforms import get_platform, show_certificate_command
 from etcd_dr.domain.nodes.pod_clients import print_key_command
@@ -360,16 +361,15 @@ def name_mismatch(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
         "critical",
         'etcd reports "tls: bad certificate" on one node.',
         "The certificate and the CA do not match, because only one of them was replaced. Install a matching pair.",
-        "The certificate's issuer key ID, compared with the CA on the same node.",
+        "The certificate's chain, verified against the CA on the same node.",
     )
 )
-def wrong_issuer(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+def wrong_issuer(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     for certificate in node.certificates:
         flag = _CA_FLAGS.get(certificate.flag, "")
-        signers = _ca_key_ids(node, flag)
-        if signers and certificate.issuer_key_id and certificate.issuer_key_id not in signers:
+        if is_trusted(certificate, _with_flag(node, flag), now=observation.taken_at) is False:
             yield RuleMatch(
-                f"{certificate.path} was not signed by the CA in --{flag}",
+                f"{certificate.path} has no valid chain to a CA in --{flag}",
                 hint(
                     "Compare the certificate and the CA with those on another node before you replace either file. "
                     "To show the issuer, run:",
@@ -385,13 +385,19 @@ def wrong_issuer(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
         "critical",
         'etcd reports "tls: unknown certificate authority" for connections between nodes.',
         "Use the same etcd CA on all nodes. Copy the correct CA, then reissue the certificates from it.",
-        "The key IDs of the CAs on all nodes.",
+        "Each node's certificates, verified against the CAs on the other nodes.",
     )
 )
 def authorities_differ(observation: HostsObservation) -> Iterator[RuleMatch]:
-    for flag in ("trusted-ca-file", "peer-trusted-ca-file"):
-        keys = {node.name: key_ids for node in observation.nodes if (key_ids := _ca_key_ids(node, flag))}
-        if len(keys) > 1 and not frozenset.intersection(*keys.values()):
+    for certificate_flag in _URL_FLAGS:
+        flag = _CA_FLAGS[certificate_flag]
+        authorities = {node.name: found for node in observation.nodes if (found := _with_flag(node, flag))}
+        verdicts = (
+            {is_trusted(certificate, trusted, now=observation.taken_at) for trusted in authorities.values()}
+            for node in observation.nodes
+            for certificate in _with_flag(node, certificate_flag)
+        )
+        if any(verdict >= {True, False} for verdict in verdicts):
             yield RuleMatch(
                 f"the nodes trust different CAs (--{flag})",
                 hint(
@@ -399,12 +405,13 @@ def authorities_differ(observation: HostsObservation) -> Iterator[RuleMatch]:
                     "Use the CA that signed most of the certificates. Compare the CA fingerprint on each node:",
                     ShellCommand("openssl x509 -noout -fingerprint -sha256 -in /etc/kubernetes/pki/etcd/ca.crt"),
                 ),
-                evidence={name: comma_separated(sorted(key_ids))[:120] for name, key_ids in keys.items()},
+                evidence={
+                    name: comma_separated(sorted(ca.key_id or ca.subject for ca in cas))[:120]
+                    for name, cas in authorities.items()
+                },
                 about=flag,
             )
 
 
-def _ca_key_ids(node: NodeReport, flag: str) -> frozenset[str]:
-    return frozenset(
-        certificate.key_id for certificate in node.certificates if certificate.flag == flag and certificate.key_id
-    )
+def _with_flag(node: NodeReport, flag: str) -> list[HostCertificate]:
+    return [certificate for certificate in node.certificates if certificate.flag == flag]

@@ -415,7 +415,7 @@ def test_summary_includes_the_affected_path_or_flag() -> None:
     """kubeadm's apiserver-etcd-client certificate expires with the others, even while etcd stays healthy."""
     path = "/etc/kubernetes/pki/apiserver-etcd-client.crt"
     ignored = "--quota-backend-bytes=9 (in force: 8)"
-    client = replace(certificate(3, "etcd-certfile", not_after=YESTERDAY, issuer_key_id="beef"), path=path)
+    client = replace(certificate(3, "etcd-certfile", not_after=YESTERDAY, authority="beef"), path=path)
     with_client = with_third_node(certificates=(*certificates(3), client))
 
     assert path in finding_for(with_client, "cert.expired").summary

@@ -1,0 +1,39 @@
+"""Creates a plan without a terminal, for EtcdRecovery and the demo. It passes the same checks as in `etcd-dr restore`."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager, ExitStack, nullcontext
+
+from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planner import choose_candidate
+from etcd_dr.domain.recovery.version_comparison import VersionComparison
+from etcd_dr.workflows.recovery.check_results import CheckResults
+from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
+from etcd_dr.workflows.recovery.method_selection import Selection
+from etcd_dr.workflows.recovery.plan_checks import make_checked_plan
+from etcd_dr.workflows.recovery.session import RecoveryOverview, RecoverySession
+
+
+class _NoDialog(PlanningDialog):
+    def waiting_for(self, description: str) -> AbstractContextManager[None]:  # noqa: ARG002
+        return nullcontext()
+
+    def show_plan(self, plan: Plan) -> None:
+        """The caller shows the plan after the checks."""
+
+    def ask_to_match_version(self, comparison: VersionComparison) -> bool:  # noqa: ARG002
+        return False
+
+
+def plan_unattended(session: RecoverySession, overview: RecoveryOverview, choice: RecoveryChoice = NO_CHOICE) -> Plan:
+    """Return a plan to run later. A failed check is raised, and the warnings are passed to `session.warn`."""
+    method = choose_candidate(overview.candidates, choice.options, assessment=overview.assessment)
+    selection = Selection(session, overview, choice, method)
+    checks = CheckResults(raises=True)
+    with ExitStack() as cleanup:
+        plan, _ = make_checked_plan(selection, RestoreRequest(choice=choice, yes=True), checks, _NoDialog(), cleanup)
+    assert plan is not None  # noqa: S101 - a failure has been raised
+    for warning in checks.warnings:
+        session.warn(warning.headline)
+    return plan
