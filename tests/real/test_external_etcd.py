@@ -14,7 +14,7 @@ from real.kubeadm.user import User
 pytestmark = [pytest.mark.suite("systemd"), pytest.mark.timeout(2400)]
 
 _RESTORE = "restore --yes --allow-data-loss"
-_TAR_THAT_CANNOT_EXTRACT = '#!/bin/sh\ncase " $* " in *" -x"*) exit 2 ;; esac\nexec /usr/bin/tar "$@"\n'
+_MV_THAT_CANNOT_PLACE_DATA = '#!/bin/sh\ncase " $* " in *-staged/member*) exit 2 ;; esac\nexec /usr/bin/mv "$@"\n'
 
 
 def command(arguments: str) -> str:
@@ -32,9 +32,9 @@ def api_server_process(machine: Machine) -> str:
 
 def interrupt_restore(root: User) -> None:
     """Run a restore that fails while etcd is stopped."""
-    root.succeed(f"install /dev/stdin /usr/local/bin/tar <<'END'\n{_TAR_THAT_CANNOT_EXTRACT}END")
+    root.succeed(f"install /dev/stdin /usr/local/bin/mv <<'END'\n{_MV_THAT_CANNOT_PLACE_DATA}END")
     output = root.run(command(_RESTORE)).stdout
-    root.succeed("rm /usr/local/bin/tar")
+    root.succeed("rm /usr/local/bin/mv")
     assert "place-data" in output, output
 
 

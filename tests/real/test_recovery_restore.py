@@ -121,7 +121,6 @@ def test_rebuild_from_a_running_survivor_keeps_all_applied_writes(driver: Recove
     assert report.real_loss_revisions is None
     assert driver.step_facts(plan, "fetch-survivor")[0]["equals_live_hash"] is True
     assert len(driver.set_aside_directories("m1")) == 1
-    assert Path(report.safety_copies["m1"]).stat().st_size > 0
 
 
 def test_rebuild_resumed_on_another_machine_fetches_the_stopped_survivor_again(driver: RecoveryDriver) -> None:

@@ -23,7 +23,7 @@ from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails
 from etcd_dr.domain.operator.recovery_requests import details_of
 from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestResource
 from etcd_dr.domain.recovery.assessment import AssessmentInput, UserDeclaration
-from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions
+from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import IdentityMissing
@@ -36,7 +36,7 @@ from etcd_dr.ports.operator import RequestApi, Term
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.plan import AssessmentResult, propose_recovery
-from etcd_dr.workflows.recovery.session import RecoveryOverview, RecoverySession
+from etcd_dr.workflows.recovery.session import PlanDraft, RecoveryOverview, RecoverySession
 from fakes.control_plane import FakeNode
 from fakes.leadership import FakeLeadership
 from fakes.polling import eventually
@@ -64,11 +64,19 @@ class _HarnessSession(RecoverySession):
 
     def assess(self, choice: RecoveryChoice) -> RecoveryOverview:
         result = self._assess_cluster(choice.statements)
-        return RecoveryOverview(result, propose_recovery(result, options=choice.options), key_error=self.key_error)
+        return RecoveryOverview(
+            result,
+            propose_recovery(result, options=choice.options),
+            restored_snapshot=self.recovery.snapshot,
+            key_error=self.key_error,
+        )
 
-    def plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None = None) -> Plan:
-        self.recovery.plan = RecoverySession.plan(self, overview, options)
+    def complete_plan(self, draft: PlanDraft, options: PlanOptions) -> Plan:
+        self.recovery.plan = RecoverySession.complete_plan(self, draft, options)
         return self.recovery.plan
+
+    def toolset(self) -> Any:
+        return self.ports().tools
 
     def ports(self) -> RecoveryPorts:
         ports = self.recovery.recovery_ports(state=self.volume_name)

@@ -13,15 +13,6 @@ from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.result_pages import local_copies_page
 
 
-def test_safety_copy_is_listed_with_its_size(recovery: RecoveryHarness, tmp_path: Path) -> None:
-    outcome = recovery.run(recovery.rebuild_plan())
-
-    [copy] = find_local_copies(tmp_path / "state" / "recoveries")
-
-    assert str(copy.path) == outcome.report.safety_copies["cp1"]
-    assert copy.size_bytes == copy.path.stat().st_size
-
-
 def test_recovery_that_leaves_no_copy_lists_nothing(recovery: RecoveryHarness, tmp_path: Path) -> None:
     recovery.run()
 

@@ -280,7 +280,7 @@ def test_rolls_back_a_stopped_cluster_only_with_the_roll_back_option(
     plan = make_plan(recovery, history.options_at(20, allow_data_loss=True))
 
     assert unconfirmed.needs == ("--allow-data-loss",)
-    assert [step.node for step in plan.steps if step.kind == "copy-data"] == list(NODES)
+    assert [step.node for step in plan.steps if step.kind == "set-data-aside"] == list(NODES)
     assert recovery.run(plan).report.verification["is_as_predicted"] is True
 
 

@@ -13,7 +13,7 @@ from etcd_dr.domain.operator.recovery_fields import RecoverySpec
 from etcd_dr.domain.operator.recovery_requests import spec_of
 from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestSpec
 from etcd_dr.domain.recovery.assessment import QuorumStatus
-from etcd_dr.errors import IdentityMissing
+from etcd_dr.errors import IdentityMissing, NodeFault
 from fakes.request_api import FakeRequestApi
 from scenarios.recovery_controller import ControllerDriver, spec_patches
 
@@ -54,7 +54,7 @@ def event_reasons(api: FakeRequestApi) -> list[str]:
 
 
 def assert_not_started(recovery: RecoveryHarness) -> None:
-    assert recovery.node_calls <= {"inspect", "read_file", "is_etcd_running"}
+    assert recovery.node_calls <= {"inspect", "read_file", "is_etcd_running", "free_disk_bytes"}
     assert not recovery.is_locked
 
 
@@ -81,6 +81,18 @@ def test_runs_the_plan_after_its_digest_is_approved(
     assert driver.details.report.verified.startswith("HashKV")
     step_events = ["StepDone"] * len(recovery.plan.steps)
     assert event_reasons(api) == ["Assessing", "AwaitingApproval", "Running", *step_events, "Completed"]
+
+
+def test_failed_check_blocks_the_request_before_the_approval(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    recovery.control_plane.node("cp2").fill_disk()
+    create_request(api)
+
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.BLOCKED, error_code=NodeFault.code)
+    assert_not_started(recovery)
 
 
 def predict_plan_digest(directory: Path) -> str:

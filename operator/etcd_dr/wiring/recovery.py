@@ -9,6 +9,7 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack, closing
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,6 +18,7 @@ from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
+from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import Context
@@ -249,6 +251,9 @@ def recovery_ports(
     from etcd_dr.wiring.talos_credentials import user_config_files
     from etcd_dr.workflows.recovery.execution import RecoveryPorts
 
+    # Unlike a scheduled snapshot, a recovery waits for a slow stream for as long as it makes progress.
+    unlimited = {"total_timeout": timedelta(seconds=UNLIMITED_SECONDS)}
+    target = target.replace(snapshot=target.snapshot.model_copy(update=unlimited))
     on_talos = is_driven_by_talos(target)
     etcd = None if on_talos and target.etcd is None else connect_etcd(target.require_etcd(), context)
 

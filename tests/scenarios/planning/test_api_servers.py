@@ -9,6 +9,7 @@ import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
+from etcd_dr.domain.nodes.etcd import SettingsTrial
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.report import UnitState, UnmetNeeds
 from etcd_dr.domain.recovery.node_fixes import with_node_fixes
@@ -154,6 +155,7 @@ def test_kubelet_of_a_separate_node_is_started_or_reported(
     plan = plan_restore(planning).model_copy(update={"api_servers": {"api1": "10.0.1.1"}})
     report = replace(node.inspect(deadline=1), kubelet=UnitState("kubelet.service", exists=True, active=state))
     node.examine_setup = lambda **_: report
+    node.try_settings = lambda **_: SettingsTrial(is_accepted=True)
     node.find_unmet_needs = lambda **_: UnmetNeeds()
 
     plan = with_node_fixes(plan, [report], now=plan.made_at)

@@ -12,7 +12,7 @@ from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.histories import describe_histories, list_histories
-from etcd_dr.domain.recovery.steps import CopyData, FetchSurvivor
+from etcd_dr.domain.recovery.steps import FetchSurvivor, SetDataAside
 
 
 def run_cp1_as_a_separate_cluster(planning: PlanningHarness) -> None:
@@ -57,13 +57,13 @@ def test_requested_replacement_reports_the_stopped_history_as_lost(planning: Pla
     assert_contains_in_order(result.plan.chosen.loss.text, "cp2", "5000")
 
 
-def test_requested_rebuild_from_the_stopped_history_copies_all_data(planning: PlanningHarness) -> None:
+def test_requested_rebuild_from_the_stopped_history_keeps_all_data(planning: PlanningHarness) -> None:
     run_cp1_as_a_separate_cluster(planning)
     planning.update_data("cp2", "cp3", cluster_id=0xDD, revision=5000)
 
     result = planning.assess(PlanOptions(method=RecoveryMethod.REBUILD, member="cp2"))
 
-    assert [step.node for step in result.steps(CopyData)] == ["cp1", "cp2", "cp3"]
+    assert [step.node for step in result.steps(SetDataAside)] == ["cp1", "cp2", "cp3"]
     assert [step.node for step in result.steps(FetchSurvivor)] == ["cp2"]
     assert_contains_in_order(result.plan.chosen.loss.text, "cp1", "1000")
 
@@ -188,7 +188,7 @@ def test_rebuilds_on_request_from_a_member_that_is_ahead(planning: PlanningHarne
     result = planning.assess(PlanOptions(method=RecoveryMethod.REBUILD, member="cp3"))
 
     assert_contains_in_order(result.plan.chosen.loss.text, "cp1, cp2", "1000")
-    assert [step.node for step in result.steps(CopyData)] == ["cp1", "cp2", "cp3"]
+    assert [step.node for step in result.steps(SetDataAside)] == ["cp1", "cp2", "cp3"]
 
 
 def test_detects_a_member_that_is_ahead_although_the_hashes_match(planning: PlanningHarness) -> None:

@@ -21,8 +21,8 @@ from etcd_dr.domain.recovery.steps import (
     AwaitCluster,
     AwaitNodes,
     BuildData,
+    CheckNewWrites,
     CompactHistory,
-    CopyData,
     DefragmentMember,
     DisarmAlarms,
     FenceWriters,
@@ -33,10 +33,12 @@ from etcd_dr.domain.recovery.steps import (
     Preflight,
     RestartKubelet,
     SetDataAside,
+    StageData,
     StartEtcd,
     StartFirstApiServer,
     StopEtcd,
     TakeSnapshot,
+    UploadSource,
     VerifyCluster,
     VerifyKubernetes,
 )
@@ -60,9 +62,13 @@ def test_rebuilds_from_the_survivor_when_two_of_three_disks_are_lost(planning: P
     assert result.phases == [
         phase(Preflight),
         phase(FetchSurvivor, "cp3"),
-        concurrently(phase(FenceWriters, *ALL_MEMBERS), phase(BuildData, *ALL_MEMBERS)),
+        phase(UploadSource, *ALL_MEMBERS),
+        phase(CheckNewWrites),
+        phase(BuildData, *ALL_MEMBERS),
+        phase(StageData, *ALL_MEMBERS),
+        phase(FenceWriters, *ALL_MEMBERS),
         phase(StopEtcd, *ALL_MEMBERS),
-        concurrently(phase(RestartKubelet, *ALL_MEMBERS), phase(CopyData, "cp3")),
+        phase(RestartKubelet, *ALL_MEMBERS),
         phase(SetDataAside, *ALL_MEMBERS),
         phase(PlaceData, *ALL_MEMBERS),
         phase(StartEtcd, "cp1"),
@@ -104,7 +110,7 @@ def test_copies_a_stopped_survivor_first_and_allows_for_a_nospace_alarm(planning
     assert result.recommended.way is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
 
-    assert_step_order(result.plan, [StopEtcd, CopyData, FetchSurvivor, BuildData, SetDataAside])
+    assert_step_order(result.plan, [StopEtcd, FetchSurvivor, BuildData, StageData, SetDataAside])
     [compact_history] = result.steps(CompactHistory)
     assert "NOSPACE" in compact_history.why
     assert [step.member for step in result.steps(DefragmentMember)] == ["cp1", "cp2", "cp3"]
@@ -158,7 +164,6 @@ def test_requests_a_larger_quota_before_stopping_anything_if_the_data_exceeds_it
     rebuild = result.candidate(RecoveryMethod.REBUILD)
     assert_contains_in_order(" ".join(rebuild.manual_steps), "cp1, cp2, cp3", f"--quota-backend-bytes={6 * GIB}")
     assert result.phases[:3] == [phase(Preflight), phase(FetchSurvivor, "cp3"), phase(ManualStep)]
-    assert isinstance(result.plan.steps[3], FenceWriters)
 
 
 def test_omits_a_lost_node_from_the_new_cluster(planning: PlanningHarness) -> None:

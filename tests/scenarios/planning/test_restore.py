@@ -18,7 +18,6 @@ from etcd_dr.domain.recovery.losses import NO_LOSS
 from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.domain.recovery.steps import (
     BuildData,
-    CopyData,
     FenceWriters,
     FetchSnapshot,
     LiftFence,
@@ -47,7 +46,7 @@ def test_restores_the_snapshot_when_all_disks_are_lost(planning: PlanningHarness
     assert result.recommended.target == snapshot_id
 
     assert result.phases[:2] == [phase(Preflight), phase(FetchSnapshot)]
-    assert result.steps(CopyData) == []
+    assert result.steps(SetDataAside) == []
     assert result.plan.chosen.loss.seconds == 3600.0
     assert result.plan.chosen.loss.revisions is None
     assert result.recommended.expected_seconds is not None
@@ -398,13 +397,13 @@ def test_restore_of_a_healthy_cluster_requires_roll_back(planning: PlanningHarne
     assert suggested_commands(error) == [f"etcd-dr recover plan --snapshot {snapshot_id} --allow-data-loss"]
 
 
-def test_rollback_copies_the_data_of_all_members(planning: PlanningHarness) -> None:
+def test_rollback_keeps_the_data_of_all_members(planning: PlanningHarness) -> None:
     planning.save_snapshot()
 
     result = planning.assess(PlanOptions(method=RecoveryMethod.RESTORE, allow_data_loss=True))
 
     assert result.plan.chosen.loss.revisions == 100
-    assert [step.node for step in result.steps(CopyData)] == ["cp1", "cp2", "cp3"]
+    assert [step.node for step in result.steps(SetDataAside)] == ["cp1", "cp2", "cp3"]
 
 
 def test_makes_duplicate_member_names_unique(planning: PlanningHarness) -> None:

@@ -12,7 +12,7 @@ from builders.planning import LogLine, PlanningHarness
 from builders.planning_result import assert_contains_in_order
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.steps import CopyData
+from etcd_dr.domain.recovery.steps import SetDataAside
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_restores_on_request_although_a_survivor_cannot_be_read(planning: Planni
     assert result.plan.chosen.target == snapshot_id
 
 
-def test_survivor_that_waits_for_quorum_is_a_source_and_is_copied_before_a_restore(planning: PlanningHarness) -> None:
+def test_survivor_that_waits_for_quorum_is_a_source_and_is_kept_by_a_restore(planning: PlanningHarness) -> None:
     planning.save_snapshot()
     planning.wipe("cp1", "cp2")
     planning.refuse_connections("cp3")
@@ -129,7 +129,7 @@ def test_survivor_that_waits_for_quorum_is_a_source_and_is_copied_before_a_resto
     assert result.recommended.way is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
 
-    assert [step.node for step in requested.steps(CopyData)] == ["cp3"]
+    assert "cp3" in [step.node for step in requested.steps(SetDataAside)]
 
 
 def test_rebuilds_from_a_survivor_without_a_wal(planning: PlanningHarness) -> None:

@@ -207,7 +207,7 @@ class RecoverySituation:
         finish_seconds = rates.serve_seconds(keys=keys) + plain_bytes / rates.snapshot_bytes_per_second
         return (
             source_seconds
-            + max(build_seconds, rates.fence_seconds)
+            + build_seconds
             + shutdown_seconds
             + upload_seconds
             + finish_seconds

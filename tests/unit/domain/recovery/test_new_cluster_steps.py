@@ -16,7 +16,7 @@ from builders.planner_input import (
 )
 from builders.planning import PlanningHarness
 from etcd_dr.domain.members.observation import NOT_PROBED
-from etcd_dr.domain.nodes.disk_space import WAL_BYTES, restored_size_bytes
+from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
@@ -150,20 +150,6 @@ def test_a_source_of_unknown_size_requires_space_for_an_empty_directory() -> Non
     [preflight] = steps_of(plan, steps.Preflight)
     assert preflight.local_bytes_needed == restored_size_bytes(0)
     assert preflight.node_bytes_needed == {"node1": restored_size_bytes(0)}
-
-
-def test_backs_up_stopped_members_and_requires_space_for_their_databases_and_wals() -> None:
-    assessment = cluster(
-        member("cp1", MemberVerdict.DOWN, database_bytes=GIB),
-        member("cp2", MemberVerdict.DOWN, database_bytes=None),
-        member("cp3", MemberVerdict.DAMAGED),
-    )
-
-    plan = new_cluster_plan(assessment)
-
-    assert [step.node for step in steps_of(plan, steps.CopyData)] == ["node1", "node2"]
-    [preflight] = steps_of(plan, steps.Preflight)
-    assert preflight.local_bytes_needed == 3 * restored_size_bytes(0) + GIB + 4 * WAL_BYTES
 
 
 # Fetching the source

@@ -31,6 +31,7 @@ _ADAPTERS = "etcd_dr.adapters.platforms"
 _SHARED_MODULES = (
     "node",
     "data_directory",
+    "staging",
     "member_files",
     "inspection",
     "shell",

@@ -1,0 +1,88 @@
+"""Whatever fails before the switch, a real etcd behind a real sshd keeps serving."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import takewhile
+
+import pytest
+
+from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.journal import parse_plan_file
+from etcd_dr.errors import NodeFault
+from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
+from real.local_nodes import LocalNodes
+
+pytestmark = pytest.mark.suite("recovery")
+
+
+@pytest.fixture
+def plane(systemd_control_plane):
+    return systemd_control_plane(size=1)
+
+
+@pytest.fixture
+def nodes(plane, tmp_path):
+    nodes = LocalNodes(plane.cluster, tmp_path)
+    nodes.document["clusters"][0]["control_plane"] = plane.section()
+    nodes.write()
+    nodes.fill_and_save()
+    return nodes
+
+
+def fail_after(monkeypatch, step_type):
+    handler = STEP_HANDLERS[step_type]
+
+    def execute(step, execution):
+        handler.execute(step, execution)
+        raise NodeFault("injected")
+
+    monkeypatch.setitem(STEP_HANDLERS, step_type, replace(handler, execute=execute))
+
+
+def test_fault_in_any_step_before_the_switch_leaves_etcd_serving_and_an_abort_cleans_up(nodes, plane, monkeypatch):
+    [member] = nodes.cluster.members
+    pid = member.pid
+    files = set(member.data_dir.parent.iterdir())
+    plan = parse_plan_file(nodes.plan("--allow-data-loss").read_bytes(), subject="plan")
+    preparation = [type(step) for step in takewhile(lambda step: not isinstance(step, steps.FenceWriters), plan.steps)]
+    assert {steps.UploadSource, steps.TakeSnapshot, steps.BuildData, steps.StageData} < set(preparation)
+
+    for step_type in preparation:
+        path = nodes.plan("--allow-data-loss", "--snapshot", plan.chosen.target)
+        with monkeypatch.context() as patch:
+            fail_after(patch, step_type)
+            assert "injected" in nodes.cli("recover", "run", "--plan", path, "--yes").err
+
+        with member.gateway() as gateway:
+            gateway.put_with_retries(b"/still-serving", b"yes")
+        assert plane.is_writer_running("m1")
+        assert nodes.cli("recover", "abort", "--yes").status == 0
+        assert member.pid == pid
+        assert set(member.data_dir.parent.iterdir()) == files
+
+
+def test_safety_snapshot_has_the_writes_between_a_failure_and_the_resume(nodes, monkeypatch):
+    with monkeypatch.context() as patch:
+        fail_after(patch, steps.StageData)
+        assert "injected" in nodes.cli("restore", "--yes", "--allow-data-loss").err
+    with nodes.cluster.gateway() as gateway:
+        revision = gateway.put_with_retries(b"/meanwhile", b"written")
+
+    report = nodes.cli("recover", "resume", "-o", "json").document["report"]
+
+    assert report["state"] == "finished"
+    assert report["safety_snapshot"]["revision"] == revision
+    assert "lost data" not in nodes.cli("status").out
+
+
+def test_setting_that_awaits_a_restart_stops_the_restore(nodes, plane):
+    [member] = nodes.cluster.members
+    pid = member.pid
+
+    with plane.extra_flag("m1", "--quota-backend-bytes=8GB"):
+        result = nodes.cli("restore", "--yes", "--allow-data-loss")
+
+    assert result.status == 69
+    assert "--ignore-check node.etcd_settings" in result.err
+    assert member.pid == pid
