@@ -227,8 +227,10 @@ def test_changes_the_endpoint_on_surviving_nodes(make_site: Callable[..., Produc
     user = site.save_snapshot()
     flags = site.replace_machines(lost, {name: 6 + int(name[-1]) for name in lost})
 
-    succeed(user, f"restore {flags} --control-plane-endpoint {site.cluster.load_balancer}")
+    output = succeed(user, f"restore {flags} --control-plane-endpoint {site.cluster.load_balancer}")
 
+    assert "cannot reach the kubelets" not in output
+    assert not last_report(user)["kubernetes"].get("missing_workers")
     run_advice_on_worker(site, user, "endpoint has changed")
     site.assert_same_cluster(SAME_NAMES)
 
