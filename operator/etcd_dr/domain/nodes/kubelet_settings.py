@@ -77,7 +77,11 @@ class KubeletSettings:
         config = parse_config_file(files.get(_KUBESPRAY_CONFIG if is_kubespray else _NODE_CONFIG, b""))
         socket = (parse_config_file(files.get(_INSTANCE_CONFIG, b"")) | config).get("containerRuntimeEndpoint")
         if is_kubespray:  # Kubespray writes the machine's own fields again when it is run.
-            overrides = {name: value for name, value in config.items() if not _MACHINE_FIELDS.fullmatch(str(name))}
+            overrides = {
+                name: value
+                for name, value in config.items()
+                if value is not None and not _MACHINE_FIELDS.fullmatch(str(name))
+            }
         else:
             overrides = find_overrides(config, cluster_config or {})
         return cls(

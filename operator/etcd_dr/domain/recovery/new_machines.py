@@ -103,7 +103,7 @@ def new_identity_warning(files_snapshot: Snapshot, node: str) -> str:
     if {"sa.key", "sa.pub"} & set(missing):
         effects.append("existing service account tokens stop working")
     return hint(
-        f"the backup lacks {', '.join(missing)}, so kubeadm creates new keys"
-        + (f": {', '.join(effects)}" if effects else ""),
+        f"the backup lacks {', '.join(missing)}, so kubeadm creates new keys unless they are on {node}"
+        + (f". With new keys, {', '.join(effects)}" if effects else ""),
         f"If you have these files, copy them to {DEFAULT_CERTIFICATES_DIRECTORY} on {node} before the recovery.",
     )

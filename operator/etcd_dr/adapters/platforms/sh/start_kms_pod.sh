@@ -60,8 +60,8 @@ invocation=$(systemctl show --property=InvocationID --value "$name")
 
 kubelet_log() { journalctl --quiet --output=cat "_SYSTEMD_INVOCATION_ID=$invocation"; }
 
-left=1
 wait_seconds 240
+left=240
 while [ "$left" -gt 0 ] && systemctl is-active --quiet "$name"; do
   if relay "$socket" < /dev/null > /dev/null 2>&1; then exit 0; fi
   if kubelet_log | grep -qE 'ImagePullBackOff|ErrImageNeverPull|CrashLoopBackOff|hostPath type check failed'; then break; fi
