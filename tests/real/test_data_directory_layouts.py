@@ -108,7 +108,7 @@ def test_data_is_set_aside_replaced_and_reverted(shell: RemoteShell, data_dir: P
     directory = shell.directory(_write_data_dir(data_dir))
 
     assert directory.set_aside() == f"{data_dir}.etcd-dr-r1"
-    directory.install(restored_dir)
+    directory.staging().place(restored_dir)
     installed = (data_dir / DB).read_text()
     inspection = directory.inspect(is_running=True)
     directory.revert()
@@ -135,7 +135,7 @@ def test_recovery_started_by_an_earlier_release_is_resumed_or_aborted(
 
     if resumes:
         directory.set_aside()
-        directory.install(restored_dir)
+        directory.staging().place(restored_dir)
         assert (data_dir / DB).read_text() == "new"
     directory.revert()
 
@@ -155,7 +155,7 @@ def test_installed_data_keeps_the_selinux_label(data_dir: Path, restored_dir: Pa
         pytest.skip("labels cannot be set here")
 
     directory.set_aside()
-    directory.install(restored_dir)
+    directory.staging().place(restored_dir)
 
     assert {os.getxattr(path, "security.selinux") for path in (data_dir, data_dir / DB, wal / "0.wal")} == {label}
 
@@ -167,8 +167,8 @@ def test_separate_wal_directory_is_replaced_and_reverted_with_the_data(
     directory = shell.directory(_write_data_dir(data_dir, wal=wal), wal)
 
     directory.set_aside()
-    directory.install(restored_dir)
-    directory.install(restored_dir)
+    directory.staging().place(restored_dir)
+    directory.staging().place(restored_dir)
 
     assert (wal / "0.wal").read_text() == "new"
     assert not (data_dir / "member" / "wal").exists()
@@ -197,7 +197,7 @@ def test_symlink_is_kept_and_its_target_is_renamed(shell: RemoteShell, data_dir:
     directory = shell.directory(data_dir)
 
     assert directory.set_aside() == str(data_dir.parent / "disk" / "data.etcd-dr-r1")
-    directory.install(restored_dir)
+    directory.staging().place(restored_dir)
 
     assert data_dir.is_symlink()
     assert (data_dir / DB).read_text() == "new"
@@ -212,7 +212,7 @@ def test_member_directory_is_renamed_inside_a_mount_point(data_dir: Path, restor
     directory = RemoteShell(*shell_with_mounts(f'mount --bind "{disk}" "{data_dir}"')).directory(data_dir)
 
     assert directory.set_aside() == aside
-    directory.install(restored_dir)
+    directory.staging().place(restored_dir)
 
     assert (disk / DB).read_text() == "new"
     assert directory.set_aside() == aside
@@ -262,7 +262,7 @@ def test_full_disk_is_reported_with_needed_and_free_bytes(data_dir: Path, restor
     )
 
     with pytest.raises(NodeFault, match="not enough disk space") as raised:
-        directory.install(restored_dir)
+        directory.staging().place(restored_dir)
 
     assert raised.value.context["reason"] == "disk-full"
     assert raised.value.context["needed_bytes"] > raised.value.context["free_bytes"]  # type: ignore[operator]
@@ -395,7 +395,7 @@ def test_local_install_copies_the_data_if_hard_links_fail(tmp_path: Path, data_d
     shell = RemoteShell("env", f"PATH={cp.parent}:{os.environ['PATH']}", "sh")
     shell.can_copy_locally = True
 
-    shell.directory(data_dir).install(restored_dir)
+    shell.directory(data_dir).staging().place(restored_dir)
 
     assert (data_dir / DB).read_text() == "new"
     assert not (data_dir / DB).samefile(restored_dir / DB)

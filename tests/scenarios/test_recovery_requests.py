@@ -86,7 +86,7 @@ def test_runs_the_plan_after_its_digest_is_approved(
 def test_failed_check_blocks_the_request_before_the_approval(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
-    recovery.control_plane.node("cp2").fill_disk()
+    recovery.control_plane.node("cp2").fail("free_disk_bytes", NodeFault("the utility pod has no tar"))
     create_request(api)
 
     driver.reconcile()

@@ -133,10 +133,10 @@ class LogCause(FindingCode):
 
         `read_at` is when the log was read, according to the node's clock. If it is None, timestamps are ignored.
         """
-        if self.resolved_pattern:
-            log = _after_last(re.compile(self.resolved_pattern, re.IGNORECASE), log)
         if not self.applies_while_running:
             log = _after_last(SERVED, log)
+        if self.resolved_pattern:
+            log = _after_last(re.compile(self.resolved_pattern, re.IGNORECASE), log)
         if read_at is None or self.repeated_within is None or not any(map(self.matches, log)):
             return log
         window = self.repeated_within if is_running else max(self.repeated_within, _RESTART_WINDOW)
@@ -638,8 +638,8 @@ def last_startup_error(log: Sequence[str]) -> str:
 
 
 def _after_last(pattern: re.Pattern[str], log: Sequence[str]) -> Sequence[str]:
-    indexes = [index for index, line in enumerate(log) if pattern.search(line)]
-    return log[indexes[-1] + 1 :] if indexes else log
+    last = next((index for index in reversed(range(len(log))) if pattern.search(log[index])), -1)
+    return log[last + 1 :]
 
 
 @dataclass(frozen=True, slots=True)

@@ -205,13 +205,7 @@ class RecoverySituation:
         upload_seconds = plain_bytes * member_count / rates.place_bytes_per_second
         shutdown_seconds = rates.fence_seconds + rates.stop_seconds
         finish_seconds = rates.serve_seconds(keys=keys) + plain_bytes / rates.snapshot_bytes_per_second
-        return (
-            source_seconds
-            + build_seconds
-            + shutdown_seconds
-            + upload_seconds
-            + finish_seconds
-        )
+        return source_seconds + build_seconds + shutdown_seconds + upload_seconds + finish_seconds
 
     @property
     def effects(self) -> tuple[NodeEffect, ...]:
