@@ -172,6 +172,7 @@ spec:
           args:
             - /etc/default/kubelet
             - /etc/sysconfig/kubelet
+            - /var/lib/kubelet/config.yaml
             - /var/lib/kubelet/instance-config.yaml
             - /var/lib/kubelet/kubeadm-flags.env
           resources:
@@ -214,7 +215,7 @@ spec:
               value: /host
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "69c9f93089d01a5a"
+              value: "786d0663dd16609b"
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
