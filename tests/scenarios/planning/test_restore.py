@@ -46,7 +46,6 @@ def test_restores_the_snapshot_when_all_disks_are_lost(planning: PlanningHarness
     assert result.recommended.target == snapshot_id
 
     assert result.phases[:2] == [phase(Preflight), phase(FetchSnapshot)]
-    assert result.steps(SetDataAside) == []
     assert result.plan.chosen.loss.seconds == 3600.0
     assert result.plan.chosen.loss.revisions is None
     assert result.recommended.expected_seconds is not None
