@@ -19,16 +19,17 @@ if TYPE_CHECKING:
 def is_trusted(certificate: HostCertificate, authorities: Sequence[HostCertificate], *, now: datetime) -> bool | None:
     """Return whether the certificate's chain leads to one of the authorities, or None if that cannot be judged.
 
-    Another rule reports an expired certificate or CA, so its chain is verified for the time when it was issued.
+    Another rule reports an expired certificate or CA, so only the signatures of its chain are verified. If the CA was
+    reissued, there may be no time at which all certificates were valid.
     """
     chain = certificate.chain
     anchors = [anchor for authority in authorities for anchor in authority.chain]
     if not chain or not anchors:
         return None
-    times = [now]
-    if not all(file.not_before <= now <= file.not_after for file in (certificate, *authorities)):
-        times += [link.not_valid_before_utc for link in (*chain, *anchors)]
-    if chain[0] in anchors or any(_verifies(chain, anchors, at=time) for time in times):
+    if chain[0] in anchors or _verifies(chain, anchors, at=now):
+        return True
+    is_current = all(file.not_before <= now <= file.not_after for file in (certificate, *authorities))
+    if not is_current and _signatures_lead_to(anchors, chain):
         return True
     return False if all(map(_is_supported, (*chain, *anchors))) else None
 
@@ -48,6 +49,18 @@ def _verifies(chain: Sequence[Certificate], anchors: list[Certificate], *, at: d
         verifier.verify(chain[0], list(chain[1:]))
         return True
     return False
+
+
+def _signatures_lead_to(anchors: Sequence[Certificate], chain: Sequence[Certificate]) -> bool:
+    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm  # noqa: PLC0415 - slow to import
+
+    reached = [chain[0]]
+    for link in reached:
+        for issuer in {*anchors, *chain}.difference(reached):
+            with suppress(InvalidSignature, UnsupportedAlgorithm, TypeError, ValueError):
+                link.verify_directly_issued_by(issuer)
+                reached.append(issuer)
+    return any(anchor in reached for anchor in anchors)
 
 
 def _is_supported(certificate: Certificate) -> bool:

@@ -54,6 +54,17 @@ def test_rejects_a_broken_chain(chain, trusted):
     assert codes_for(node_with(1, chain, trusted)) == {"cert.foreign"}
 
 
+@pytest.mark.parametrize(
+    ("name", "codes"), [("root", {"cert.expired"}), ("root#new", {"cert.expired", "cert.foreign"})]
+)
+def test_certificate_that_expired_before_its_ca_was_reissued_is_foreign_only_if_the_key_changed(name, codes):
+    leaf = issue("etcd", by="issuing", until_year=2020)
+    expired = certificate(1, "peer-cert-file", chain=(leaf, ISSUING), not_after=leaf.not_valid_after_utc)
+    reissued = certificate(1, "peer-trusted-ca-file", chain=(issue(name, by=name, is_authority=True, from_year=2021),))
+
+    assert codes_for(node(1, certificates=(expired, reissued))) == codes
+
+
 def test_nodes_may_trust_different_links_of_one_chain():
     assert codes_for(node_with(1, [LEAF, ISSUING], [ROOT]), node_with(2, [LEAF, ISSUING], [ISSUING])) == set()
 
