@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -40,7 +42,7 @@ def test_restores_a_snapshot_after_two_of_three_members_are_corrupted(
     driver.fill(20)
     driver.take_snapshot()
     for member in driver.cluster.members[1:]:
-        member.pause()  # Otherwise, its next commit could rewrite a meta page.
+        os.kill(member.pid, signal.SIGSTOP)  # Otherwise, its next commit could rewrite a meta page.
         with (member.data_dir / "member" / "snap" / "db").open("r+b") as file:
             file.write(b"\xff" * 16384)  # every restart now fails
         member.kill()

@@ -169,6 +169,7 @@ class ProductionSite(KubeadmSite):
         self._workers += (name,)
         self._boot(name, number)
         self.cluster.join_worker(name, number=number)
+        self.kubectl("wait", f"node/{name}", "--for=create", "--timeout=110s")  # `kubeadm join` may return first.
         self.kubectl("wait", f"node/{name}", "--for=condition=Ready", "--timeout=110s")
 
     def replace_machines(self, lost: Sequence[str], new: Mapping[str, int]) -> str:
