@@ -1,7 +1,7 @@
 """Compares how long etcd is unavailable during a rollback of three members, and during a plain restart.
 
 The members are units of a stand-in for systemd behind real ssh servers. They have a cluster of 5,000 Nodes, or the data
-of `--snapshot FILE`. The outage is the longest time in which no member answers a linearizable read. The restart stops
+of `--snapshot FILE`. The outage is the longest time in which no member serves a linearizable read. The restart stops
 the followers, stops the leader, and starts all members. With a link speed, the ssh connections share that bandwidth.
 The benchmark needs root, because it runs in its own network namespace.
 

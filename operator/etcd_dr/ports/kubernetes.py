@@ -65,7 +65,10 @@ class PodTrial:
 
 @dataclass(frozen=True, slots=True)
 class ServiceWebhook:
-    """A fail-closed webhook behind a Service. `nodes` run its pods, and is None if the Service has no selector."""
+    """A fail-closed webhook that is called through a Service.
+
+    `nodes` lists the nodes that run its pods. It is None if the Service has no selector.
+    """
 
     name: str
     location: BlockingWebhook

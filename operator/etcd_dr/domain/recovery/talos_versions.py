@@ -1,6 +1,6 @@
 """Compares the Kubernetes versions of new Talos machines with those of the nodes that keep the cluster's data.
 
-The limits are those of https://kubernetes.io/releases/version-skew-policy/. In addition, an API server must not be older
+The limits come from https://kubernetes.io/releases/version-skew-policy/. In addition, an API server must not be older
 than all others, because it would be older than their kubelets and could drop fields of the stored objects.
 """
 
