@@ -12,7 +12,7 @@ from etcd_dr.adapters.platforms.settings_trial import NextStart, try_settings
 from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
 from fakes.etcd_section import create_authority
 
-pytestmark = pytest.mark.suite("integration")
+pytestmark = [pytest.mark.suite("integration"), pytest.mark.every_etcd]
 
 
 @pytest.fixture
