@@ -133,6 +133,8 @@ SPOILERS = (
         "volume points to a manual restore",
         "download; etcdutl snapshot restore /root/manual.db --data-dir /var/lib/etcd-from-backup; "
         f"edit {_ETCD} 's|path: /var/lib/etcd$|path: /var/lib/etcd-from-backup|'; etcd_is_replaced; etcd_runs",
+        undo="stop_etcd; rm -r /var/lib/etcd; mv /var/lib/etcd-from-backup /var/lib/etcd; "
+        "sed -i 's|/var/lib/etcd-from-backup|/var/lib/etcd|' /root/etcd.yaml; start_etcd",
         flags="--allow-cluster-mismatch",
         source=_COURSE,
     ),
