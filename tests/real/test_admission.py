@@ -396,3 +396,10 @@ def test_finds_and_updates_the_old_endpoint_in_config_maps_and_pod_templates(
         assert outdated == labels[-2:]
         assert_found(change, outdated)
         assert_found(EndpointChange(change.new, change.old), labels[:-2])
+
+        # An abort changes back only the objects that the recovery has updated.
+        reversal = EndpointChange(change.new, change.old)
+        update_references(KubeApiServer(api).objects, reversal, only=labels[1:], deadline=SECONDS)
+
+        assert_found(change, labels[1:])
+        assert_found(reversal, labels[:1])
