@@ -50,8 +50,8 @@ def test_finds_a_manifest_that_was_moved_manually(tmp_path: Path) -> None:
 
     report = files.systemd_node().examine_setup(deadline=60)
 
-    assert report.misplaced_manifests["kube-apiserver.yaml"] == str(moved)
-    assert not report.misplaced_etcd_manifest
+    assert report.misplaced_manifests["kube-apiserver.yaml"][0] == str(moved)
+    assert not report.misplaced_etcd_manifests
 
 
 @pytest.mark.parametrize(("host", "is_separate"), [("192.0.2.77", True), ("127.0.0.1", False)])

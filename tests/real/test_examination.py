@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.domain.nodes.certificate_chains import is_trusted
+from etcd_dr.hints import hint_commands
 from fakes.etcd_section import create_authority
 from real.peers.stub_node import CRICTL_PS_OUTPUT, StubNode
 
@@ -106,9 +107,39 @@ def test_finds_a_manifest_that_was_moved_to_the_parent_directory(node: StubNode)
 
     evidence = node.examine()
 
-    assert evidence.misplaced_manifests == {"etcd.yaml": str(moved)}
+    assert evidence.misplaced_manifests == {"etcd.yaml": (str(moved),)}
     assert evidence.manifests.value == ()
     assert evidence.etcd is None
+
+
+def test_chooses_no_manifest_if_an_old_copy_differs(node: StubNode) -> None:
+    node.write_etcd_manifest()
+    moved = (node.manifests / "etcd.yaml").rename(node.manifests.parent / "etcd.yaml")
+    old = moved.with_name("etcd.yaml.bak")
+    old.write_text(moved.read_text().replace(str(node.data), "/var/lib/old"))
+
+    advice = node.examine().move_back_hint()
+
+    assert f"{moved}, {old}" in advice
+    assert f"mv -n ETCD-MANIFEST {node.manifests}/etcd.yaml" in hint_commands(advice)[-1]
+
+
+def test_ignores_an_identical_copy_and_another_pod_with_an_etcd_container(node: StubNode) -> None:
+    node.write_etcd_manifest()
+    moved = (node.manifests / "etcd.yaml").rename(node.manifests.parent / "etcd.yaml")
+    moved.with_name("etcd.yaml.bak").write_text(moved.read_text())
+    moved.with_name("debug.yaml").write_text(
+        "kind: Pod\nmetadata:\n  name: debug\nspec:\n  containers:\n  - command: [sleep]\n    name: etcd\n"
+    )
+
+    assert node.examine().misplaced_etcd_manifests == (str(moved),)
+
+
+def test_warns_that_a_renamed_manifest_may_be_old(node: StubNode) -> None:
+    node.write_etcd_manifest()
+    copy = (node.manifests / "etcd.yaml").rename(node.manifests.parent / "etcd.yaml.bak")
+
+    assert node.examine().move_back_hint().startswith(f"{copy} may be an old copy")
 
 
 def test_crictl_warning_is_not_a_failure(node: StubNode) -> None:

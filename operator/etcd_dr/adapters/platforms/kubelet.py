@@ -85,8 +85,11 @@ class Kubelet:
         files = {name: ManifestFile(f"{self.manifests_dir}/{name}", text) for name, text in active.items()}
         return report, files | parse_manifest_files(sections)
 
-    def find_misplaced(self, report: NodeReport, probe: NodeProbe) -> dict[str, str]:
-        """Search for the manifests that are neither in the manifests directory nor held by a recovery."""
+    def find_misplaced(self, report: NodeReport, probe: NodeProbe) -> dict[str, tuple[str, ...]]:
+        """Search for the manifests that are neither in the manifests directory nor held by a recovery.
+
+        Files with identical contents count as one candidate.
+        """
         present = {pod.file for pod in report.manifests.value or ()} | {PurePosixPath(p).name for p in report.fences}
         missing = {component_name(file): file for file in report.controlled_manifests if file not in present}
         if not missing:
@@ -94,12 +97,14 @@ class Kubelet:
         sections = probe.query(
             static_pod_scripts.FIND_MISPLACED_MANIFESTS, self.manifests_dir, self.parent_dir, *missing
         )
-        paths: dict[str, str] = {}
-        for line in sections.lines("misplaced"):
-            pod, _, path = line.partition(" ")
-            if pod in missing:
-                paths.setdefault(missing[pod], path)
-        return paths
+        paths_by_text: dict[str, str] = {}
+        for path, text in sections.with_prefix("candidate:"):
+            paths_by_text.setdefault(text.strip(), path)
+        candidates: dict[str, tuple[str, ...]] = {}
+        for text, path in paths_by_text.items():
+            if file := missing.get(describe_pod(path, text.encode()).pod):
+                candidates[file] = (*candidates.get(file, ()), path)
+        return candidates
 
     def read_installation(self) -> Installation:
         sections = NodeProbe(self.session, is_for_doctor=False).query(

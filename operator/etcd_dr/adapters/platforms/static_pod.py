@@ -72,7 +72,7 @@ class StaticPodService(KubernetesService):
         report = replace(report, controlled_manifests=(self._file, *self.pods.fenced), api_server=server)
         if probe.is_for_doctor or self._file not in manifest_files:
             report = replace(report, misplaced_manifests=self.kubelet.find_misplaced(report, probe))
-        if not (self._file in manifest_files or report.etcd_manifests or report.misplaced_etcd_manifest):
+        if not (self._file in manifest_files or report.etcd_manifests or report.misplaced_etcd_manifests):
             report = replace(report, is_api_server_only=server is not None and server.has_remote_etcd)
 
         manifest = None
@@ -119,11 +119,11 @@ class StaticPodService(KubernetesService):
             host=self._address,
             manifests_dir=self.kubelet.manifests_dir,
         )
-        if report.is_blank or not report.misplaced_etcd_manifest:
+        if report.is_blank or not report.misplaced_etcd_manifests:
             return report
         return replace(
             report,
-            unknown_reason=f"{reason}, but an etcd manifest was found at {report.misplaced_etcd_manifest}",
+            unknown_reason=f"{reason}, but an etcd manifest was found at {' and at '.join(report.misplaced_etcd_manifests)}",
             launch_advice=report.move_back_hint(),
         )
 

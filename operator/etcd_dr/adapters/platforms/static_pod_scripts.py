@@ -33,7 +33,7 @@ done
 FIND_MANIFESTS = f"manifests=$1 beside=$2\nshift 2\n{_FIND_MANIFESTS}"
 """A script that locates and prints manifests. Arguments: MANIFESTS_DIR PARENT_DIR FILE..."""
 
-FIND_MISPLACED_MANIFESTS = f"section misplaced\n{load_script('misplaced_manifests')}"
+FIND_MISPLACED_MANIFESTS = load_script("misplaced_manifests")
 INSTALLATION = load_script("installation")
 KUBEADM_CREDENTIALS = load_script("kubeadm_credentials")
 MOVE_FILES = load_script("move_files")

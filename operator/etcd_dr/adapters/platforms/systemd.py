@@ -222,7 +222,7 @@ class SystemdService(KubernetesService):
         misplaced = {}
         if probe.is_for_doctor and (sections.text("manifests") or with_pods.static_pod_path):
             with_pods = replace(with_pods, misplaced_manifests=kubelet.find_misplaced(with_pods, probe))
-            for file, path in with_pods.misplaced_manifests.items():
+            for file, (path, *_) in with_pods.misplaced_manifests.items():
                 misplaced[file] = ManifestFile(path, probe.output(scripts.READ_FILE, path))
         server = self.pods.read_setup(misplaced | files, probe)
         if server is None:

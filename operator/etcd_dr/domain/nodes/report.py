@@ -18,6 +18,7 @@ from etcd_dr.domain.members.member_records import MemberRecords
 from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeResult
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState, LaunchConfig, MissingDisk
+from etcd_dr.domain.nodes.misplaced_manifests import choose_manifest
 from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport, mapping_or_empty, talos_launch
@@ -212,8 +213,8 @@ class NodeReport:
     static_pod_path: str = ""
     controlled_manifests: tuple[str, ...] = ()
     """The names of the files that a recovery moves to stop and start etcd and its clients. etcd's is first, if any."""
-    misplaced_manifests: Mapping[str, str] = field(default_factory=dict)
-    """The path at which each missing file of `controlled_manifests` was found."""
+    misplaced_manifests: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """The paths of the candidates for each missing file of `controlled_manifests`. Their contents differ."""
     kubelet: UnitState | None = None
     kubelet_log: tuple[str, ...] = ()
     runtime_units: tuple[UnitState, ...] = ()
@@ -317,10 +318,10 @@ class NodeReport:
         return self.unit is None and not self.is_api_server_only
 
     @property
-    def misplaced_etcd_manifest(self) -> str:
-        if not self.expects_etcd_pod:
-            return ""
-        return self.misplaced_manifests.get(self.controlled_manifests[0], "") if self.controlled_manifests else ""
+    def misplaced_etcd_manifests(self) -> tuple[str, ...]:
+        if not self.expects_etcd_pod or not self.controlled_manifests:
+            return ()
+        return self.misplaced_manifests.get(self.controlled_manifests[0], ())
 
     def container(self, name: str) -> ContainerStatus | None:
         matches = [container for container in self.containers.value or () if container.name == name]
@@ -343,15 +344,17 @@ class NodeReport:
 
     def move_back_hint(self) -> str:
         """Return the advice to move the `misplaced_manifests` back, so that a recovery can control their pods."""
+        choices = {file: choose_manifest(file, paths) for file, paths in self.misplaced_manifests.items()}
+        cautions = [choice.caution for choice in choices.values()]
         moves = [
-            f"mv {shlex.quote(path)} {shlex.quote(f'{self.manifests_dir}/{file}')}"
-            for file, path in self.misplaced_manifests.items()
+            shlex.join(["mv", "-n", choice.path, f"{self.manifests_dir}/{file}"]) for file, choice in choices.items()
         ]
         if not self.manifests.value:
             moves.insert(0, f"mkdir -p {shlex.quote(self.manifests_dir)}")
-        if not self.misplaced_etcd_manifest:
-            return hint("Move the manifests back:", *(ShellCommand(self.command(move)) for move in moves))
+        if not self.misplaced_etcd_manifests:
+            return hint(*cautions, "Move the manifests back:", *(ShellCommand(self.command(move)) for move in moves))
         return hint(
+            *cautions,
             "Stop the kubelet, so that etcd does not start with missing data, and move the manifests back:",
             *(ShellCommand(self.command(command)) for command in ("systemctl stop kubelet", *moves)),
             "Then run the recovery, which starts the kubelet again.",

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Prints `POD PATH` for manifests of the given pods that someone has moved or renamed.
+# Prints a `candidate:PATH` section for each pod manifest that mentions one of the given pods.
 #
 # Restore guides move manifests to the parent directory, to a home directory or to /tmp. Files of other users are
 # ignored, because the advice to move them into the manifests directory would run their contents as root.
@@ -16,7 +16,11 @@ for directory in "$manifests_dir" "$parent_dir" "$parent_dir"/* /root /root/* /h
     if [ ! -f "$file" ] || [ "$(stat -c %u -- "$file")" != "$user_id" ]; then continue; fi
     if ! grep -q '^kind: Pod' -- "$file"; then continue; fi
     for pod in "$@"; do
-      if grep -q "^ *name: $pod\$" -- "$file"; then printf '%s %s\n' "$pod" "$file"; fi
+      if grep -qF -e "$pod" -- "$file"; then
+        section "candidate:$file"
+        head -c 65536 -- "$file"
+        break
+      fi
     done
   done
 done 2> /dev/null
