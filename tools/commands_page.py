@@ -64,7 +64,7 @@ If a member uses a self-signed certificate, you do not need to skip verification
 with the certificate file on the member's host, and specify it as the CA:
 
 ```
-openssl s_client -connect 10.0.0.1:2379 </dev/null | openssl x509 > member.crt
+openssl s_client -connect 10.0.0.1:2379 </dev/null | (set -C; openssl x509 > member.crt)
 etcd-dr status health --endpoints https://10.0.0.1:2379 --cacert member.crt
 ```
 

@@ -22,7 +22,8 @@ _COMMAND_INDENT = "  "
 class ShellCommand:
     """A complete command line that the user can paste into a shell.
 
-    The caller must quote any values with `shlex.quote`.
+    The caller must quote any values with `shlex.quote`. The command must not be able to overwrite a file, so write to
+    a placeholder such as `NEW-FILE`, or use `set -C`, `mktemp`, `mv -n` or `mv --backup=numbered`.
     """
 
     __slots__ = ("text",)

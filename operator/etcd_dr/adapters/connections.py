@@ -452,7 +452,7 @@ def _parse_private_key(pem: bytes, path: Path) -> PrivateKeyTypes:
             subject=str(path),
             next_step=hint(
                 "Create an unencrypted copy of the key, readable only by the current user:",
-                ShellCommand(f"openssl pkey -in {shlex.quote(str(path))} -out plain.key"),
+                ShellCommand(f"openssl pkey -in {shlex.quote(str(path))} -out NEW-FILE"),
             ),
         ) from error
     except (ValueError, UnsupportedAlgorithm) as error:

@@ -374,6 +374,6 @@ def _prepare_destination(data_dir: Path, *, temporary_prefix: str) -> None:
             subject=str(data_dir),
             next_step=hint(
                 "Rename the existing directory first:",
-                ShellCommand(shlex.join(["mv", str(data_dir), f"{data_dir}.aside"])),
+                ShellCommand(f"mv {shlex.quote(str(data_dir))} {shlex.quote(str(data_dir))}.aside-$(date +%s)"),
             ),
         ) from error

@@ -52,7 +52,7 @@ class _SharedScratchArea:
         location = shlex.quote(str(self._directory))
         return hint(
             "Check the disk usage:",
-            ShellCommand(f"du -xhd2 $(findmnt -no TARGET -T {location})"),
+            ShellCommand(f'du -xhd2 "$(findmnt -no TARGET -T {location})"'),
             SCRATCH_FULL_HINT,
         )
 

@@ -211,7 +211,7 @@ def _read_signers_file(path: Path) -> Iterator[Signer]:
         except ValueError as error:
             public_key_hint = hint(
                 "Specify the public key, not the private key. To extract the public key, run:",
-                ShellCommand(f"etcd-dr config keygen -y {shlex.quote(str(path))} > signing.key.pub"),
+                ShellCommand(f"etcd-dr config keygen -y {shlex.quote(str(path))} > NEW-FILE"),
             )
             next_step = public_key_hint if "PRIVATE KEY" in line else CREATE_SIGNING_KEY_HINT
             raise ConfigError(str(error), subject=f"{path}, line {number}", next_step=next_step) from error

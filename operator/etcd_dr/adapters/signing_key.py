@@ -90,7 +90,7 @@ _UNSUPPORTED_KEY_ERRORS = (
     (
         r"^PuTTY-User-Key",
         "PuTTY keys are not supported",
-        hint("Convert the key to OpenSSH format:", ShellCommand("puttygen FILE -O private-openssh -o signing.key")),
+        hint("Convert the key to OpenSSH format:", ShellCommand("puttygen FILE -O private-openssh -o NEW-FILE")),
     ),
     (
         r"PRIVATE KEY-----",

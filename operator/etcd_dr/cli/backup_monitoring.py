@@ -248,8 +248,7 @@ def _find_default_directory() -> str:
             next_step=hint(
                 "If this is a k3s or RKE2 server, run the command as root. Otherwise, specify the backup directory "
                 "or bucket:",
-                ShellCommand("etcd-dr snapshot verify-external /DIRECTORY"),
-                ShellCommand("etcd-dr snapshot verify-external s3://BUCKET/PREFIX"),
+                ShellCommand("etcd-dr snapshot verify-external DIRECTORY-OR-URL"),
             ),
             context={"looked_at": ", ".join(DEFAULT_BACKUP_DIRECTORIES)},
         )

@@ -37,7 +37,7 @@ class ErrorReporter:
     def report(self, error: EtcdDrError) -> int:
         """Print the error and return the exit status. A failure to write to the stream is ignored."""
         if self.paste is not None:
-            error.next_step = self.paste.complete(error.next_step)
+            self.paste.complete_error(error)
         with contextlib.suppress(ReaderGone, LocalStorageFull, ValueError):
             if self.as_json:
                 screen = Screen(self.stream)

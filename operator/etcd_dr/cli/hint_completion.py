@@ -8,6 +8,7 @@ that was specified in place of a path.
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
@@ -15,59 +16,13 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
-from etcd_dr.cli.command_table import RUNNABLE_COMMANDS
-from etcd_dr.hints import ShellCommand, hint, hint_parts
+from etcd_dr.cli.command_table import COMMANDS, RUNNABLE_COMMANDS, Uses
+from etcd_dr.cli.process import Process
+from etcd_dr.errors import EtcdDrError, NothingPossible
+from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts
 from etcd_dr.redaction import REDACTED, redact_keys
 
-_STANDALONE_COMMANDS = {"version", "demo", "docs", "config keygen", "completion", "options"}
-_CONFIG_ONLY_COMMANDS = {"operator", "operator notify test", "config check", "config show", "config systemd-unit"}
-_STORE_ONLY_COMMANDS = {
-    "snapshot list",
-    "snapshot show",
-    "snapshot download",
-    "snapshot pin",
-    "snapshot unpin",
-    "snapshot sign",
-    "snapshot copy",
-    "snapshot prune",
-    "snapshot delete",
-    "snapshot undelete",
-    "drill list",
-}
-"""Commands that connect to neither the members nor the nodes."""
-_KEYS_COMMANDS = {name for name in RUNNABLE_COMMANDS if name.startswith("keys ")}
-"""These commands suggest each other, so they all keep the options that `keys restore` needs for its undo record."""
-_ENCRYPTING_COMMANDS = {
-    "snapshot save",
-    "snapshot import",
-    "restore",
-    "recover plan",
-    "recover run",
-    "recover resume",
-    *_KEYS_COMMANDS,
-}
-_DECRYPTING_COMMANDS = {
-    "snapshot verify",
-    "snapshot download",
-    "snapshot status",
-    "snapshot import",
-    "snapshot verify-external",
-    "drill run",
-    "recover kit check",
-    "restore",
-    "recover assess",
-    "recover plan",
-    "recover run",
-    "recover resume",
-    "objects list",
-    "objects show",
-    "objects diff",
-    "objects history",
-    "objects restore",
-    *_KEYS_COMMANDS,
-}
-_VERIFIED_TLS_COMMANDS = {"restore", "recover run", "recover resume", "recover abort"}
-"""Commands that reject --insecure-skip-tls-verify, because they must authenticate the cluster before modifying it."""
+_ENCRYPTION_FLAGS = {"--recipient", "--recipients-file", "--no-encryption"}
 _ETCDCTL_PATTERN = re.compile(r"(?<!\S)(?<! -- )etcdctl --endpoints=(?P<url>\S+)")
 """Matches an etcdctl command, unless it follows `kubectl exec POD --`."""
 _UNUSABLE_PATH = rf"/dev/stdin|/(?:dev|proc/self)/fd/\d+|'{re.escape(REDACTED)}'"
@@ -88,6 +43,8 @@ class HintCompleter:
     has_endpoints_variable: bool = False
     """Whether ETCDCTL_ENDPOINTS is set, in which case etcdctl rejects the --endpoints flag."""
     flags_by_command: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    has_configuration: bool = True
+    """Whether a file or the environment may supply settings. If not, a required option gets a placeholder."""
 
     def complete(self, text: str) -> str:
         parts = [
@@ -104,6 +61,26 @@ class HintCompleter:
             result += self._complete_etcd_dr(name, rest)
         return _UNUSABLE_PATH_PATTERN.sub(_file_placeholder, redact_keys(result))
 
+    def complete_error(self, error: EtcdDrError) -> None:
+        error.next_step = self.complete(error.next_step)
+        if isinstance(error, NothingPossible):
+            error.ways = [self.complete_document(method) for method in error.ways]
+
+    def complete_document(self, fields: Mapping[str, Any]) -> dict[str, Any]:
+        """Complete the hints and commands in a JSON result. The result must not contain data from etcd."""
+        return {key: self._complete_value(key, value) for key, value in fields.items()}
+
+    def _complete_value(self, key: str, value: object) -> object:
+        if isinstance(value, dict):
+            return self.complete_document(value)
+        if isinstance(value, list):
+            return [self._complete_value(key, item) for item in value]
+        if not isinstance(value, str):
+            return value
+        if key == "command":
+            return self.complete_command(value)
+        return self.complete(value) if hint_commands(value) else value
+
     def _complete_etcdctl(self, match: re.Match[str]) -> str:
         options = f" {self.etcdctl_flags}" if self.etcdctl_flags and match["url"].startswith("https:") else ""
         if self.has_endpoints_variable:
@@ -114,43 +91,48 @@ class HintCompleter:
         args = rest.partition(" | ")[0].split()
         if "--help" in args:
             return f"etcd-dr {name}{rest}"
-        missing = [option for option in self._options_for(name) if option.split()[0] not in args]
+        excluded = set(args)
+        if "--plan" in args:
+            excluded.add("--new-node")  # The plan specifies its machines.
+        missing = [option for option in self._options_for(name) if option.split()[0] not in excluded]
+        if not self.has_configuration:
+            missing += _placeholders(name, {*args, *(option.split()[0] for option in missing)})
         return " ".join([f"etcd-dr {name}", *missing]) + rest
 
     def _options_for(self, command: str) -> Iterator[str]:
-        if command in _STANDALONE_COMMANDS:
-            return
+        uses = COMMANDS[command].uses
         yield from self.flags_by_command.get(command, ())
-        yield from self._format_options("config")
-        if command in _CONFIG_ONLY_COMMANDS:
+        if Uses.CONFIG in uses:
+            yield from self.format_options("config")
+        if Uses.STORE not in uses:
             return
-        yield from self._format_options("cluster", "statefulset")  # The StatefulSet provides the default name.
-        if command in _STORE_ONLY_COMMANDS:
-            yield from self._format_options("store")
+        yield from self.format_options("cluster", "statefulset")  # The StatefulSet provides the default name.
+        if Uses.NODES in uses:
+            yield from self._member_options(uses)
+            yield from self.format_options("store", "ssh_node", "ssh_user", "ssh_option")
         else:
-            yield from self._member_options(command)
-            yield from self._format_options("store", "ssh_node", "ssh_user", "ssh_option")
-        yield from self._format_options("signer", "signing_key")
-        if command in _ENCRYPTING_COMMANDS:
-            yield from self._format_options("recipient", "recipients_file")
+            yield from self.format_options("store")
+        yield from self.format_options("signer", "signing_key")
+        if Uses.RECIPIENTS in uses:
+            yield from self.format_options("recipient", "recipients_file")
             if self.global_options.get("no_encryption"):
                 yield "--no-encryption"
-        if command in _DECRYPTING_COMMANDS:
-            yield from self._format_options("identity")
-        if command in (*_VERIFIED_TLS_COMMANDS, "recover assess", "recover plan"):
-            yield from self._format_options("machine_config")
+        if Uses.IDENTITY in uses:
+            yield from self.format_options("identity")
+        if Uses.MACHINE_CONFIGS in uses:
+            yield from self.format_options("machine_config")
 
-    def _member_options(self, command: str) -> Iterator[str]:
-        yield from self._format_options("endpoints", "discovery_srv", "discovery_srv_name", "insecure_discovery")
-        yield from self._format_options("pods_kubeconfig", "pods_context", "cacert", "cert", "key")
-        if self.global_options.get("insecure_skip_tls_verify") and command not in _VERIFIED_TLS_COMMANDS:
+    def _member_options(self, uses: Uses) -> Iterator[str]:
+        yield from self.format_options("endpoints", "discovery_srv", "discovery_srv_name", "insecure_discovery")
+        yield from self.format_options("pods_kubeconfig", "pods_context", "cacert", "cert", "key")
+        if self.global_options.get("insecure_skip_tls_verify") and Uses.VERIFIED_TLS not in uses:
             yield "--insecure-skip-tls-verify"
-        yield from self._format_options("dial_timeout", "command_timeout")
+        yield from self.format_options("dial_timeout", "command_timeout")
         if user := self.global_options.get("user"):
             yield _format_option("user", user.partition(":")[0])  # Remove the password from USER:PASSWORD.
-        yield from self._format_options("password_file", "talosconfig", "talos_context", "talos_nodes")
+        yield from self.format_options("password_file", "talosconfig", "talos_context", "talos_nodes")
 
-    def _format_options(self, *names: str) -> Iterator[str]:
+    def format_options(self, *names: str) -> Iterator[str]:
         for name in names:
             value = self.global_options.get(name)
             items = value if isinstance(value, list) else [value]
@@ -162,6 +144,26 @@ class HintCompleter:
 def add_cluster_option(text: str, cluster: str) -> str:
     """Add `--cluster` to the commands in a hint, unless `cluster` is empty."""
     return HintCompleter({"cluster": cluster or None}).complete(text)
+
+
+def _placeholders(command: str, flags: set[str]) -> Iterator[str]:
+    """Yield the options without which a command is certain to fail. Nodes are omitted, because they can be detected."""
+    if "--config" in flags:
+        return
+    uses = COMMANDS[command].uses
+    needs_store = (Uses.STORE in uses and Uses.NODES not in uses) or command in ("snapshot import", "drill run")
+    if needs_store and "--store" not in flags:
+        yield "--store STORE"
+    stores_snapshot = command == "snapshot import" or (command == "snapshot save" and "--store" in flags)
+    if (stores_snapshot or "--pin-snapshot" in flags) and flags.isdisjoint(_ENCRYPTION_FLAGS):
+        yield "--recipient PUBLIC-KEY"
+
+
+def has_configuration(process: Process) -> bool:
+    """Return whether a default file or the environment may configure the store or the keys."""
+    variables = ("ETCD_DR_CONFIG", "ETCD_DR_STORE", "ETCD_DR_ENCRYPTION")
+    has_file = any(map(os.path.isfile, process.default_config_paths))
+    return has_file or any(name.startswith(variables) for name in process.environment)
 
 
 def _file_placeholder(match: re.Match[str]) -> str:

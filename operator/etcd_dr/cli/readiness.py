@@ -80,9 +80,8 @@ def objectives(invocation: Invocation, *, drills: int) -> int:
     report = reading.objectives()
     recent_drills = reading.catalog.drills[:drills]
 
-    invocation.print_result(
-        ObjectivesDocument.of(report, recent_drills), _objectives_page(invocation, report, recent_drills)
-    )
+    document = invocation.hints.complete_document(ObjectivesDocument.of(report, recent_drills).to_dict())
+    invocation.print_result(document, _objectives_page(invocation, report, recent_drills))
     return report.status.exit_status
 
 
@@ -183,7 +182,8 @@ def readiness(invocation: Invocation) -> int:
         reading, differences, nodes, running=running, is_configured=is_configured(invocation, access.cluster)
     )
 
-    invocation.print_result(ReadinessDocument.of(readiness), _readiness_page(invocation, readiness))
+    document = invocation.hints.complete_document(ReadinessDocument.of(readiness).to_dict())
+    invocation.print_result(document, _readiness_page(invocation, readiness))
     return readiness.verdict.exit_status
 
 

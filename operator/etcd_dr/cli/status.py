@@ -46,7 +46,12 @@ def status(invocation: Invocation, *, verbose: bool) -> int:
 
     invocations = _select_clusters(invocation)
     statuses = collect_statuses(invocations)
-    invocation.print_result(OverviewDocument.of(statuses), status_page(invocations, statuses, verbose=verbose))
+    document = OverviewDocument.of(statuses).to_dict()
+    document["clusters"] = [
+        selected.hints.complete_document(cluster)
+        for selected, cluster in zip(invocations, document["clusters"], strict=True)
+    ]
+    invocation.print_result(document, status_page(invocations, statuses, verbose=verbose))
     return worst_status(statuses).severity.exit_status
 
 

@@ -48,7 +48,7 @@ _DESTINATION_HINTS: Mapping[str, str] = {
     **dict.fromkeys(("snapshot download", "config keygen"), _TO_FILE),
     "snapshot save": hint("To save the snapshot to a file, run:", ShellCommand("etcd-dr snapshot save FILE")),
     "status report": "To specify the output directory, use --to DIRECTORY.",
-    "recover plan": "To save the plan to a file, add `-o json > FILE`.",
+    "recover plan": "To save the plan to a file, add `-o json > NEW-FILE`.",
 }
 _STATEFULSET = "If etcd runs in a StatefulSet, specify it with --statefulset NAMESPACE/NAME."
 _OPERATOR_POD = hint(

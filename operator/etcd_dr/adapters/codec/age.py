@@ -286,7 +286,7 @@ def _read_identities(path: Path) -> Iterator[AgeIdentity]:
             subject=str(path),
             next_step=hint(
                 "Decrypt the identity file into a private directory:",
-                ShellCommand(f"age --decrypt --output FILE {shlex.quote(str(path))}"),
+                ShellCommand(f"age --decrypt --output NEW-FILE {shlex.quote(str(path))}"),
             ),
         )
     entries = find_identity_entries(text)
@@ -523,7 +523,9 @@ def _passphrase_error(subject: str) -> UnsupportedFormat:
     return UnsupportedFormat(
         "the file is encrypted with a passphrase, which etcd-dr does not support",
         subject=subject,
-        next_step=hint("Decrypt the file with age first:", ShellCommand("age --decrypt --output FILE ENCRYPTED-FILE")),
+        next_step=hint(
+            "Decrypt the file with age first:", ShellCommand("age --decrypt --output NEW-FILE ENCRYPTED-FILE")
+        ),
     )
 
 

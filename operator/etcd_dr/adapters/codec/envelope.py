@@ -220,7 +220,7 @@ def _split_stages(
             subject=subject,
             next_step=hint(
                 "Decrypt the outer layers manually:",
-                ShellCommand("age --decrypt --identity FILE --output FILE ENCRYPTED-FILE"),
+                ShellCommand("age --decrypt --identity KEY-FILE --output NEW-FILE ENCRYPTED-FILE"),
             ),
         )
     if not age_indexes:

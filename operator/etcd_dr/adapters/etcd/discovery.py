@@ -43,7 +43,6 @@ def discover_endpoints(discovery: SrvDiscovery) -> tuple[str, ...]:
             next_step=hint(
                 "Check the SRV records:",
                 *(ShellCommand(f"dig +short SRV {name}") for name in queried_names),
-                "Alternatively, specify the members with --endpoints https://HOST:2379.",
             ),
         )
     return tuple(dict.fromkeys(urls))

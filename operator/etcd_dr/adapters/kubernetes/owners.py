@@ -418,7 +418,9 @@ def _detect_bitnami_restore(scan: _OwnerScan) -> Iterator[OwningController]:
     The suggested pause command moves the snapshots in the shared /snapshots directory to a subdirectory. When the
     script finds no snapshots, it exits without deleting any data.
     """
-    script = 'mkdir -p /snapshots/aside && find /snapshots/ -maxdepth 1 -name "db-*" -exec mv {} /snapshots/aside/ ";"'
+    script = (
+        'mkdir -p /snapshots/aside && find /snapshots/ -maxdepth 1 -name "db-*" -exec mv -n {} /snapshots/aside/ ";"'
+    )
 
     def disarm(pods: list[str]) -> list[str]:
         pod = next((pod for pod in pods if "running" in scan.report.status(pod).get("state", {})), pods[0])

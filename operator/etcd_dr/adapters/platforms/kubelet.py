@@ -13,6 +13,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -138,7 +139,6 @@ class Kubelet:
                 "timed out waiting for the kubelet to restart",
                 next_step=hint(
                     "systemd is still restarting the kubelet. To find the cause of the delay, run on the node:",
-                    ShellCommand("systemctl status kubelet"),
                     ShellCommand("journalctl -u kubelet -n 50"),
                 ),
             )
@@ -165,7 +165,7 @@ class Kubelet:
                 "recovery's directory on the node",
                 next_step=hint(
                     "Another recovery may have moved the pod manifest. To search for the file, run on the node:",
-                    ShellCommand(f"ls {self.parent_dir}/etcd-dr-*/"),
+                    ShellCommand(f"ls {shlex.quote(self.parent_dir)}/etcd-dr-*/"),
                 ),
             )
 

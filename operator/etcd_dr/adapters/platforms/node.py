@@ -198,8 +198,6 @@ class ShellNode(Generic[ServiceT]):
                     "With etcd stopped on this node, mount the disk at "
                     f"{PurePosixPath(inspected.blocking_mount_point).parent} "
                     f"instead, and move the disk's files into {inspected.blocking_mount_point}.",
-                    "Alternatively, download a snapshot with `etcd-dr snapshot download` and restore this member "
-                    "manually.",
                 ),
             )
         return inspected.disk.free_bytes if inspected.disk is not None else None

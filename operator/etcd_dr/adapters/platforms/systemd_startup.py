@@ -267,7 +267,7 @@ class _StartupReader:
             "Add --wal-dir if etcd uses it. If etcd uses --config-file, declare only that flag. Replace the uppercase "
             "values, and run these commands on the node. They do not restart etcd:",
             ShellCommand(f"mkdir -p {shlex.quote(directory)}"),
-            ShellCommand(f"printf '%s\\n' '[Service]' {text} > {shlex.quote(f'{directory}/etcd-flags.conf')}"),
+            ShellCommand(f"printf '%s\\n' '[Service]' {text} >> {shlex.quote(f'{directory}/etcd-flags.conf')}"),
             ShellCommand("systemctl daemon-reload"),
         )
 

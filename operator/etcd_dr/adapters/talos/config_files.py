@@ -9,7 +9,7 @@ from pathlib import Path
 from etcd_dr.adapters.local_files import read_user_file
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.nodes.talos_config import parse_machine_config
-from etcd_dr.domain.nodes.talos_documents import NotMachineConfigError, SopsEncryptedError
+from etcd_dr.domain.nodes.talos_documents import NotMachineConfigError, SopsEncryptedError, unwrap_resource
 from etcd_dr.domain.nodes.talos_secrets import fingerprint_machine_config, read_authority
 from etcd_dr.domain.text import as_utf8, format_size
 from etcd_dr.errors import ConfigError
@@ -61,7 +61,7 @@ def _read_config(path: Path) -> bytes:
     )
     if len(body) > _MAX_BYTES:
         raise ValueError(f"the file is larger than {format_size(_MAX_BYTES)}")
-    body = as_utf8(body)
+    body = unwrap_resource(as_utf8(body))
     if parse_machine_config(body).machine_type not in ("controlplane", "init") or not all(read_authority(body)):
         raise NotMachineConfigError(
             "the file is a patch or a worker's configuration, which lacks the cluster's secrets"

@@ -205,7 +205,7 @@ class GrpclibTalosNode:
                 subject=self.address,
                 next_step=hint(
                     "Check whether talosctl can download the kubeconfig:",
-                    ShellCommand(talosctl(self._host, "kubeconfig", "./kubeconfig")),
+                    ShellCommand(talosctl(self._host, "kubeconfig", "NEW-FILE")),
                 ),
             ) from error
 

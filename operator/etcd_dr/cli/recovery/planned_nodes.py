@@ -9,6 +9,7 @@ import os
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from etcd_dr.cli.hint_completion import HintCompleter
@@ -61,23 +62,33 @@ def hints_for_remaining_nodes(invocation: Invocation, started_plan: Callable[[],
     try:
         yield
     except EtcdDrError as error:
-        flags = [f"--ssh-node {shlex.quote(node)}" for node in _remaining_nodes(invocation, started_plan())]
-        completer = HintCompleter(flags_by_command=dict.fromkeys(_DIAGNOSTIC_COMMANDS, flags))
-        error.next_step = completer.complete(error.next_step)
+        options = _remaining_nodes(invocation, started_plan())
+        flags = list(HintCompleter(options).format_options(*options))
+        HintCompleter(flags_by_command=dict.fromkeys(_DIAGNOSTIC_COMMANDS, flags)).complete_error(error)
         raise
     if (plan := started_plan()) is not None and plan.new_machines:
         invocation.add_new_nodes_to_hints(())
-    if nodes := _remaining_nodes(invocation, plan):
-        invocation.add_to_hints(nodes)
+    for name, value in _remaining_nodes(invocation, plan).items():
+        setattr(invocation.options, name, value)
 
 
-def _remaining_nodes(invocation: Invocation, plan: Plan | None) -> list[str]:
-    """Return the values of `--ssh-node` after a plan that adds machines, unless the configuration lists the nodes."""
-    if plan is None or not plan.new_machines or get_platform(plan.platform).has_machine_api:
-        return []
+def complete_report_command(invocation: Invocation, plan: Plan, command: str) -> str:
+    """Complete a command for the report of a finished recovery."""
+    options = invocation.options.specified() | _remaining_nodes(invocation, plan)
+    options.pop("ssh_option", None)  # The report is stored unencrypted, and a ProxyCommand can contain a password.
+    return replace(invocation.hints, global_options=options, flags_by_command={}).complete_command(command)
+
+
+def _remaining_nodes(invocation: Invocation, plan: Plan | None) -> dict[str, object]:
+    """Return the global option that specifies the nodes after a plan that adds machines."""
+    if plan is None or not plan.new_machines:
+        return {}
+    addresses = {name: address for name, address in plan.addresses.items() if name not in plan.lost_nodes}
+    if get_platform(plan.platform).has_machine_api:
+        return {"talos_nodes": ",".join(name for name in addresses if name not in plan.moves)}
     if invocation.configured_target().control_plane is not None:
-        return []
-    return [f"{name}={address}" for name, address in plan.addresses.items() if name not in plan.lost_nodes]
+        return {}  # The configuration lists the nodes.
+    return {"ssh_node": [f"{name}={address}" for name, address in addresses.items()]}
 
 
 def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session: RecoverySession) -> Plan | None:

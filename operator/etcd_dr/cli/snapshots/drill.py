@@ -143,7 +143,8 @@ def run_drill(
             yield _describe_drilled_restore_point(record.moment)
         for difference in difference_lines(differences):
             yield hint_block(invocation.hints.complete(difference), label="- ")
-        yield from key_file_warning_page(invocation, outcome.key_files)
+        manifests = (other.manifest for other in (snapshot, *reversed(catalog.snapshots)) if other.is_verified)
+        yield from key_file_warning_page(invocation, outcome.key_files, others=manifests)
         if outcome.is_restorable:
             yield from rebuild_headline(rebuild)
             yield from rebuild_reasons(invocation, rebuild)

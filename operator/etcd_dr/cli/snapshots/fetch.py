@@ -251,8 +251,7 @@ def _reject_terminal(stream: TextIO) -> None:
         raise UsageError(
             "refusing to write the snapshot to a terminal: it is binary and contains all of the cluster's Secrets",
             subject="--to -",
-            next_step="Specify a file (--to etcd.db), or redirect the output to a file or a program (--to - > "
-            "etcd.db).",
+            next_step="Specify a file with --to FILE, or pipe the output to a program.",
         )
 
 

@@ -28,8 +28,10 @@ def signer_cell(snapshot: Snapshot) -> StyledText:
     return _SIGNATURE_PROBLEM_CELLS.get(snapshot.signature.status, (short_name, ""))
 
 
-def key_file_warning_page(invocation: Invocation, key_files: Sequence[KeyFileTrial]) -> Page:
-    if (problem := find_key_file_problem(key_files)) is not None:
+def key_file_warning_page(
+    invocation: Invocation, key_files: Sequence[KeyFileTrial], *, others: Iterable[Manifest] = ()
+) -> Page:
+    if (problem := find_key_file_problem(key_files, others=others)) is not None:
         yield f"warning: {problem.summary}"
         yield hint_block(invocation.hints.complete(problem.next_step))
 

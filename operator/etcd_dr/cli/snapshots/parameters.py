@@ -6,13 +6,11 @@ import os
 import stat
 from dataclasses import dataclass
 from pathlib import Path
-from shlex import quote
 
 import click
 
 from etcd_dr.cli.parameters import NON_NEGATIVE, collect_options, read_at_option, revision_option
 from etcd_dr.errors import UsageError
-from etcd_dr.hints import ShellCommand, hint
 
 label_option = click.option(
     "--label", metavar="KEY=VALUE", multiple=True, help="Add a label to the manifest. Can be repeated."
@@ -70,8 +68,5 @@ def reject_special_file(to: Path) -> None:
         raise UsageError(
             "the destination is a device or a pipe, not a regular file",
             subject=str(to),
-            next_step=hint(
-                "Write to standard output and redirect it:",
-                ShellCommand(f"etcd-dr snapshot download --to - > {quote(str(to))}"),
-            ),
+            next_step="Specify a regular file. To write to standard output, use `etcd-dr snapshot download --to -`.",
         )

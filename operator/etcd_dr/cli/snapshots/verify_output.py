@@ -124,7 +124,8 @@ def _verification_page(invocation: Invocation, outcomes: Sequence[VerifyOutcome]
         yield f"FAILED: {format_count(len(obstacles), 'snapshot')} could not be fully verified", "bad"
     for next_step in {obstacle.code: obstacle.next_step for obstacle in obstacles}.values():
         yield hint_block(invocation.hints.complete(next_step))
-    yield from key_file_warning_page(invocation, outcomes[-1].key_files if outcomes else ())
+    manifests = (outcome.snapshot.manifest for outcome in reversed(outcomes) if not outcome.is_damaged)
+    yield from key_file_warning_page(invocation, outcomes[-1].key_files if outcomes else (), others=manifests)
     for reason in dict.fromkeys(outcome.store_error_message for outcome in outcomes if outcome.store_error_message):
         yield f"failed to record the result in the store: {reason}. Use --no-record to skip this step"
 

@@ -171,7 +171,7 @@ _COPIED_AS_TEXT = _unusable(
     "a binary file that was irreversibly corrupted by a text-mode transfer (changed line endings or encoding)",
     hint(
         "Copy the file again in binary mode. Use scp, binary FTP, or kubectl exec without -t:",
-        ShellCommand("kubectl exec POD -- cat FILE > COPY"),
+        ShellCommand("kubectl exec POD -- cat FILE > NEW-FILE"),
         "In PowerShell, do not redirect with >, because it re-encodes the output. Let the program write the file "
         "instead. Compare both copies with sha256sum.",
     ),
@@ -288,7 +288,7 @@ _MAGIC_PATTERNS = (
         rb"\x1f\x9d",
         _unusable(
             "compressed with compress (LZW)",
-            hint("Decompress the file first:", ShellCommand("uncompress -c FILE > OUTPUT")),
+            hint("Decompress the file first:", ShellCommand("uncompress -c FILE > NEW-FILE")),
             content=BackupContent.UNSUPPORTED,
         ),
     ),
@@ -304,7 +304,7 @@ _MAGIC_PATTERNS = (
         rb"-----BEGIN PGP MESSAGE-----|\x85[\x01-\x04].\x03|[\x84\xc1].\x03",
         _unusable(
             "encrypted with OpenPGP",
-            hint("Decrypt the file first:", ShellCommand("gpg --output OUTPUT --decrypt FILE")),
+            hint("Decrypt the file first:", ShellCommand("gpg --output NEW-FILE --decrypt FILE")),
             content=BackupContent.ENCRYPTED,
         ),
     ),
@@ -314,7 +314,7 @@ _MAGIC_PATTERNS = (
             "encrypted with openssl",
             hint(
                 "Decrypt the file first. Add the cipher options that were used to encrypt it:",
-                ShellCommand("openssl enc -d -in FILE -out OUTPUT"),
+                ShellCommand("openssl enc -d -in FILE -out NEW-FILE"),
             ),
             content=BackupContent.ENCRYPTED,
         ),
@@ -389,7 +389,7 @@ _TEXT_PATTERNS = (
         r"AAAAAAAAAAA|H4sI|KLUv|YWdlLW",
         _unusable(
             "base64-encoded, as in a Kubernetes Secret",
-            hint("Decode the file first:", ShellCommand("base64 --decode FILE > OUTPUT")),
+            hint("Decode the file first:", ShellCommand("base64 --decode FILE > NEW-FILE")),
             content=BackupContent.UNSUPPORTED,
         ),
     ),

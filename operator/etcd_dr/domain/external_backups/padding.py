@@ -61,7 +61,7 @@ def check_padding(stages: Sequence[StageFacts], path: str) -> PaddingWarning | N
         instruction += " (it has no checksum, so restore it with --skip-hash-check)"
     first, *others = filters or ["cat"]
     pipeline = " | ".join([f"{first} < {quote(path)}", *others])
-    command = f"(umask 077; {pipeline} > {quote(output)})"  # the copy contains the cluster's Secrets
+    command = f"(set -C; umask 077; {pipeline} > {quote(output)})"  # the copy contains the cluster's Secrets
     return PaddingWarning(
         code="file.padded",
         summary=f"`etcdutl snapshot restore` rejects this file because of {extra_bytes}",

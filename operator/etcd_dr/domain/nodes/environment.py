@@ -16,6 +16,7 @@ guarantee compatibility.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -127,7 +128,9 @@ def _compare_token_keys(
             before=hint(
                 "If the node was reinstalled, restore the old key from the snapshot's control-plane files as part of "
                 "the recovery:",
-                ShellCommand(f"etcd-dr recover plan {' '.join(f'--restore-file {path}' for path in paths)}"),
+                ShellCommand(
+                    f"etcd-dr recover plan {' '.join(f'--restore-file {shlex.quote(path)}' for path in paths)}"
+                ),
                 "If the key was rotated on purpose, keep the new key. The old key may have been compromised.",
             ),
             after=hint(
@@ -159,7 +162,7 @@ def _compare_token_keys_among(nodes: Sequence[NodeFingerprints]) -> Iterator[Env
                 before=hint(
                     "Install the same service account key pair on all control-plane nodes. Copy it from the node "
                     "that signed the existing tokens. To compare the keys, run this command on each node:",
-                    ShellCommand(f"openssl pkey -in {path} -pubout | sha256sum"),
+                    ShellCommand(f"openssl pkey -in {shlex.quote(path)} -pubout | sha256sum"),
                 ),
                 after="Restart kube-apiserver and kube-controller-manager on each node where you changed the key "
                 "files.",
@@ -205,7 +208,7 @@ def _compare_cas(
                     before=hint(
                         "Install the same CA on all control-plane nodes. To compare the CAs, run this command on "
                         "each node:",
-                        ShellCommand(f"openssl x509 -noout -fingerprint -sha256 -in {path}"),
+                        ShellCommand(f"openssl x509 -noout -fingerprint -sha256 -in {shlex.quote(path)}"),
                     ),
                 )
 

@@ -11,7 +11,8 @@ from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.errors import NodeFault
 
 COPY_DELETED_DATABASE = (
-    "for f in /proc/$(pidof -s etcd)/fd/*; do case $(readlink $f) in *snap/db*) cp $f /root/etcd.db;; esac; done"
+    "for f in /proc/$(pidof -s etcd)/fd/*; do case $(readlink $f) in "
+    "*snap/db*) cp --backup=numbered $f /root/etcd.db;; esac; done"
 )
 """The command that copies a deleted database file while a running etcd still has it open.
 

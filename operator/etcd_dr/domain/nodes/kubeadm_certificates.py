@@ -21,8 +21,8 @@ KUBECONFIGS = tuple(
 RENEW_KUBELET_HINT = hint(
     "Issue a new kubelet certificate from the cluster's CA.",
     "Replace FILE with the kubeadm configuration that the node was set up with:",
-    ShellCommand("mkdir /root/old"),
-    ShellCommand(f"mv {KUBELET_KUBECONFIG} /var/lib/kubelet/pki/kubelet-client-* /root/old/"),
+    ShellCommand("mkdir -p /root/old"),
+    ShellCommand(f"mv --backup=numbered {KUBELET_KUBECONFIG} /var/lib/kubelet/pki/kubelet-client-* /root/old/"),
     ShellCommand("kubeadm init phase kubeconfig kubelet --config FILE"),
     ShellCommand("timeout 60 systemctl restart kubelet"),
 )

@@ -19,7 +19,7 @@ def crash_hint(node: NodeReport, *, was_upgraded: bool = False) -> str:
     if checkpoint := _REJECTED_CHECKPOINT.search(log):  # kubernetes/kubernetes#86689
         return hint(
             "The kubelet rejects a checkpoint of another version or policy. Move the file aside, and restart the kubelet:",
-            ShellCommand(node.command(f"mv {checkpoint[1]} {checkpoint[1]}.old")),
+            ShellCommand(node.command(f"mv --backup=numbered {checkpoint[1]} {checkpoint[1]}.old")),
             ShellCommand(node.command("timeout 60 systemctl restart kubelet")),
         )
     if not was_upgraded and not _REJECTED_SETTING.search(log):

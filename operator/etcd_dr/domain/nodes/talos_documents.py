@@ -18,6 +18,7 @@ from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.domain.yaml_loader import exceeded_limit, load_documents
 
 _MIN_SECRET_LENGTH = 8
+_RESOURCE_TYPE = "MachineConfigs.config.talos.dev"
 
 Document = Mapping[str, Any]
 
@@ -39,6 +40,21 @@ def load_all(body: bytes) -> list[Document]:
     if any("sops" in document for document in documents):
         raise SopsEncryptedError("the file is encrypted with SOPS")
     return documents
+
+
+def unwrap_resource(body: bytes) -> bytes:
+    """Return the configuration in the output of `talosctl get machineconfig`, or any other file unchanged.
+
+    The resource's `spec` is the text of the configuration, or a mapping in older releases. Raises ValueError.
+    """
+    resources = [document for document in load_all(body) if get(document, "metadata.type") == _RESOURCE_TYPE]
+    active = [resource for resource in resources if get(resource, "metadata.id") == "v1alpha1"] or resources
+    if not active:
+        return body
+    if len(active) > 1:
+        raise ValueError("the file has the configurations of several nodes, but each node needs its own file")
+    spec = active[0].get("spec")
+    return (spec if isinstance(spec, str) else yaml.safe_dump(spec, sort_keys=False)).encode()
 
 
 def is_secrets_bundle(document: Document) -> bool:

@@ -20,6 +20,7 @@ from etcd_dr.domain.nodes.talos_documents import (
     load_all,
     split_documents,
     strings,
+    unwrap_resource,
 )
 
 TALOS_CA = "machine.ca"
@@ -47,7 +48,7 @@ def ca_id_of(key_fingerprint: str) -> int:
 
 def read_encryption_config(body: bytes) -> Document:
     """Return the EncryptionConfiguration for a machine configuration or a secrets bundle. Raises ValueError."""
-    documents = load_all(body)
+    documents = load_all(unwrap_resource(body))
     if custom := get_from_kind(documents, "KubeEtcdEncryptionConfig", "config"):
         return mapping_or_empty(custom)
     bundle = next(filter(is_secrets_bundle, documents), None)

@@ -6,6 +6,7 @@ distribution's own commands. The recovery methods and expected data loss are the
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 
 from etcd_dr.domain.cluster import format_etcd_id
@@ -77,7 +78,7 @@ def _manual_steps(candidate: Candidate, assessment: Assessment, server: Distribu
                 yield hint(
                     f"{survivor.node}: Stop {server.distribution.name} and import its etcd database:",
                     ShellCommand(server.distribution.stop_command),
-                    ShellCommand(f"etcd-dr snapshot import {directory}/member/snap/db"),
+                    ShellCommand(f"etcd-dr snapshot import {shlex.quote(directory)}/member/snap/db"),
                 )
             yield from _restore_steps(FETCH_WITH_REVISION_BUMP, survivor, assessment)
 

@@ -297,6 +297,6 @@ def _invalid_plan_error(subject: str, reason: str) -> JournalDamaged:
         f"invalid plan file: {reason}",
         subject=subject,
         next_step=hint(
-            "Create a new plan, and use that plan instead:", ShellCommand("etcd-dr recover plan -o json > plan.json")
+            "Create a new plan, and use that plan instead:", ShellCommand("etcd-dr recover plan -o json > NEW-FILE")
         ),
     )

@@ -14,6 +14,7 @@ detected only by comparing the data directory with the rest of the cluster (`Clu
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -377,11 +378,11 @@ class _MemberEvaluator:
         revision = self._cluster.recorded_revision
         description = f"{data.directory} {'is empty' if data.exists else 'does not exist'}"
         if not data.is_empty:
-            before = f" (the cluster was previously at revision {revision})" if revision else ""
-            description = f"{data.directory} contains only a newly initialized database without any keys{before}"
+            before = f" (the cluster was at revision {revision})" if revision else ""
+            description = f"{data.directory} contains only a new, empty database{before}"
         explanation = hint(
             "An unmounted disk looks the same as a wiped disk. Check on the node that the data disk is mounted:",
-            ShellCommand(f"findmnt -T {data.directory}"),
+            ShellCommand(f"findmnt -T {shlex.quote(data.directory)}"),
         )
         if state.pods is not None:
             explanation = "If a PVC is deleted, the StatefulSet recreates it empty."

@@ -23,7 +23,7 @@ from etcd_dr.domain.recovery.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.planner import build_no_method_error
 from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector, parse_time_selector
 from etcd_dr.errors import NodeUnreachable, NothingPossible
-from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
+from etcd_dr.hints import ShellCommand, format_flags, hint, problem_advice, problem_summary
 
 _UNINSPECTED_VERDICTS = (MemberVerdict.UNKNOWN, MemberVerdict.SAID_INTACT, MemberVerdict.SAID_LOST)
 _DECLARATIONS = {"--assume-lost": UserDeclaration.LOST, "--assume-intact": UserDeclaration.INTACT}
@@ -131,9 +131,18 @@ def raise_if_restore_is_blocked(
 
 def another_method_error(assessment: Assessment, restore: Candidate, *, command: str) -> NothingPossible:
     """Return the error for a restore without prompts that would lose more data than another method."""
-    next_step = hint("To choose a method, run this command in a terminal:", ShellCommand(command.replace(" --yes", "")))
+    declarations = {
+        flag: [member.name for member in assessment.members if member.declaration is declaration]
+        for flag, declaration in _DECLARATIONS.items()
+    }
+    next_step = hint(
+        "To use the method that loses the least data, run the command in a terminal without --yes.",
+        unattended_recovery_hint(format_flags(declarations)),
+    )
     if restore.is_possible:
-        next_step = hint(next_step, "To restore the snapshot anyway, run:", _with_data_loss(command))
+        next_step = hint(
+            next_step, "To restore the snapshot and discard the newer data, run:", _with_data_loss(command)
+        )
     return NothingPossible(
         "the restore was not started, because another recovery method loses less data",
         subject=assessment.cluster,
@@ -141,18 +150,27 @@ def another_method_error(assessment: Assessment, restore: Candidate, *, command:
     )
 
 
+def unattended_recovery_hint(plan_flags: str) -> str:
+    return hint(
+        "To recover without prompts, save a plan, review it, and run it:",
+        ShellCommand(f"etcd-dr recover plan{plan_flags} -o json > NEW-FILE"),
+        ShellCommand("etcd-dr recover run --plan NEW-FILE --yes"),
+    )
+
+
 def _has_quorum_error(assessment: Assessment, state: str, command: str) -> NothingPossible:
+    partial_restore = hint(
+        "To restore only deleted keys, run:", ShellCommand("etcd-dr keys restore --prefix PREFIX --before-deletion")
+    )
+    if assessment.kubernetes.has_data or assessment.platform in ("static-pod", "talos"):
+        partial_restore = hint(
+            "To restore only a deleted namespace, run:",
+            ShellCommand("etcd-dr objects restore -n NAMESPACE --before-deletion"),
+        )
     return NothingPossible(
         f"{state}. A restore would discard every write after the restore point",
         subject=assessment.cluster,
-        next_step=hint(
-            "To restore only a deleted namespace, run:",
-            ShellCommand("etcd-dr objects restore -n NAMESPACE --before-deletion"),
-            "To restore only deleted keys that do not belong to Kubernetes, run:",
-            ShellCommand("etcd-dr keys restore --prefix PREFIX --before-deletion"),
-            "To roll back the entire cluster, run:",
-            _with_data_loss(command),
-        ),
+        next_step=hint(partial_restore, "To roll back the entire cluster, run:", _with_data_loss(command)),
     )
 
 

@@ -56,7 +56,7 @@ from etcd_dr.domain.recovery.step_list import KUBELET_BACKOFF_REASON, StepList
 from etcd_dr.domain.recovery.workload_plan import protection_fields
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.text import format_timestamp
-from etcd_dr.hints import ShellCommand, combine_problems, hint
+from etcd_dr.hints import ShellCommand, combine_problems, format_flags, hint
 
 FIRST_SNAPSHOT_REASON = "this snapshot is the first restore point of the recovered cluster"
 _UPDATE_PASSWORD = ", then update the etcd user's password in the downloaded data"  # noqa: S105 - a step title
@@ -143,17 +143,9 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
 
 
 def _configure_nodes_hint(assessment: Assessment) -> str:
-    hosts = {
-        m.name or format_etcd_id(m.id or 0): urlsplit(next(iter(m.peer_urls), "")).hostname for m in assessment.members
-    }
-    nodes = ", ".join(f"{{name: {name}, address: {host or 'ADDRESS'}}}" for name, host in hosts.items())
-    section = f"control_plane: {{platform: static-pod, nodes: [{nodes or '{name: NAME, address: ADDRESS}'}]}}"
-    return hint(
-        "Specify each node with --ssh-node ADDRESS, then create the plan again.",
-        "Alternatively, add this section to the cluster's configuration (./etcd-dr.yaml or --config FILE):",
-        f"`{section}`",
-        "The static-pod platform is for kubeadm. For other platforms, see `etcd-dr docs set-up-node-access`.",
-    )
+    hosts = [urlsplit(next(iter(m.peer_urls), "")).hostname or "ADDRESS" for m in assessment.members]
+    flags = format_flags({"--ssh-node": list(dict.fromkeys(hosts)) or "ADDRESS"})
+    return f"Run the command again with `{flags.strip()}`. To configure nodes, see `etcd-dr docs set-up-node-access`."
 
 
 def _exclusion_reason(member: MemberAssessment) -> str:

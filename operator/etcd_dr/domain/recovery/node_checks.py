@@ -6,6 +6,7 @@ problem that a step depends on, but that may be harmless or out of date, is a wa
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -95,7 +96,8 @@ def describe_unmet_needs(node: NodeReport, unmet: UnmetNeeds) -> Iterator[Findin
         summary = f"the recovery needs programs that are missing or cannot run: {', '.join(unmet.programs)}"
         yield failure(_PROGRAMS, summary, "Install these programs on the node.")
     if unmet.directories:
-        show = ShellCommand(node.command(f"findmnt -T {unmet.directories[0]}; lsattr -d {unmet.directories[0]}"))
+        directory = shlex.quote(unmet.directories[0])
+        show = ShellCommand(node.command(f"findmnt -T {directory}; lsattr -d {directory}"))
         yield failure(
             _READ_ONLY,
             f"the recovery cannot write to {', '.join(unmet.directories)}",
@@ -107,7 +109,7 @@ def describe_unmet_needs(node: NodeReport, unmet: UnmetNeeds) -> Iterator[Findin
             f"the node does not have and cannot pull {', '.join(unmet.images)}, so a stopped pod would not start again",
             hint(
                 "Correct the image in the manifest, or import the image. To see why the pull fails, run:",
-                ShellCommand(node.command(f"crictl pull {unmet.images[0]}")),
+                ShellCommand(node.command(f"crictl pull {shlex.quote(unmet.images[0])}")),
             ),
         )
 

@@ -252,22 +252,17 @@ def _last_snapshot_before_rebootstrap(
 def _regression_from_store(
     newest_member: MemberAssessment, stored: str, revision: int, flags: str, *, assessment: Assessment
 ) -> RevisionRegression:
-    advice = (
-        "Compare the members' revisions to check whether any member still has the missing data. If a member has "
-        "the data, stop etcd on all other members, move their data directories aside, and create a new plan. "
-        "If no member has the data, restore it from the store."
-    )
-    if get_platform(assessment.platform).recreates_members:
-        advice = (
-            "If a Released volume still has the data, use --method reserve-volumes to reserve that volume for "
-            "its original "
-            "PVC. If a member still has the data, use --method rebuild to rebuild the cluster from that member."
+    advice = "If a member still has the data, do not restore. See `etcd-dr docs recover-quorum`."
+    has_volumes = get_platform(assessment.platform).recreates_members
+    if has_volumes or assessment.is_talos:
+        holder = "a Released volume or a member" if has_volumes else "a node"
+        advice = hint(
+            f"If {holder} still has the data, choose it from the list of all recovery methods:",
+            ShellCommand("etcd-dr recover run"),
         )
-    elif assessment.is_talos:
-        advice = "If a node still has the data, use --method rebuild to rebuild the cluster from that node."
-    cause = (
-        "The cluster was bootstrapped again with empty data, or restored outside etcd-dr. Alternatively, the stored "
-        "data is from a recovery that you aborted. In that case, do not restore it."
+    cause = hint(
+        "The cluster was bootstrapped again with empty data, or restored outside etcd-dr.",
+        "If the stored data is instead from a recovery that you aborted, do not restore it.",
     )
     if assessment.is_store_unrelated:
         cause = (
@@ -292,6 +287,7 @@ def _regression_from_members(
     revisions = ", ".join(f"{member.name}: {member.revision or 'unknown'}" for member in lacking)
     position = f"revision {holder.revision}" if holder in survivors else "in its WAL"
     can_rebuild = holder in survivors and holder.can_be_source
+    rebuild = ShellCommand(f"etcd-dr recover run --method rebuild --member {shlex.quote(holder.name)}")
     return RevisionRegression(
         f"a majority of the members ({revisions}) are missing data that {holder.name} has ({position})",
         loss_description=f"all data that exists only on {holder.name} ({position})",
@@ -299,7 +295,7 @@ def _regression_from_members(
         advice=hint(
             "Those members were bootstrapped again with empty data, or continue from an old copy of their data.",
             f"If you start them, the cluster continues without the data on {holder.name}.",
-            f"To keep the data on {holder.name}, use --method rebuild --member {holder.name}." if can_rebuild else "",
+            hint(f"To keep the data on {holder.name}, run:", rebuild) if can_rebuild else "",
         ),
         survivors=tuple(member.name for member in survivors),
         emptied_members=tuple(member.name for member in lacking),
@@ -430,9 +426,8 @@ def _hidden_data_problems(assessment: Assessment) -> Iterator[str]:
                 "the data back.",
                 *move_hints,
                 "Then run the assessment again.",
-                "If the moved data is an old copy, continue without it by running one of these commands:",
-                ShellCommand("etcd-dr recover plan --method restore"),
-                ShellCommand("etcd-dr recover plan --method rebuild"),
+                "If the moved data is an old copy, choose a recovery method that does not use it:",
+                ShellCommand("etcd-dr recover run"),
             )
         )
     aside = [match for _, data in wiped for path in data.set_aside if (match := _ASIDE_SUFFIX_PATTERN.search(path))]
@@ -475,12 +470,12 @@ def _move_back_hint(node: str, data: DataState) -> str:
     move_aside = (
         ""
         if data.is_empty
-        else f"mv -- {shlex.quote(member_directory)} {shlex.quote(f'{member_directory}.begun-anew')} && "
+        else f"mv -- {shlex.quote(member_directory)} {shlex.quote(member_directory)}.begun-anew-$(date +%s) && "
     )
     mkdir = "" if data.exists else f"mkdir -m 700 -- {shlex.quote(data.directory)} && "
     return hint(
         f"On {node}, run:",
-        ShellCommand(f"{mkdir}{move_aside}mv -- {shlex.quote(moved[0])} {shlex.quote(member_directory)}"),
+        ShellCommand(f"{mkdir}{move_aside}mv -n -- {shlex.quote(moved[0])} {shlex.quote(member_directory)}"),
     )
 
 

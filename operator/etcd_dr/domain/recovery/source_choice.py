@@ -291,7 +291,7 @@ def _with_log(choice: SnapshotChoice, log_result: LogReadResult | None) -> Snaps
     if log_result.restore_point.changes:
         reasons.append(
             f"the change log adds {format_count(log_result.restore_point.changes, 'change')} to the snapshot, up to "
-            f"{format_timestamp(log_result.restore_point.at)}. To restore only the snapshot, specify --snapshot "
+            f"{format_timestamp(log_result.restore_point.at)}. To restore only the snapshot, select snapshot "
             f"{log_result.snapshot.id}"
         )
     choice = replace(choice, snapshot=log_result.snapshot, log_result=log_result, reasons=(*reasons, *choice.reasons))
@@ -373,8 +373,7 @@ def _explain_no_snapshot(catalog: Catalog, skipped: Sequence[str]) -> str:
         return hint(
             problem,
             next_step,
-            "To use a snapshot that you know is genuine, specify its ID in both flags: --snapshot ID "
-            "--trust-unsigned ID.",
+            "To use a snapshot that you know is genuine, select it by its ID, and add --trust-unsigned ID.",
         )
     if catalog.hidden:
         return hint(
@@ -441,7 +440,7 @@ def _mass_deletion_notes(catalog: Catalog, chosen: Snapshot) -> tuple[str, ...]:
         f"{deletion.percent:.0f}% of all keys were deleted at {deletion.at:%Y-%m-%d %H:%M} UTC. "
         "This snapshot was taken later and does not contain them"
     )
-    return (f"{lost}. To restore the deleted keys, specify --snapshot {pinned_id}",)
+    return (f"{lost}. To restore the deleted keys, select snapshot {pinned_id}",)
 
 
 def _truncate_skipped(skipped: list[str]) -> tuple[str, ...]:

@@ -262,7 +262,7 @@ def _check_start_preconditions(
         if members or manually_started:
             return NO_PRECONDITIONS
         down = [m for m in needs_repair if m.verdict is MemberVerdict.DOWN]
-        reason = f"{_join_names(down)} must be repaired before etcd is started (use --method repair)" if down else ""
+        reason = f"{_join_names(down)} must be repaired before etcd is started" if down else ""
         return (
             confirm_intact
             if uninspected
@@ -275,8 +275,8 @@ def _check_start_preconditions(
         return Preconditions(
             hint(
                 f"cannot verify the cluster, because no client URL is known for {_join_names(awaited)}",
-                "Fix access to the nodes. Alternatively, start etcd manually, and then check the cluster:",
-                ShellCommand("etcd-dr status health"),
+                "Fix access to the nodes. To find the cause, run:",
+                ShellCommand("etcd-dr doctor"),
             )
         )
     could_vote = sum(m.is_voter for m in (*responding, *members, *manually_started))

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
+from itertools import chain
 
 from etcd_dr.domain.kubernetes_version import minor_release, sorted_versions
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.recovery.former_manifests import ETCD
 from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.domain.text import escape_unprintable
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, format_flags, hint
 
 MATCH_VERSION_FLAG = "--match-snapshot-version"
 VERSION_DIFFERS = "kubernetes.version"
@@ -58,12 +60,7 @@ def match_version_hint(comparison: VersionComparison) -> str:
     if comparison.obstacle:
         return f"etcd-dr cannot change the version of the control plane, because {comparison.obstacle}."
     if comparison.installer == "talos":
-        return hint(
-            f"To return to Kubernetes {version}, first set that version in the images of the kubelet, the API server, "
-            "the controller manager, the scheduler and kube-proxy in each node's machine configuration:",
-            ShellCommand("talosctl --nodes NODE edit machineconfig"),
-            "For a new machine, make these changes in the configuration file that it receives.",
-        )
+        return _talos_version_hint(comparison, version)
     guide = _ROLLBACK_GUIDES.get(comparison.installer)
     return hint(
         f"To return to Kubernetes {version}, stop the control plane, and install that version with "
@@ -72,13 +69,39 @@ def match_version_hint(comparison: VersionComparison) -> str:
     )
 
 
+def _talos_version_hint(comparison: VersionComparison, version: str) -> str:
+    configs = comparison.new_machine_configs
+    instruction = (
+        f"To return to Kubernetes {version}, first set that version in the images of the kubelet, the API server, "
+        "the controller manager, the scheduler and kube-proxy in each node's machine configuration."
+    )
+    advice = []
+    if comparison.running.keys() - {step.node for step in configs}:
+        advice.append(hint("For each configured node, run:", ShellCommand("talosctl --nodes NODE edit machineconfig")))
+    if files := sorted({step.file for step in configs if not step.snapshot_id}):
+        advice.append(f"For the new machines, edit {', '.join(files)}, and run the command again.")
+    files_by_snapshot: dict[str, set[str]] = {}
+    for step in configs:
+        if step.snapshot_id:
+            files_by_snapshot.setdefault(step.snapshot_id, set()).add(f"configs-{step.snapshot_id}/{step.file}")
+    if files_by_snapshot:
+        flags = format_flags({"--machine-config": sorted(chain(*files_by_snapshot.values()))})
+        downloads = (
+            ShellCommand(f"etcd-dr snapshot download {snapshot_id} --control-plane-files configs-{snapshot_id}")
+            for snapshot_id in files_by_snapshot
+        )
+        advice.append(hint("For the new machines, extract the stored configurations:", *downloads))
+        advice.append(f"Edit them, and run the command again with `{flags.strip()}`.")
+    return hint(instruction, *advice)
+
+
 def _consistency_hint(comparison: VersionComparison) -> str:
     newest = sorted_versions((*comparison.api_server_versions, *comparison.restored.kubernetes_versions))[-1]
     if comparison.skew_problem:
         return hint(
             "Kubernetes does not support this combination. To make the versions consistent, restore the same data "
             "again on its own version, and then upgrade one minor version at a time.",
-            match_version_hint(comparison),
+            match_version_hint(replace(comparison, new_machine_configs=())),  # No machine is blank by then.
         )
     if not comparison.has_other_kubernetes:
         return "To make the versions consistent, repeat the upgrade that installed this etcd. Then take a snapshot."

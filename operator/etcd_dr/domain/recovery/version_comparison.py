@@ -38,6 +38,7 @@ class VersionComparison:
         kubelets: The current version of each kubelet, or an empty string if it is unknown.
         unconfirmed_kubelets: The kubelets whose version comes from a Node object that may be out of date.
         is_api_running: Whether an API server runs on a cluster that has quorum.
+        new_machine_configs: The configuration that each blank Talos machine receives.
     """
 
     restored: RestoredControlPlane
@@ -49,6 +50,7 @@ class VersionComparison:
     kubelets: Mapping[str, str] = field(default_factory=dict)
     unconfirmed_kubelets: frozenset[str] = frozenset()
     is_api_running: bool = False
+    new_machine_configs: tuple[steps.TalosConfigStep, ...] = ()
 
     @property
     def api_server_versions(self) -> tuple[str, ...]:

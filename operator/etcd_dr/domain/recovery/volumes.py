@@ -60,9 +60,7 @@ _SUMMARY = "reattach the volumes of the deleted PVCs"
 _LIST_VOLUMES_HINT = hint(
     "Check for Released volumes, which may still contain all data:",
     ShellCommand("kubectl get persistentvolumes"),
-    "To let etcd-dr check the volumes, grant it permission:",
-    ShellCommand("kubectl create clusterrole etcd-dr-volumes --verb=get,list,patch --resource=persistentvolumes"),
-    ShellCommand("kubectl create clusterrolebinding etcd-dr-volumes --clusterrole=etcd-dr-volumes --user=USER"),
+    "To let etcd-dr check the volumes, grant it the permissions in `etcd-dr docs pod-support/permissions`.",
 )
 
 
@@ -268,7 +266,7 @@ class VolumeReservation:
             yield (
                 f"PVC {volume.claim} has been bound to several volumes: {volume}, {', '.join(map(str, others))}. "
                 "etcd-dr cannot determine which volume has the latest data, because a newer volume may be "
-                "empty. Select the correct volume with --volume"
+                "empty. Select the correct volume with `etcd-dr recover run --volume NAME`"
             )
         if (member := self._members[volume.pod]) not in self.rebootstrapped_members and not _has_no_data(member):
             yield (f"{member.name} may have newer data on its current volume than on its previous volume {volume}")
@@ -382,7 +380,8 @@ class VolumeReservation:
         if self.selected_volumes:
             return ""
         abandoned_messages = (
-            f"{volume} is marked as abandoned ({volume.abandoned_by}). To use it anyway, specify --volume {volume.name}"
+            f"{volume} is marked as abandoned ({volume.abandoned_by}). To use it anyway, run "
+            f"`etcd-dr recover run --volume {volume.name}`"
             for volume in self.released_volumes
         )
         return "; ".join(abandoned_messages) or f"{self._report} has no Released volumes"

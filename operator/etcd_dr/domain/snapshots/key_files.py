@@ -161,5 +161,5 @@ def _key_recovery_hint(working_file: str | None, others: Iterable[Manifest]) -> 
     return hint(
         f"Find an earlier copy of the file. {instructions} Export the Secrets that are still readable, and keep "
         "them in a safe place:",
-        ShellCommand("kubectl get secrets -A -o yaml > secrets.yaml"),
+        ShellCommand('kubectl get secrets -A -o yaml > "$(mktemp exported-secrets.XXXXXX)"'),
     )

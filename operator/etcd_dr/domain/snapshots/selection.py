@@ -111,7 +111,7 @@ def parse_selector(text: str) -> Selector:
             "invalid snapshot: expected a snapshot ID, latest or latest-verified",
             subject=repr(text[:80]),
             next_step=hint(
-                "Use --at to select a time, or --revision to select a revision. To find an ID, list the snapshots:",
+                "To find an ID, list the snapshots:",
                 ShellCommand("etcd-dr snapshot list"),
             ),
         )

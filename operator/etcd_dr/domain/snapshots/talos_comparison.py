@@ -126,9 +126,8 @@ def _unreadable_secrets(nodes: Iterable[str], problem: str) -> EnvironmentDiffer
 def _original_secrets_hint(files_snapshot_id: str) -> str:
     advice = hint(
         "Check that the nodes and the store belong to the same cluster. If they do, use machine configurations with the "
-        "original secrets. For machines in maintenance mode, specify the files with --machine-config. For configured "
-        "nodes, see:",
-        ShellCommand("etcd-dr docs recover-talos"),
+        "original secrets. See:",
+        ShellCommand("etcd-dr docs recover-talos/the-nodes-have-other-secrets-than-the-snapshot"),
     )
     if not files_snapshot_id:
         return advice
@@ -156,9 +155,7 @@ def check_firewalls(
             summary=f"the ingress firewall closes etcd's port 2379 or 2380 ({'; '.join(blocked)}), so the members "
             "could not join",
             before=hint(
-                "Add these addresses to the NetworkRuleConfig for both ports. On a configured node, run:",
-                ShellCommand("talosctl edit machineconfig --nodes NODE"),
-                "For a new machine, edit its configuration and specify the file with --machine-config. See:",
-                ShellCommand("etcd-dr docs recover-talos"),
+                "Add these addresses to the NetworkRuleConfig for both ports. See:",
+                ShellCommand("etcd-dr docs recover-talos/the-firewall-blocks-a-new-address"),
             ),
         )

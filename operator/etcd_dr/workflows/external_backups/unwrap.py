@@ -277,7 +277,7 @@ class _Unwrapper:
                 raise FileUnreadable(
                     "the path is not a regular file",
                     subject=self.name,
-                    next_step=hint("Save the data to a regular file first:", ShellCommand("cat PIPE > FILE")),
+                    next_step=hint("Save the data to a regular file first:", ShellCommand("cat PIPE > NEW-FILE")),
                 )
         with _translate_read_errors(self.name, path), path.open("rb") as file:
             file_stat = os.fstat(file.fileno())

@@ -82,9 +82,7 @@ def open_examined(path: Path, *, name: str, taken_at: datetime | None, context: 
             else "cannot read the complete database",
             subject=name,
             next_step=hint(
-                "List all problems in the file:",
-                ShellCommand(f"etcd-dr snapshot status {name}"),
-                "Or choose another snapshot:",
+                "Choose another snapshot:",
                 ShellCommand("etcd-dr snapshot list"),
             ),
         )
@@ -146,7 +144,5 @@ def open_live_snapshot(dependencies: LiveSnapshotDependencies) -> Iterator[OpenD
         next_step=hint(
             "Check the members:",
             ShellCommand("etcd-dr status health"),
-            "Or choose a stored snapshot:",
-            ShellCommand("etcd-dr snapshot list"),
         ),
     )

@@ -135,10 +135,7 @@ class _TalosApiMemberClient:
                 next_step=hint(
                     "Talos gives up joining the etcd cluster after 30 minutes. To make it try again, reboot the node:",
                     ShellCommand(f"talosctl reboot --nodes {self.place}"),
-                    "Then resume the recovery.",
-                    "On Talos 1.13 and earlier, a failed join can leave an entry in the etcd member list that "
-                    "blocks further attempts. To check for such an entry, run:",
-                    ShellCommand("etcd-dr doctor"),
+                    "Then resume the recovery. If the join fails again, run `etcd-dr doctor`.",
                 ),
                 context={"service_text": talos.etcd.latest_event_message},
             )
@@ -554,9 +551,6 @@ def _check_quota(step: steps.DisarmAlarmsStep, execution: RecoveryExecution) -> 
                 "would raise the alarm again",
                 subject=name,
                 next_step=hint(
-                    "Either compact the database to remove old revisions, or increase the quota.",
-                    "To let etcd-dr compact the database, configure access to the etcd API (etcd.endpoints, "
-                    "etcd.cacert, etcd.cert and etcd.key) in addition to the talos section. Then create a new plan.",
                     "To increase the quota, set cluster.etcd.extraArgs.quota-backend-bytes and reboot the nodes one "
                     "at a time:",
                     ShellCommand(f"talosctl -n {name} edit machineconfig"),

@@ -199,8 +199,6 @@ def abort_recovery(
                     "Rolling back the recovery would discard all writes made since it finished. The old data is "
                     "still set aside on the nodes. For details, see the report:",
                     ShellCommand(f"etcd-dr recover status {recovery_id}"),
-                    "To check the current state of the cluster, run:",
-                    ShellCommand("etcd-dr status"),
                 ),
                 context={"state": state.value},
             )

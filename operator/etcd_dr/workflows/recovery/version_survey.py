@@ -119,7 +119,8 @@ class _VersionSurvey:
             return None
 
         recorded = _recorded_control_plane(self.snapshot, self.plan)
-        comparison = VersionComparison(recorded, running, "kubeadm" if has_static_pods else self._other_installer)
+        installer = "kubeadm" if has_static_pods else self._other_installer
+        comparison = VersionComparison(recorded, running, installer, new_machine_configs=tuple(self.plan.config_steps))
         try:
             if comparison.differs or self._may_have_other_version:
                 comparison = replace(comparison, restored=self._download())

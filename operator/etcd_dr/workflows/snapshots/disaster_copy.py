@@ -84,11 +84,7 @@ def open_best_copy(addresses: Sequence[str], *, dependencies: DisasterCopyDepend
             problems = "; ".join(f"{copy.address}: {copy.problem}" for copy in copies)
             raise NoUsableMember(
                 f"cannot copy an intact database from any node (tried {format_count(len(copies), 'node')}): {problems}",
-                next_step=hint(
-                    "Diagnose the nodes, and list the existing snapshots:",
-                    ShellCommand("etcd-dr doctor"),
-                    ShellCommand("etcd-dr snapshot list"),
-                ),
+                next_step=hint("Diagnose the nodes:", ShellCommand("etcd-dr doctor")),
                 context={copy.address: copy.problem for copy in copies},
             )
         for copy in copies:

@@ -60,8 +60,7 @@ def restore_instructions(
     else:
         note = (
             f"etcd {version} cannot bump the revision, so Kubernetes watchers and caches will miss changes. "
-            "Download the file with --with-revision-bump. Alternatively, restore it with etcd 3.4.27, 3.5.10 or later, "
-            f"and add --bump-revision {bump} --mark-compacted."
+            "Download the file with --with-revision-bump."
         )
     topology = snapshot.manifest.topology
     token = f"restored-{now:%Y%m%dT%H%M%SZ}"
@@ -91,12 +90,12 @@ def _platform_restore_command(
     if "k0s_backup_" in (manifest.source.original_name or "") or (server is not None and server.distribution is K0S):
         return (
             (
-                f"cp {quote(str(file))} k0s/etcd-snapshot.db && (cd k0s && tar -czf ../raised.tar.gz *) && "
-                "k0s restore raised.tar.gz"
+                f"(set -C; cat {quote(str(file))} > k0s/etcd-snapshot.db && cd k0s && tar -czf - * > ../raised.tar.gz) "
+                "&& k0s restore raised.tar.gz"
             ),
             (
-                "Run this command on a new controller, with the backup extracted to k0s/. Then rejoin the other "
-                "controllers. For the full procedure, see `etcd-dr docs restore-an-external-backup`."
+                "Run this command on a new controller, after extracting all of the backup except etcd-snapshot.db to "
+                "k0s/. Then rejoin the other controllers. See `etcd-dr docs restore-an-external-backup`."
             ),
         )
     server = server or _detect_server(file, manifest)

@@ -58,8 +58,6 @@ def check_cluster(
             next_step=hint(
                 "Find out why no member is responding:",
                 ShellCommand("etcd-dr status health"),
-                "To check a snapshot instead of the members, run:",
-                ShellCommand(f"etcd-dr upgrade check --to {requested_version} --from latest"),
             ),
         )
     _reject_older_version(target_release, running, requested_version=requested_version)

@@ -200,8 +200,6 @@ def _no_source_error(target_release: UpgradeTarget, *, has_node_access: bool) ->
         next_step=hint(
             "Find out why the members' files cannot be read:",
             ShellCommand(f"etcd-dr upgrade check --to {target_release}"),
-            "Alternatively, take a snapshot:",
-            ShellCommand("etcd-dr snapshot save"),
         ),
     )
 
