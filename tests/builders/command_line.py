@@ -18,10 +18,11 @@ from unittest.mock import patch
 
 import click
 
+from builders.advice import assert_advice_works
 from etcd_dr.cli.command import ProgramCall
 from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.process import Process
-from etcd_dr.cli.program import parse_and_run, run
+from etcd_dr.cli.program import execute, parse_and_run
 
 
 class FakeStream(io.StringIO):
@@ -79,7 +80,10 @@ class CommandLine:
         environment: Mapping[str, str] | None = None,
         stderr_is_terminal: bool = False,
     ) -> CommandResult:
-        """Run a command. If `stdin` is set, standard input is a terminal at which the user types that text."""
+        """Run a command, and check the advice that it prints.
+
+        If `stdin` is set, standard input is a terminal at which the user types that text.
+        """
         out = FakeStream()
         err = FakeStream(is_terminal=stderr_is_terminal)
         process = Process(
@@ -89,7 +93,9 @@ class CommandLine:
             stderr=err,
             default_config_paths=(self.directory / "etcd-dr.yaml",),
         )
-        status = run([str(argument) for argument in arguments], process)
+        call = ProgramCall(process, [str(argument) for argument in arguments])
+        status = execute(call)
+        assert_advice_works(call, out.getvalue(), err.getvalue())
         return CommandResult(status, out.getvalue(), err.getvalue())
 
 

@@ -1,6 +1,7 @@
 """`etcd-dr restore` on a real etcd: with configured local nodes, and with a node that is detected over ssh."""
 
 import os
+import shlex
 from collections.abc import Callable
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 
 from builders.command_line import CommandLine
 from builders.restore_output import assert_concise
+from etcd_dr.hints import hint_commands
 from real.kubeadm.user import Transcript, answer_prompts
 from real.local_nodes import PROGRAM, LocalNodes
 from real.peers import systemctl
@@ -129,6 +131,21 @@ def test_method_that_loses_less_is_offered_first(make_nodes: Callable[[int], Loc
     assert result.status == 0, result.output
     assert result.prompts == ["method", "plan"], result.output
     assert_concise(result.output, max_lines=60)  # The list of methods needs additional lines.
+    assert has_key(nodes.cluster, b"/late")
+
+
+def test_advice_for_an_unattended_restore_keeps_the_data_of_the_survivor(
+    make_nodes: Callable[[int], LocalNodes], tmp_path: Path
+) -> None:
+    nodes = make_nodes(3)
+    nodes.wipe("m2", "m3")
+    file = tmp_path / "saved-plan.json"
+
+    plan, run, _ = hint_commands(nodes.cli("restore", "--yes", "-o", "json").error["next_step"])
+    file.write_text(nodes.cli(*shlex.split(plan.partition(" > ")[0])[1:]).out)
+    result = nodes.cli(*shlex.split(run.replace("NEW-FILE", str(file)))[1:])
+
+    assert result.status == 0, result.err
     assert has_key(nodes.cluster, b"/late")
 
 

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+from pathlib import Path
+
 import pytest
 
 from builders.upgrade import cluster_objects
 from builders.workloads import SYSTEM_NAMESPACES, entry, node, volume
+from etcd_dr.hints import hint_commands
 from real.peers.talos.kubernetes_data import write_kubernetes_data
 from real.peers.talos.talosctl_program import run_talosctl
 from real.talos_harness import SAVED_VALUE
-from real.talos_site import Site
+from real.talos_site import Site, new_node
 
 pytestmark = pytest.mark.suite("talos")
 
@@ -64,6 +69,26 @@ def test_refuses_data_from_a_much_older_kubernetes_and_gives_the_talos_procedure
     assert "edit machineconfig" in error["next_step"]
     assert "1.28.2" in site("snapshot", "list").out
     assert "1.28.2" in site("snapshot", "show").out
+
+
+def test_advice_for_a_blank_machine_resolves_the_version_difference(talos_simulator, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    site = Site(talos_simulator(nodes=1), tmp_path)
+    write_kubernetes_data(site.simulator)
+    key = b"/registry/pods/kube-system/kube-apiserver-cp1"
+    site.simulator.put(key, cluster_objects({"cp1": "1.28.2"})[key])
+    site.back_up()
+    site.lose_everything()
+    machine = new_node(site.simulator.add_blank_machine(), "talos-1")
+
+    advice = site.restore(machine).error["next_step"]
+    [download] = hint_commands(advice)
+    site.cli(*shlex.split(download)[1:])
+    config = Path(re.findall(r"--machine-config ([^`]+)", advice)[0])
+    config.write_text(re.sub(r"(/kube[\w-]+):v[\d.]+", r"\1:v1.28.2", config.read_text()))
+    result = site.restore(machine, "--machine-config", config)
+
+    assert result.status == 0, result.err
 
 
 def test_restores_over_an_empty_cluster_that_automation_has_bootstrapped(talos_simulator, tmp_path):

@@ -57,7 +57,9 @@ def test_wrong_encryption_key_is_found_by_a_drill_and_before_the_wipe(talos_simu
     boot_id = machine.boot_id
     access = ("--talosconfig", simulator.talosconfig())
 
-    assert "can decrypt 0 of 1" in site("drill", "run", *access).out
+    drill = site("drill", "run", *access).out
+    assert "can decrypt 0 of 1" in drill
+    assert ("contains a working file" in drill) is (role == "os:admin")
     for arguments in (["--dry-run"], ["latest", "--allow-data-loss", "--yes"]):
         result = site("restore", *arguments, *access)
         assert "could not read its Secrets" in result.out + result.err

@@ -164,7 +164,7 @@ def test_member_restore_commands_form_one_cluster(snapshot_cli: SnapshotCommands
             "k3s server --cluster-reset --etcd-s3=false --cluster-reset-restore-path={}",
             id="k3s",
         ),
-        pytest.param("k0s_backup_2026-08-20T03_00_00_000Z.db", "cp {} k0s/etcd-snapshot.db && ", id="k0s"),
+        pytest.param("k0s_backup_2026-08-20T03_00_00_000Z.db", "(set -C; cat {} > k0s/etcd-snapshot.db && ", id="k0s"),
         pytest.param(
             "prod-2026-08-20T03:00:00Z.snap", "talosctl -e NODE -n NODE bootstrap --recover-from={}", id="Talos"
         ),

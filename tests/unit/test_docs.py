@@ -17,7 +17,9 @@ import pytest
 import yaml
 from pydantic import ValidationError
 
+from builders.advice import foreign_flags
 from builders.command_line import parse_command_line
+from builders.file_writes import overwritten_files
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.cli.command import load_command
 from etcd_dr.cli.command_table import COMMANDS, subcommands_of
@@ -105,6 +107,12 @@ MODULE = re.compile(
 )
 DOTTED_KEY = re.compile(r"`([a-z_]+(?:\.[a-z_]+)+)(?:: [^`]*)?`")
 
+SHELL_BLOCK = re.compile(r"```sh\n(.*?)```", re.DOTALL)
+RUN_IN_EMPTY_DIRECTORY = ("recovery_page.py", "restore-without-etcd-dr.md")
+NOT_SUGGESTIONS = ("basename cat chmod", "Specify a snapshot created by")
+INSTALLS_OWN_FILE = re.compile(r"<<END|etcd-dr (completion|config systemd-unit) ")
+"""Matches the setup commands whose purpose is to write the configuration, unit or completion script of etcd-dr."""
+
 YAML_BLOCK = re.compile(r"^```yaml\n(.*?)^```", re.DOTALL | re.MULTILINE)
 JSON_REFERENCE_PAGES = ("json-output.md", "stored-records.md")
 NOT_CONFIG_KEYS = {
@@ -142,7 +150,12 @@ def command_problem(words: list[str], *, is_code: bool) -> str:
     return f"{entry.name} has no {', '.join(sorted(unknown))}" if unknown else ""
 
 
-def string_literals(path: Path) -> Iterator[str]:
+@cache
+def string_literals(path: Path) -> tuple[str, ...]:
+    return tuple(_string_literals(path))
+
+
+def _string_literals(path: Path) -> Iterator[str]:
     """Yield the strings of a module, except docstrings. A NUL character replaces each f-string placeholder."""
     tree = ast.parse(path.read_text(encoding="utf-8"))
     parts = {part for node in ast.walk(tree) if isinstance(node, ast.JoinedStr) for part in node.values}
@@ -199,6 +212,43 @@ def test_parser_accepts_every_suggested_command() -> None:
     }
     assert len(errors) > 100
     assert {location: error for location, error in errors.items() if error} == {}
+
+
+def test_no_suggested_command_can_overwrite_a_file() -> None:
+    """Strings with several lines are scripts that etcd-dr runs itself."""
+    violations = [
+        (path.name, text)
+        for path in SOURCES
+        if path.name not in RUN_IN_EMPTY_DIRECTORY
+        for text in string_literals(path)
+        if "\n" not in text and not text.startswith(NOT_SUGGESTIONS) and overwritten_files(text)
+    ]
+
+    assert violations == []
+
+
+def test_no_command_in_the_manual_can_overwrite_a_file() -> None:
+    def overwriting_commands(text: str) -> list[str]:
+        lines = "".join(SHELL_BLOCK.findall(text)).splitlines()
+        return [line for line in lines if overwritten_files(line) and not INSTALLS_OWN_FILE.search(line)]
+
+    assert (
+        find_problems([page for page in PAGES if page.name not in RUN_IN_EMPTY_DIRECTORY], overwriting_commands) == []
+    )
+
+
+def test_recovery_rules_recommend_no_flag_that_only_recover_plan_accepts() -> None:
+    """`restore` prints the same texts, and most scenarios call these rules without the CLI."""
+    violations = [
+        (path.name, flag)
+        for path in SOURCES
+        if path.parent.name in ("recovery", "nodes", "workloads") and path.parents[1].name == "domain"
+        for text in string_literals(path)
+        for flag in foreign_flags(text, "restore")
+        if load_command("recover plan").find_option(flag)
+    ]
+
+    assert violations == []
 
 
 def test_commands_are_not_embedded_in_sentences() -> None:

@@ -60,12 +60,6 @@ HTTP_DEFRAG = "etcdctl --endpoints=http://m1 defrag"
         ),
         pytest.param(
             WITH_OPTIONS,
-            "etcd-dr snapshot verify x",
-            f"etcd-dr snapshot verify {TARGET_FLAGS} --identity key x",
-            id="identities",
-        ),
-        pytest.param(
-            WITH_OPTIONS,
             "etcd-dr operator",
             "etcd-dr operator --config '/my file'",
             id="operator gets only the config file",
@@ -148,6 +142,12 @@ def test_command_is_unchanged_if_no_option_applies(completer: HintCompleter, lin
     text = hint("Run:", ShellCommand(line))
 
     assert completer.complete(text) == text
+
+
+def test_saved_plan_is_run_without_the_flags_that_created_it() -> None:
+    completer = HintCompleter(flags_by_command={"recover run": ["--new-node cp1=10.0.0.9"]})
+
+    assert completer.complete_command("etcd-dr recover run --plan a") == "etcd-dr recover run --plan a"
 
 
 def test_sentences_are_not_changed() -> None:

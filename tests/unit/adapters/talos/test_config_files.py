@@ -61,3 +61,29 @@ def test_directory_may_have_other_files_but_no_broken_ones(tmp_path):
     (tmp_path / "cp2.yaml").write_bytes(BROKEN_FILES["not valid YAML"])
     with pytest.raises(ConfigError, match="cp2"):
         read_config_files([tmp_path])
+
+
+def resource(spec: object, resource_id: str = "v1alpha1") -> dict[str, object]:
+    return {
+        "node": "10.0.0.1",
+        "metadata": {"type": "MachineConfigs.config.talos.dev", "id": resource_id},
+        "spec": spec,
+    }
+
+
+@pytest.mark.parametrize("spec", [CONFIG.decode(), yaml.safe_load(CONFIG)], ids=["text", "mapping"])
+def test_reads_the_active_configuration_from_the_output_of_talosctl_get(tmp_path, spec):
+    path = tmp_path / "cp1.yaml"
+    path.write_text(yaml.safe_dump_all([resource("machine: {}", "persistent"), resource(spec)]))
+
+    [body] = read_config_files([path]).values()
+
+    assert yaml.safe_load(body) == yaml.safe_load(CONFIG)
+
+
+def test_rejects_the_output_for_several_nodes(tmp_path):
+    path = tmp_path / "all.yaml"
+    path.write_text(yaml.safe_dump_all([resource(CONFIG.decode())] * 2))
+
+    with pytest.raises(ConfigError, match="several nodes"):
+        read_config_files([path])
