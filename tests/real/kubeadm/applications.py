@@ -19,16 +19,20 @@ IMAGES = {version: f"{REGISTRY}/db:{version}" for version in (16, 17)}
 _CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "volumeName": "orders"}
 
 
+def import_images(site: ProductionSite, node: str, busybox: Path) -> None:
+    for version, name in IMAGES.items():
+        file = site.network.directory / "version"
+        file.write_text(str(version))
+        layer = {"/bin/busybox": busybox, "/bin/cat": busybox, "/bin/sleep": busybox, "/version": file}
+        image = pack(file.with_suffix(".tar"), name=name, layers=[layer], config={"Entrypoint": ["/bin/busybox"]})
+        site.cluster.import_image(node, image)
+
+
 class Applications:
     def __init__(self, site: ProductionSite, node: str, busybox: Path):
         self._site = site
         self._data = site.cluster.machines[node].disk / "var/lib/applications"
-        for version, name in IMAGES.items():
-            file = site.network.directory / "version"
-            file.write_text(str(version))
-            layer = {"/bin/busybox": busybox, "/bin/cat": busybox, "/bin/sleep": busybox, "/version": file}
-            image = pack(file.with_suffix(".tar"), name=name, layers=[layer], config={"Entrypoint": ["/bin/busybox"]})
-            site.cluster.import_image(node, image)
+        import_images(site, node, busybox)
         schedule = f"0 {(datetime.now(UTC) - timedelta(hours=2)).hour} * * *"
         template = Template(Path(__file__).with_suffix(".yaml").read_text())
         self._create(template.substitute(node=node, image=IMAGES[16], schedule=schedule))
