@@ -208,8 +208,9 @@ replicas: auto
 strategy: {}
 # PodDisruptionBudget for the operator. Applies only if there are multiple replicas.
 podDisruptionBudget:
-  # Create a PodDisruptionBudget that allows at most one unavailable replica.
-  enabled: true
+  # Create a PodDisruptionBudget that allows at most one unavailable replica. It blocks a drain if no other node can
+  # run the operator, as in a cluster with one control-plane node.
+  enabled: false
 # Annotations to add to the pods.
 podAnnotations: {}
 # Labels to add to the pods.

@@ -75,7 +75,7 @@ def test_signing_keys_survive_upgrades_and_reinstallation(any_version_cluster: H
 def test_release_can_be_installed_upgraded_and_uninstalled(cluster: HelmCluster) -> None:
     release = ("etcd-dr", CHART, "--values", TALOS, "--set", "talos.serviceAccount=false")
 
-    cluster.helm("install", *release)
+    cluster.helm("install", *release, "--set", "podDisruptionBudget.enabled=true")
     kinds = {manifest["kind"] for manifest in cluster.get("all,pdb,networkpolicy,role,rolebinding")["items"]}
     assert {"Deployment", "Service", "PodDisruptionBudget", "NetworkPolicy", "Role", "RoleBinding"} <= kinds
     assert cluster.get("deployment", "etcd-dr")["spec"]["replicas"] == 2

@@ -285,8 +285,15 @@ def test_chooses_the_replica_count_and_update_strategy(
     assert spec["replicas"] == replicas
     assert spec["strategy"] == strategy
     assert rendered.pod["automountServiceAccountToken"] is (overrides.get("config.kubernetes") is not None)
-    assert ("PodDisruptionBudget" in rendered) is (replicas > 1)
+    assert "PodDisruptionBudget" not in rendered
     assert ("podAntiAffinity" in rendered.pod.get("affinity", {})) is (replicas > 1)
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_requested_disruption_budget_needs_several_replicas(chart: Chart, replicas: int) -> None:
+    overrides = {"config.kubernetes": {}, "replicas": replicas, "podDisruptionBudget.enabled": True}
+
+    assert ("PodDisruptionBudget" in chart.render(HOST_CERTIFICATES, overrides)) is (replicas > 1)
 
 
 @pytest.mark.parametrize(

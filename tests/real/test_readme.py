@@ -47,7 +47,7 @@ _RELEASE = Release(__version__, commit="", committed_at=0, registry="ghcr.io/etc
 # directly.
 _HELM = """\
 case $1 in
-  install) shift; {helm} template "$@" --no-hooks --kube-version 1.34 --set podDisruptionBudget.enabled=false > rendered.yaml
+  install) shift; {helm} template "$@" --no-hooks --kube-version 1.34 > rendered.yaml
     kubectl apply --validate=false -f rendered.yaml ;;
   test) for _ in $(seq 100); do kubectl get --raw /apis/etcd-dr.io/v1alpha1 > /dev/null 2>&1 && exit; sleep 0.1; done ;;
 esac"""

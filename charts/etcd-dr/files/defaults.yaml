@@ -67,7 +67,7 @@ serviceAccount:
 serviceAccount.annotations: {}
 strategy: {}
 podDisruptionBudget:
-  enabled: true
+  enabled: false
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}

@@ -9,6 +9,9 @@ metadata:
   labels: {{- include "etcd-dr.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
+  {{- if semverCompare ">=1.27-0" .Capabilities.KubeVersion.Version }}
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  {{- end }}
   selector:
     matchLabels: {{- include "etcd-dr.selector" . | nindent 6 }}
 {{- end }}
