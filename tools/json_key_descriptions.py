@@ -413,6 +413,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         ),
         "report": "the report that is stored with the journal; if it has `ended_at`, it describes a past state",
         "report.workloads": "as in `restore --dry-run`; null after an abort",
+        "report.advice": "general advice, which the screen omits",
         "report.still_out": "members that the finished recovery did not restore",
         "report.real_loss_revisions": (
             "the number of discarded revisions, or null if it is unknown; never a lower bound"

@@ -52,7 +52,7 @@ def visible_text(output: str) -> str:
 def assert_concise(output: str, *, max_lines: int = MAX_LINES) -> None:
     """Assert that the output of a complete recovery is short and has no repetition. Lines must not be wrapped."""
     text = _WAIT_NOTICE.sub("", visible_text(output))  # The number of these lines depends on the machine's speed.
-    next_steps = text[text.index("Remaining manual steps") :]
+    next_steps = text.partition("Remaining manual steps")[2]
     assert repeated_statements(text) == [], text
     assert len(text.splitlines()) <= max_lines, text
     assert len(next_steps.splitlines()) <= MAX_NEXT_STEP_LINES, text

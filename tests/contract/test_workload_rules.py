@@ -29,7 +29,7 @@ from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.node_objects import CONTROL_PLANE_LABEL, MachineName
 from etcd_dr.domain.workloads.analysis import AnalysisOptions, RecordSelector, analyze
 from etcd_dr.domain.workloads.states import ComparedRecords
-from etcd_dr.domain.workloads.summary import summary_lines
+from etcd_dr.domain.workloads.summary import follow_up_tasks, summary_lines
 from fakes.loopback import client_tls
 
 NOW = datetime(2026, 8, 20, 4, 30, tzinfo=UTC)
@@ -385,6 +385,25 @@ def test_downgrade_of_an_operators_pod_is_named(restore):
 )
 def test_reverted_suspension_is_named(restore, kind, field):
     assert restore([make(kind, "a")], [make(kind, "a", spec={field: True})]) == ["suspension.reverted a"]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_named"),
+    [
+        pytest.param({"etcd-dr/config": "1"}, {"etcd-dr/config": "2"}, True, id="reconfigured"),
+        pytest.param(None, {"etcd-dr/config": "1"}, True, id="installed"),
+        pytest.param({"etcd-dr/config": "1"}, {"etcd-dr/config": "1", "restartedAt": "now"}, False, id="restarted"),
+        pytest.param({"config": "1"}, {"config": "2"}, False, id="another application"),
+    ],
+)
+def test_reverted_settings_of_the_operator_are_named(restore, before, after, is_named):
+    old, new = (
+        [make("Deployment", "a", spec={"template": {"metadata": {"annotations": annotations}}})] if annotations else []
+        for annotations in (before, after)
+    )
+
+    assert restore(old, new) == ["operator.reverted a"] * is_named
+    assert len([*follow_up_tasks(restore.impact, source_flags="")]) == is_named
 
 
 def test_effects_are_ranked_by_harm_and_encrypted_objects_are_unknown(restore):

@@ -88,7 +88,7 @@ def rebuild_on_blank_machines(site: ProductionSite, user: User) -> None:
     result = user.run_in_terminal(f"{CREDENTIALS}\n{REPLACE_MACHINES.replace('--new-node cp', '--new-node new')}")
 
     assert result.status == 0, result.output
-    assert result.prompts == ["addresses", "lost", "lost", "lost", "condition", "plan"]
+    assert result.prompts == ["addresses", "lost", "condition", "plan"]
     assert "pods.policy.example.com (pods in pod-network)" in " ".join(visible_text(result.output).split())
     assert last_report(user)["kubernetes"]["pod_ran_on"] == "new1"
     site.assert_same_cluster({"new1": "cp1", "new2": "cp2", "new3": "cp3"})

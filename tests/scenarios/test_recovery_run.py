@@ -100,7 +100,7 @@ def test_recovery_writes_a_report_and_deletes_unencrypted_databases(recovery: Re
     assert report["real_loss_revisions"] == 500
     assert report["recovery_seconds"] == outcome.report.recovery_seconds
     assert report["recovery_seconds"] > 0
-    advice = [line.strip() for text in plan.afterwards for line in text.splitlines()]
+    advice = [line.strip() for text in (*plan.afterwards, *outcome.report.advice) for line in text.splitlines()]
     assert all(line in page for line in ("500 revisions", *advice))
     assert [path.name for path in (local_directory(recovery) / "work").rglob("*") if path.is_file()] == [".held"]
     assert {f"{folder}{name}" for name in ("plan.json", "report.md", "journal/000001.json")} <= set(recovery.store.keys)

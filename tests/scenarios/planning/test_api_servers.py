@@ -86,7 +86,7 @@ def test_names_an_api_server_without_access(planning: PlanningHarness, platform:
 
     for text in (plan.chosen.warnings[-1], plan.afterwards[0], plan.kubernetes_gap):
         assert "api1 (10.0.1.1)" in text
-    assert any("Restart the kubelet" in task for task in plan.afterwards)
+    assert len(plan.afterwards) == 1
 
 
 def test_unreachable_api_server_is_not_a_member(planning: PlanningHarness) -> None:

@@ -144,27 +144,6 @@ def test_single_voter_is_not_plural(planning: PlanningHarness, is_running: bool)
     assert "voting members" not in planning.assess().assessment.reason
 
 
-@pytest.mark.parametrize(
-    ("platform", "writers", "wiped", "is_mentioned"),
-    [
-        pytest.param("static-pod", {"kube-apiserver": True}, ALL_MEMBERS, True, id="restore of static pods"),
-        pytest.param("systemd", {"kube-apiserver": True}, ALL_MEMBERS, True, id="restore of systemd units"),
-        pytest.param("systemd", {}, ALL_MEMBERS, False, id="restore without Kubernetes"),
-        pytest.param("static-pod", {"kube-apiserver": True}, ("cp1", "cp2"), False, id="rebuild"),
-    ],
-)
-def test_restore_of_kubernetes_mentions_the_rollback_of_our_helm_release(
-    planning: PlanningHarness, platform: str, writers: dict[str, bool], wiped: tuple[str, ...], is_mentioned: bool
-) -> None:
-    planning.set_platform(platform)
-    for node in planning.plane.nodes:
-        node.writers = writers
-    planning.save_snapshot()
-    planning.wipe(*wiped)
-
-    assert any("Helm release" in line for line in planning.plan().afterwards) is is_mentioned
-
-
 @pytest.fixture(params=["running", "stopped"])
 def emptied_majority(planning: PlanningHarness, request: pytest.FixtureRequest) -> PlanningHarness:
     """A cluster without quorum. cp1 and cp2 were bootstrapped again empty, and cp3 still has the original data."""

@@ -11,6 +11,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.candidate import MissingCompanions, PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.general_advice import general_advice
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.planner import build_plan
 from etcd_dr.domain.recovery.steps import BuildData, RemoveAddresses, TakeSnapshot, VerifyCluster
@@ -136,9 +137,21 @@ def test_suggests_a_snapshot_after_a_manual_restore(planning: PlanningHarness) -
 # Other follow-up tasks
 
 
-def test_only_a_restore_rolls_back_the_helm_release(survivor: RecoverySituation) -> None:
-    assert "Helm release" in " ".join(plan_method(survivor, RecoveryMethod.RESTORE).afterwards)
-    assert "Helm release" not in " ".join(plan_method(survivor, RecoveryMethod.REBUILD).afterwards)
+@pytest.mark.parametrize(
+    ("method", "stores_kubernetes", "is_mentioned"),
+    [
+        (RecoveryMethod.RESTORE, True, True),
+        (RecoveryMethod.RESTORE, False, False),
+        (RecoveryMethod.REBUILD, True, False),
+    ],
+)
+def test_only_a_restore_of_kubernetes_rolls_back_the_helm_release(survivor, method, stores_kubernetes, is_mentioned):
+    plan = plan_method(survivor, method)
+
+    advice = " ".join(general_advice(plan, safety_snapshot={}, has_old_data=True, stores_kubernetes=stores_kubernetes))
+
+    assert ("Helm release" in advice) is is_mentioned
+    assert f".etcd-dr-{plan.recovery_id}" in advice
 
 
 def test_suggests_deleting_a_replaced_volume(planning: PlanningHarness) -> None:

@@ -51,28 +51,7 @@ def test_restores_the_snapshot_when_all_disks_are_lost(planning: PlanningHarness
     assert result.recommended.expected_seconds is not None
     restore = result.candidate(RecoveryMethod.RESTORE)
     assert "data disk is mounted on cp1, cp2, cp3" in restore.reasons[0]
-    assert_contains_in_order(
-        " ".join(result.plan.afterwards),
-        "kubelet on each worker node",
-        "131115",
-        "operators",
-        "kube-apiserver",
-        "118501",
-    )
-
-
-def test_follow_up_advice_does_not_mention_old_data_if_none_exists(planning: PlanningHarness) -> None:
-    snapshot_id = planning.save_snapshot()
-    planning.wipe(*ALL_MEMBERS)
-
-    result = planning.assess()
-
-    assert result.quorum is QuorumStatus.LOST_FOR_GOOD
-    assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
-    assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
-    assert result.recommended.target == snapshot_id
-    assert not any("old data" in advice for advice in result.plan.afterwards)
+    assert result.plan.afterwards == ()
 
 
 def test_lists_all_methods_as_impossible_without_data_or_snapshots(planning: PlanningHarness) -> None:
@@ -340,6 +319,7 @@ def test_follow_up_advice_starts_with_the_skipped_revision_bump(planning: Planni
 
     assert [step.bump_revision for step in result.steps(BuildData)] == [0, 0, 0]
     assert "--no-bump" in result.plan.afterwards[0]
+    assert "restart kubelet" in result.plan.afterwards[1]
 
 
 def test_unreachable_members_must_be_declared_lost(planning: PlanningHarness) -> None:
@@ -551,14 +531,14 @@ def test_does_not_advise_deleting_data_on_nodes_that_were_never_inspected(planni
 
     plan = planning.plan()
 
-    [advice] = [advice for advice in plan.afterwards if "cp2" in advice or "cp3" in advice]
+    [advice] = [advice for advice in plan.afterwards if "data" in advice]
     assert "cp2, cp3" in advice
     assert "still serves another cluster" in advice
     assert "aside" in advice
     assert "empty" not in advice
 
 
-def test_follow_up_advice_mentions_each_omitted_node_once(planning: PlanningHarness) -> None:
+def test_follow_up_tasks_name_the_lost_machines(planning: PlanningHarness) -> None:
     planning.save_snapshot()
     planning.wipe("cp3")
     planning.power_off("cp1", "cp2")
@@ -567,7 +547,7 @@ def test_follow_up_advice_mentions_each_omitted_node_once(planning: PlanningHarn
     plan = planning.plan()
 
     mentions = {name: sum(name in advice for advice in plan.afterwards) for name in ALL_MEMBERS}
-    assert mentions == {"cp1": 1, "cp2": 1, "cp3": 0}
+    assert mentions == {"cp1": 3, "cp2": 3, "cp3": 0}  # Keep them stopped, delete their Nodes, and replace them.
 
 
 def test_suggests_a_configuration_section_if_no_nodes_are_configured(planning: PlanningHarness) -> None:

@@ -33,7 +33,8 @@ from etcd_dr.domain.recovery.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.phases import ACTIVITIES
-from etcd_dr.errors import NodeDenied, NothingPossible, StoreUnreachable
+from etcd_dr.domain.recovery.report import report_markdown
+from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreUnreachable
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 from etcd_dr.workflows.recovery.plan import AssessmentResult, PlanAuthor
 from fakes.clock import START_TIME
@@ -126,6 +127,45 @@ def test_error_of_unreachable_nodes_is_quoted_once(planning: PlanningHarness) ->
     assert_concise(run.output, max_lines=65)
 
 
+@pytest.mark.parametrize(
+    ("answers", "declared"),
+    [
+        ("l", {"cp1": "lost", "cp2": "lost", "cp3": "lost"}),
+        ("m l i u", {"cp1": "lost", "cp2": "intact"}),
+        ("u", {}),
+    ],
+)
+def test_asks_once_about_several_unreachable_members(planning: PlanningHarness, answers: str, declared) -> None:
+    planning.save_snapshot()
+    planning.power_off(*ALL_MEMBERS)
+    terminal = io.StringIO()
+    statements = {}
+
+    def reassess(choice: RecoveryChoice) -> PlanningResult:
+        statements.update(choice.statements)
+        planning.declare_lost(*(name for name, state in statements.items() if state == "lost"))
+        return planning.assess()
+
+    with pytest.raises((Cancelled, NothingPossible)):
+        confirmed_plan(reassess, restore_choice(), terminal, answers=answers.replace(" ", "\n"))
+
+    before_question, *questions = terminal.getvalue().split("Is the data of")
+    assert statements == declared
+    assert len(questions) == len(answers.split())
+    assert "--assume" not in before_question
+    assert ("etcd-dr doctor" in questions[-1]) is (answers != "l")
+
+
+def test_ordinary_restore_has_no_manual_step(recovery: RecoveryHarness) -> None:
+    outcome = recovery.run()
+
+    screen = render_to_string(Screen(io.StringIO()), outcome_page(outcome, report_path="r"))
+
+    assert "manual steps" not in screen
+    assert "Helm release" in report_markdown(outcome.report)
+    assert "delete the old data" not in report_markdown(outcome.report)  # The disks were empty.
+
+
 @pytest.mark.parametrize("store", ["empty", "not configured", "unreachable"])
 @pytest.mark.parametrize("method", WITHOUT_SNAPSHOT)
 def test_method_is_offered_without_a_snapshot(planning: PlanningHarness, store: str, method: RecoveryMethod) -> None:
@@ -164,12 +204,14 @@ def test_only_the_recommended_method_runs_if_a_node_rejects_the_login(planning: 
 
 def test_verbose_output_shows_every_step_and_the_complete_manual_steps_once(planning: PlanningHarness) -> None:
     planning.save_snapshot()
-    planning.wipe(*ALL_MEMBERS)
+    planning.wipe("cp3")
+    planning.power_off("cp1", "cp2")
+    planning.declare_lost("cp1", "cp2")
 
     run = run_restore(planning.assess(), verbose=True)
 
     assert run.output.count(": done") == len(run.plan.steps)
-    assert [run.output.count(task.splitlines()[0]) for task in run.plan.afterwards] == [1] * len(run.plan.afterwards)
+    assert [run.output.count(task.splitlines()[0]) for task in run.plan.afterwards] == [1, 1, 1]
 
 
 @pytest.mark.parametrize("count", [1, 4, 9, 14])

@@ -9,7 +9,7 @@ from functools import cache, partial
 from etcd_dr.adapters.platforms.this_host import is_container, is_own_address
 from etcd_dr.cli.detection import combine_errors, detect_for_recovery, managed_cluster_error
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.output import Screen, draw, table
+from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.api_servers import discover_api_servers, separate_api_servers
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.cli.recovery.talos_nodes import find_talos_nodes, with_default_talosconfig
@@ -20,6 +20,7 @@ from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage, has_etcd_service
 from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import EtcdDrError, NodeDenied, NothingPossible, StoreError
 from etcd_dr.hints import ROOT_SHELL, ShellCommand, hint
 from etcd_dr.ports.context import Context
@@ -182,20 +183,21 @@ def _confirm_addresses(
     nodes = [*nodes, *api_servers]
     addresses = {node.address for node in (*from_store, *api_servers)}
     topology = manifest.topology if manifest is not None else ()
-    rows = []
+    by_source: dict[str, list[str]] = {}
     for node in nodes:
         if node.address in addresses:
             is_listed = node in api_servers or any(node.address in hosts_of(member) for member in topology)
             source = f"snapshot {manifest.id}" if manifest is not None and is_listed else "the store"
         else:
             source = "this host" if node.is_local else "etcd"
-        rows.append((node.name, node.address, source))
+        by_source.setdefault(source, []).append(f"{node.name}={node.address}")
 
     def show(screen: Screen) -> None:
-        draw(screen, table(("NODE", "ADDRESS", "SOURCE"), rows))
-        screen.line(
-            "Check that these addresses belong to your control-plane nodes. Addresses from the store can be modified "
-            "by anyone with write access to it."
+        groups = (f"{', '.join(names)} (from {source})" for source, names in by_source.items())
+        draw(
+            screen,
+            escape_unprintable(f"Nodes: {'; '.join(groups)}"),
+            "Check that these are your control-plane nodes. Anyone who can write to the store can change the addresses.",
         )
 
     flags = ssh_node_flags(nodes)

@@ -128,7 +128,10 @@ def quorum_lines(
         "" if regression is not None and assessment.data_conflict == regression.reason else assessment.data_conflict
     )
     yield warning_blocks([dispute, describe_histories(assessment)])
-    yield f"note: {assessment.reason}" if assessment.data_warning else as_sentence(assessment.reason)
+    if not assessment.data_warning:
+        yield as_sentence(assessment.reason)
+    elif not assessment.has_quorum:
+        yield f"note: {assessment.reason}"
     if unpaused := pause_hints(assessment.owners):
         yield bullet_list("Pause these controllers before you start a recovery:", unpaused, style="doubtful")
     if lock is not None:
@@ -196,17 +199,15 @@ def without_node_errors(page: PageElement, assessment: Assessment) -> PageElemen
 
 
 def members_page(assessment: Assessment, *, verbose: bool = True) -> Page:
-    yield _member_table(assessment.members, is_missing_data=assessment.regression is not None)
+    listed = [member for member in assessment.members if verbose or not _is_blank_addition(member)]
+    yield _member_table(listed or assessment.members, is_missing_data=assessment.regression is not None)
     if verbose:
         for member in assessment.members:
             evidence = [sentence.removeprefix(f"{member.node}: ") for sentence in member.evidence]
             yield bullet_list(f"{member.name or member.node}:", evidence)
     else:
         yield map(_list_item, _member_problems(assessment.members))
-    yield bullet_list(
-        "To find out whether quorum is permanently lost:",
-        [*merge_similar(assessment.diagnostic_steps, placeholder="MEMBER")],
-    )
+    yield diagnostic_steps_list(assessment)
     source, *notes = assessment.notes or ("",)
     if not verbose:
         in_table = {member.unlisted_note for member in assessment.members}
@@ -224,6 +225,15 @@ def members_page(assessment: Assessment, *, verbose: bool = True) -> Page:
             f"last known to be available {format_time_ago(assessment.last_alive_at, now=assessment.assessed_at)}"
         )
     yield ["", *([", ".join(details)] if details else []), _notes([source, *notes])]
+
+
+def diagnostic_steps_list(assessment: Assessment) -> list[PageElement]:
+    steps = merge_similar(assessment.diagnostic_steps, placeholder="MEMBER")
+    return bullet_list("To find out whether quorum is permanently lost:", [*steps])
+
+
+def _is_blank_addition(member: MemberAssessment) -> bool:
+    return member.is_new_machine and member.verdict is MemberVerdict.WIPED and member.id is None
 
 
 def _member_problems(members: Iterable[MemberAssessment]) -> Iterator[str]:
@@ -479,11 +489,12 @@ def _discarded_writes_notes(plan: Plan, *, is_preview: bool) -> Iterator[str]:
     """If the plan rolls back a cluster that has quorum, explain where the discarded writes remain."""
     if plan.method not in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD) or plan.facts.standing != QuorumStatus.HELD:
         return
-    yield "the cluster keeps accepting writes until etcd is stopped. Those writes are discarded too"
+    later_writes = "writes until etcd stops are discarded too"
     if plan.safety_snapshot_step is None:
+        yield later_writes
         yield "this plan takes no safety snapshot. The discarded writes remain only in the old data directories"
         return
-    yield "a safety snapshot of the current data is stored first, unless you use --no-store-writes"
+    yield f"{later_writes}. A safety snapshot is stored first, unless you use --no-store-writes"
     if is_preview:
         yield hint(
             "the final report shows the snapshot's ID. To download the snapshot, run:",

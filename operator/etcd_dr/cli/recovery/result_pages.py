@@ -36,6 +36,7 @@ from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss, u
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
 from etcd_dr.domain.recovery.worker_tasks import names_in
+from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
 from etcd_dr.domain.text import (
     format_count,
     format_duration,
@@ -140,6 +141,11 @@ def _describe_backups(report: RecoveryReport) -> str:
 def _result_rows(report: RecoveryReport, *, is_loss_shown: bool) -> Iterator[tuple[str, Cell]]:
     if report.recovery_seconds is not None:
         yield "recovery time", _recovery_time(report)
+    if snapshot_id := report.safety_snapshot.get("snapshot_id"):
+        yield (
+            "discarded data",
+            f"in safety snapshot {snapshot_id}, which is kept for {SAFETY_SNAPSHOT_PROTECTION.days} days",
+        )
     if report.real_loss_revisions not in (None, report.planned_loss.revisions):
         yield "data loss", f"{format_actual_loss(report)} (measured after etcd was stopped)"
     elif not is_loss_shown:

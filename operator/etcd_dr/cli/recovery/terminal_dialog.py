@@ -9,7 +9,9 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import replace
 from datetime import datetime
+from itertools import groupby
 from pathlib import Path
 
 from etcd_dr.cli.output import PageElement, draw, hint_block
@@ -21,6 +23,7 @@ from etcd_dr.cli.recovery.pages import (
     candidate_page,
     complete_hints,
     consequences_page,
+    diagnostic_steps_list,
     loss_block,
     method_title,
     plan_page,
@@ -39,6 +42,7 @@ from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, Ambiguity, Candidate, RestoreAlternative
 from etcd_dr.domain.recovery.machine_findings import MACHINE_WARNINGS
+from etcd_dr.domain.recovery.method_choice import undeclared_members
 from etcd_dr.domain.recovery.node_checks import IGNORABLE_CHECKS
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep
@@ -86,19 +90,18 @@ class TerminalDialog:
     def waiting_for(self, description: str) -> AbstractContextManager[None]:
         return nullcontext() if self._is_quiet else WaitNotices(self._prompter.screen, lambda: description).running()
 
-    def show_inspection(self) -> None:
-        self._draw("Checking the members, the nodes and the store. This check makes no changes.")
-
     def show_assessment(self, overview: RecoveryOverview) -> None:
-        """Show the assessment. After the user has declared the state of members, show only a changed conclusion."""
+        """Show the assessment. After the question about members, show only what has changed or is still unknown."""
         assessment = overview.assessment
         previous = self._shown_assessment
         if previous is None:
-            self._draw(assessment_page(assessment, overview.lock, verbose=self._verbose))
+            will_ask = self._request.is_interactive and undeclared_members(assessment)
+            shown = replace(assessment, diagnostic_steps=()) if will_ask else assessment
+            self._draw(assessment_page(shown, overview.lock, verbose=self._verbose))
         else:
             shown_lines = [*quorum_lines(previous), as_sentence(assessment.reason)]  # The reason repeats the answers.
-            if changed := [line for line in quorum_lines(assessment) if line and line not in shown_lines]:
-                self._draw("", changed)
+            changed = [line for line in quorum_lines(assessment) if line and line not in shown_lines]
+            self._draw(changed, diagnostic_steps_list(assessment))
         self._shown_assessment = previous or assessment
         self._shown |= assessment_sentences(assessment)
         for warning in overview.restore.selection_warnings if self._request.is_dry_run else ():
@@ -149,19 +152,28 @@ class TerminalDialog:
     def ask_for_member_states(self, members: Sequence[MemberAssessment]) -> Mapping[str, UserDeclaration]:
         self._draw(
             "",
-            "If a member that cannot be inspected still has its data, you may only need to start it. A restore would "
-            "lose recent writes.",
+            "If a member still has its data, you may only need to start it. A restore would lose recent writes.",
         )
         if any(not member.node for member in members):
             self._draw(
                 "If a member is running in another cluster, such as the snapshot's source cluster, enter 'l'. "
                 "etcd-dr then excludes the member from the recovery and does not modify it."
             )
-        states = {}
-        for member in members:
-            question = f"Is the data of {member.name} permanently lost (l), intact (i) or unknown (u)?"
-            if (response := self._prompter.choose(question, ("l", "i", "u"), default="u")) in _DECLARATIONS:
-                states[member.name or member.node] = _DECLARATIONS[response]
+        return self._ask_for_states([member.name or member.node for member in members])
+
+    def _ask_for_states(self, names: Sequence[str]) -> dict[str, UserDeclaration]:
+        question = f"Is the data of {', '.join(names)} permanently lost (l), intact (i)"
+        if len(names) == 1:
+            response = self._prompter.choose(f"{question} or unknown (u)?", ("l", "i", "u"), default="u")
+        else:
+            response = self._prompter.choose(
+                f"{question}, mixed (m) or unknown (u)?", ("l", "i", "m", "u"), default="u"
+            )
+        if response != "m":
+            return dict.fromkeys(names, _DECLARATIONS[response]) if response in _DECLARATIONS else {}
+        states: dict[str, UserDeclaration] = {}
+        for name in names:
+            states |= self._ask_for_states([name])
         return states
 
     def ask_for_method(self, methods: Sequence[Candidate], *, default: Candidate | None) -> Candidate:
@@ -212,8 +224,8 @@ class TerminalDialog:
     def confirm_flags(self, candidate: Candidate) -> None:
         reasons = [reason for reason in candidate.because if reason not in self._shown]
         self._draw("", [hint_block(reason, label="Confirmation required: ") for reason in reasons])
-        for flag in candidate.needs:
-            self.ask_for_flag(flag, is_required=True)
+        for _, flags in groupby(candidate.needs, key=lambda flag: flag.split()[0]):
+            self.ask_for_flag(" ".join(flags), is_required=True)
 
     def ask_for_flag(self, flag: str, *, is_required: bool) -> bool:
         if not is_required:

@@ -286,7 +286,7 @@ def summarize_report(report: RecoveryReport, warnings: Sequence[str], *, is_fini
         verified=verified if verification.get("hash") is not None else "",
         still_out=report.still_out,
         set_aside=tuple(f"{node}: {path}" for node, path in sorted(report.set_aside.items())),
-        afterwards=tuple(map(_shorten, report.afterwards)) if is_finished else (),
+        afterwards=tuple(map(_shorten, (*report.afterwards, *report.advice))) if is_finished else (),
         warnings=tuple(warnings),
     )
 

@@ -74,6 +74,7 @@ def with_api_server_coverage(plan: Plan, assessment: Assessment) -> Plan:
         gap = f"etcd-dr verifies Kubernetes only if {API_SERVER} is a static pod"
     elif is_unverified:
         gap = "no API server was found"
+        tasks.append(f"Restart every {API_SERVER} that uses this etcd cluster now, or it can serve outdated objects.")
         warnings.append(
             hint(
                 f"the data belongs to Kubernetes, but {gap}, so the recovery does not restart or verify Kubernetes",

@@ -1,9 +1,9 @@
 """The tasks that the user must perform after a recovery.
 
-The recovered cluster has different revisions and may be missing the latest writes. Existing clients do not detect this
-and must be restarted. Otherwise, API servers serve stale objects from their watch caches
-(kubernetes/kubernetes#118501), and kubelets can run pods that do not match the restored data
-(kubernetes/kubernetes#131115).
+A task is listed only if this cluster is known to need it. `general_advice.py` has the rest.
+
+Kubelets and operators need no restart, because the revision bump makes them reload their objects (see
+tests/real/test_clients_after_a_restore.py). `api_server_coverage.py` lists the API servers that need one.
 
 The first sentence of each task must name everything that the user has to do, because the result of a recovery may show
 only that sentence.
@@ -20,83 +20,17 @@ from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, get_platform, new_no
 from etcd_dr.domain.recovery import talos_machines
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, writers_by_node
-from etcd_dr.domain.recovery.plan import API_SERVER, api_server_nodes, aside_suffix
+from etcd_dr.domain.recovery.plan import API_SERVER, api_server_nodes
 from etcd_dr.domain.recovery.talos import fallback_wipe_labels
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 
-_ORPHANED_PODS = (
-    "A kubelet normally stops the pods that the recovered data lacks. If it misses the change, they keep running but do "
-    "not appear in the API (kubernetes/kubernetes#131115)."
-)
-_RESTART_KUBELET = hint(
-    ShellCommand("timeout 60 systemctl restart kubelet"),
-    _ORPHANED_PODS,
-    "To find such pods, compare the output of these commands:",
-    ShellCommand("kubectl get pods -A"),
-    ShellCommand("crictl ps"),
-)
-_KUBERNETES_TASKS = (
-    (
-        "Restart every kube-apiserver that this recovery did not stop, including those on other machines. Until "
-        "then, they serve stale data from their watch cache (kubernetes/kubernetes#118501)."
-    ),
-    (
-        "Restart kube-controller-manager, kube-scheduler and your applications' operators, so that they reload their "
-        "state. On kubeadm, move their manifests out of /etc/kubernetes/manifests and back."
-    ),
-    (hint("Restart the kubelet on each node, one node at a time:", _RESTART_KUBELET)),
-    hint(
-        "Check leader election leases, service account tokens and webhooks:",
-        ShellCommand("kubectl get leases -A"),
-        ShellCommand("kubectl get events -A"),
-    ),
-)
-RESTART_WORKERS_TASK = hint("Restart the kubelet on each worker node, one node at a time:", _RESTART_KUBELET)
-_KUBEADM_TASKS = (
-    RESTART_WORKERS_TASK,
-    (
-        "Restart your applications' operators, and every kube-apiserver that this recovery did not stop. This "
-        "includes the API servers on other machines. Until then, they use stale cached data "
-        "(kubernetes/kubernetes#118501)."
-    ),
-    hint(
-        "Check for problems with service account tokens and webhooks, and for pods that fail to start:",
-        ShellCommand("kubectl get events -A"),
-        ShellCommand("kubectl get pods -A"),
-    ),
-)
-_TALOS_TASKS = (
-    (
-        hint(
-            "Restart the kubelet on each node, including workers, one node at a time:",
-            RESTART_KUBELET.format(node="ADDRESS"),
-            _ORPHANED_PODS,
-        )
-    ),
-    (
-        "Restart kube-apiserver, kube-controller-manager and kube-scheduler on nodes that were not rebooted, "
-        "and your applications' operators. Their caches do not match the recovered data "
-        "(kubernetes/kubernetes#118501)."
-    ),
-    (
-        hint(
-            "Check for pods that fail to start, because the wiped nodes lost their images, pod state and local "
-            "volumes:",
-            ShellCommand("kubectl get pods -A"),
-            ShellCommand("kubectl get events -A"),
-        )
-    ),
-)
 _EXCLUDED_NODE_HINT = hint(
     "Keep etcd stopped on {names}, and run `etcd-dr restore` again when the node is reachable.",
     "{exclusion} Its data belongs to the old cluster.",
     "This command moves that data aside and adds the node to the new cluster:",
     ShellCommand("etcd-dr restore"),
 )
-_LOST_NODE_HINT = hint(
-    "Never start etcd with its old data on a lost machine (formerly {names}).",
-    "{exclusion} That data belongs to the old cluster.",
-)
+_LOST_NODE_HINT = "Never start etcd with its old data on a lost machine (formerly {names})."
 _UNCONFIGURED_MEMBER_HINT = hint(
     "Keep etcd stopped on {names}, unless it serves another cluster.",
     "{exclusion} Its data belongs to the old cluster.",
@@ -110,32 +44,13 @@ _UNCONFIGURED_MEMBER_HINT = hint(
 
 Following this advice must not endanger the member's data.
 """
-_HELM_RELEASE_HINT = hint(
-    "If you upgraded etcd-dr's Helm release after the restore point, repeat the upgrade now.",
-    "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets. etcd-dr then uses "
-    "its old settings for the store, the schedule and retention, which may delete snapshots. To see the restored "
-    "release, run:",
-    ShellCommand("helm list --all-namespaces"),
-)
-_CONFIGURED_ADDRESSES_HINT = (
-    "If the etcd-dr configuration or another etcd client lists the addresses of the members, update that list."
-)
-_OTHER_CLIENT_TASKS = (
-    (
-        "Restart all clients that watch this etcd cluster. Their existing watches fail with 'required revision has "
-        "been compacted'."
-    ),
-)
 
 
 def follow_up_tasks(
     assessment: Assessment,
     new_cluster: NewClusterSpec | None,
-    recovery_id: str,
     *,
     is_store_available: bool,
-    emptied_nodes: Collection[str] = (),
-    is_restore: bool = False,
     new_machines: Mapping[str, str] = MappingProxyType({}),
 ) -> tuple[str, ...]:
     """Return the tasks that the user must perform after the recovery.
@@ -144,10 +59,9 @@ def follow_up_tasks(
     """
     cluster = assessment.cluster
     is_talos = assessment.is_talos
-    leaves_data = any(m.node in emptied_nodes and not m.is_empty for m in assessment.members)
     tasks = _new_cluster_tasks(assessment, new_cluster, new_machines) if new_cluster is not None else []
     if new_machines and not is_talos:
-        tasks.append(_CONFIGURED_ADDRESSES_HINT)
+        tasks += _new_address_tasks(assessment, new_machines)
     elif new_machines:
         tasks += talos_machines.follow_up_tasks(assessment)
     if new_cluster is not None and not is_talos and not is_store_available:
@@ -158,13 +72,6 @@ def follow_up_tasks(
                 "The store was unavailable when this plan was created, so the new cluster ID may not be registered.",
             )
         )
-    if is_restore and _stores_kubernetes(assessment):
-        tasks.append(_HELM_RELEASE_HINT)
-    if leaves_data:
-        tasks.append(
-            "After the cluster has been stable for a few days, delete the old data on the nodes. The old data is kept "
-            f"next to the new data, with the suffix .{aside_suffix(recovery_id)}."
-        )
     if any(m.cause is Cause.NO_SPACE for m in assessment.members):
         tasks.append(
             hint(
@@ -173,13 +80,39 @@ def follow_up_tasks(
                 ShellCommand("etcd-dr members"),
             )
         )
-    tasks.append(
-        hint(
-            "Check that the cluster is healthy:",
-            ShellCommand(f"etcd-dr {'doctor' if is_talos else 'status'} --cluster {cluster}"),
-        )
-    )
     return tuple(tasks)
+
+
+def _new_address_tasks(assessment: Assessment, new_machines: Collection[str]) -> Iterator[str]:
+    if get_platform(assessment.platform).has_kubelet:  # Each API server uses its local member.
+        return
+    if moved := [
+        member.node for member in assessment.new_machines if member.id is None and member.node in new_machines
+    ]:
+        yield f"Add the new members ({', '.join(moved)}) to the endpoints of your etcd clients, including etcd-dr."
+
+
+def _client_tasks(assessment: Assessment, new_cluster: NewClusterSpec) -> Iterator[str]:
+    membership = new_cluster.membership
+    controls_clients = assessment.is_talos or membership.founder or writers_by_node(assessment, membership)
+    if not new_cluster.bump_revision:
+        yield (
+            "Restart every etcd client. The revision was not bumped (--no-bump), so clients may see the same "
+            "revision numbers again."
+        )
+        if _stores_kubernetes(assessment):
+            yield hint(
+                "Restart your applications' operators, and the kubelet on every node, one node at a time:",
+                RESTART_KUBELET.format(node="ADDRESS")
+                if assessment.is_talos
+                else ShellCommand("timeout 60 systemctl restart kubelet"),
+                "Until then, a kubelet can run pods that do not appear in the API (kubernetes/kubernetes#131115).",
+            )
+    elif not controls_clients and not assessment.kubernetes.has_data:
+        yield (
+            "Restart all clients that watch this etcd cluster. The recovery stopped no client, and existing watches "
+            "fail with 'required revision has been compacted'."
+        )
 
 
 def _stores_kubernetes(assessment: Assessment) -> bool:
@@ -195,20 +128,7 @@ def _new_cluster_tasks(
     assessment: Assessment, new_cluster: NewClusterSpec, new_machines: Mapping[str, str]
 ) -> list[str]:
     is_talos = assessment.is_talos
-    writers = writers_by_node(assessment, new_cluster.membership)
-    if is_talos:
-        tasks = list(_TALOS_TASKS)
-    elif api_server_nodes(assessment, writers) or new_cluster.membership.founder:
-        tasks = list(_KUBEADM_TASKS)
-    else:
-        tasks = list(_KUBERNETES_TASKS if writers or _stores_kubernetes(assessment) else _OTHER_CLIENT_TASKS)
-    if not new_cluster.bump_revision:
-        tasks.insert(
-            0,
-            "Restart every etcd client. The revision was not bumped (--no-bump), so clients may see the same "
-            "revision numbers again.",
-        )
-    tasks += _excluded_member_tasks(assessment, new_cluster, new_machines)
+    tasks = [*_client_tasks(assessment, new_cluster), *_excluded_member_tasks(assessment, new_cluster, new_machines)]
     unreplaced = (member for member in assessment.members if member.name not in new_machines.values())
     lost = ", ".join(member.name for member in unreplaced if member.verdict is MemberVerdict.SAID_LOST)
     if is_talos and lost:
@@ -221,12 +141,9 @@ def _new_cluster_tasks(
                 ShellCommand(wipe_etcd_command("NODE", fallback_wipe_labels(assessment))),
             )
         )
-    if is_talos and any(member.has_data for member in assessment.members):
-        tasks.append(
-            "Keep the copy of the wiped data until you are sure that you do not need it. The etcd data was copied to "
-            "this machine before the wipe. To find the copy, look for a `copies` directory under "
-            f"`{assessment.cluster}/recoveries` in the etcd-dr state directory."
-        )
+    wiped = [m.node for m in assessment.members if m.has_data and m.node in new_cluster.membership.nodes]
+    if is_talos and wiped:
+        tasks.append(f"Check the pods on {', '.join(wiped)}, because the wipe has deleted their local volumes.")
     return tasks
 
 
@@ -262,18 +179,18 @@ def _excluded_member_tasks(
     are_nodes_deleted = membership.founder is not None or bool(membership.joiners)
     has_talos_nodes = assessment.is_talos and bool(omitted_lost - set(new_machines.values()))
     if has_talos_nodes or (api_server_nodes(assessment, membership.nodes) and not are_nodes_deleted):
-        yield _delete_lost_nodes_task(assessment)
+        yield _delete_lost_nodes_task(assessment, sorted(omitted_lost))
     # After a restore to new machines, the lost machines already have replacements.
     old_size = sum(member.id is not None for member in assessment.voters)
     if omitted_lost - without_node - set(new_machines.values()) or len(membership.all_nodes) < old_size:
-        yield _replace_lost_machines_task(assessment)
+        yield _replace_lost_machines_task(assessment, sorted(omitted_lost - set(new_machines.values()) or omitted_lost))
 
 
-def _delete_lost_nodes_task(assessment: Assessment) -> str:
-    """Return the task that deletes the Node objects. It has no names, because Node names and member names can differ."""
+def _delete_lost_nodes_task(assessment: Assessment, members: Collection[str]) -> str:
+    """The command has no names, because Node names and member names can differ."""
     return hint(
-        "Delete the Node object of each lost machine, so that Kubernetes reschedules its pods and a replacement can "
-        "reuse its name. Find the Node names by their addresses, then delete the Nodes:",
+        f"Delete the Node object of each lost machine ({', '.join(members)}), so that Kubernetes reschedules its "
+        "pods. Find the Node names by their addresses, then delete the Nodes:",
         ShellCommand("kubectl --kubeconfig FILE get nodes -o wide"),
         ShellCommand("kubectl --kubeconfig FILE delete node NAME"),
         "Replace FILE with an admin kubeconfig of the recovered cluster"
@@ -281,16 +198,17 @@ def _delete_lost_nodes_task(assessment: Assessment) -> str:
     )
 
 
-def _replace_lost_machines_task(assessment: Assessment) -> str:
+def _replace_lost_machines_task(assessment: Assessment, members: Collection[str]) -> str:
+    names = ", ".join(members)
     platform = get_platform(assessment.platform)
-    task = "To restore fault tolerance, add a replacement for each lost member, one at a time."
+    task = f"To restore fault tolerance, add a replacement for each lost member ({names}), one at a time."
     update = "If a replacement has a new address, update the nodes and etcd endpoints in the etcd-dr configuration."
     if platform.recreates_members:
         return hint(task, platform.rejoin_hint())
     if assessment.is_talos:
         return hint(task, platform.add_member_hint(), update)
     return hint(
-        "To restore fault tolerance, replace each lost machine.",
+        f"To restore fault tolerance, replace each lost machine ({names}).",
         "Install a container runtime, the kubelet and kubeadm on the new machine. If you keep the lost machine's Node "
         "until then, a new machine with the same name inherits its labels and taints."
         if platform.has_kubelet

@@ -31,8 +31,10 @@ def _identity_tasks(checked: StepFacts) -> Iterator[str]:
     elif old_endpoint != endpoint:
         # A worker that uses a local proxy keeps it.
         expression = f"/localhost\\|127.0.0.1/!s|server: https://.*|server: https://{endpoint}|"
+        names = f" ({workers})" if (workers := checked.get("disconnected_workers")) else ""
         yield hint(
-            f"The API endpoint has changed from {old_endpoint} to {endpoint}, so update all workers and other clients.",
+            f"The API endpoint has changed from {old_endpoint} to {endpoint}, so update all workers{names} and other "
+            "clients.",
             "Run on each worker:",
             ShellCommand(f"sed -i {shlex.quote(expression)} {KUBELET_KUBECONFIG}"),
             ShellCommand("timeout 60 systemctl restart kubelet"),
@@ -55,8 +57,7 @@ def _settings_tasks(checked: StepFacts) -> Iterator[str]:
         yield f"If you need them, apply these settings of the old manifests, which were not carried over: {dropped}."
     if carried := checked.get("carried_edits"):
         yield (
-            "Add the manual edits of the old manifests to the kubeadm-config ConfigMap, or the next `kubeadm upgrade` "
-            f"removes them. These edits were carried over: {carried}."
+            f"Add these manifest edits to the kubeadm-config ConfigMap, or `kubeadm upgrade` removes them: {carried}."
         )
     if (fields := checked.get("kubelet_patch")) and not checked.get("has_etcd_service"):
         yield f"Pass your patches to the next `kubeadm upgrade`, or it resets these kubelet settings: {fields}."

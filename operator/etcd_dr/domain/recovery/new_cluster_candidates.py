@@ -605,8 +605,9 @@ def _compare_with_store(
                 "include the revision bump from an earlier recovery"
             ),
         )
-    has_lost_data = assessment.regression is not None and survivor.name not in assessment.regression.survivors
-    if has_lost_data or not shares_history(assessment, survivor, snapshot):
+    if assessment.regression is not None and survivor.name not in assessment.regression.survivors:
+        return ()  # The assessment already reports that the member has lost its data.
+    if not shares_history(assessment, survivor, snapshot):
         return (
             (
                 f"the data on {survivor.name} has diverged from {choice.description}, so their revisions cannot be "

@@ -66,7 +66,6 @@ from etcd_dr.domain.recovery.steps import (
     FenceWriters,
     ReplaceFiles,
     RestoreCompanions,
-    SetDataAside,
     StartEtcd,
     Step,
     TalosPreflight,
@@ -492,10 +491,7 @@ def build_plan(
             *follow_up_tasks(
                 assessment,
                 new_cluster,
-                origin.recovery_id,
                 is_store_available=is_store_available,
-                emptied_nodes=_nodes_with_step(steps, SetDataAside),
-                is_restore=candidate.way is RecoveryMethod.RESTORE,
                 new_machines=new_machines,
             ),
         ),

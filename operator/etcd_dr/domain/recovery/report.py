@@ -20,7 +20,7 @@ from pydantic import AwareDatetime, Field
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.nodes.environment import reset_passwords_hint
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
-from etcd_dr.domain.recovery.follow_up import RESTART_WORKERS_TASK
+from etcd_dr.domain.recovery.general_advice import general_advice, snapshot_argument
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.kubeadm_report import new_machine_tasks
 from etcd_dr.domain.recovery.kubelet_advice import KUBELET_CONFIGURATION, KUBELET_VERSION
@@ -30,7 +30,6 @@ from etcd_dr.domain.recovery.serving_certificates import serving_certificate_tas
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, TalosVerifyCluster
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS, group_by_value
 from etcd_dr.domain.recovery.worker_tasks import names_in, worker_tasks
-from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.stale_state import delete_nodes_hint
 from etcd_dr.domain.text import format_count, format_timestamp
@@ -98,6 +97,7 @@ class RecoveryReport(RecoveryRecord):
     - `safety_snapshot` describes the snapshot of the discarded data, and is empty if none was taken.
     - `still_out` lists the members that a finished recovery did not restore.
     - `workloads` is None unless Kubernetes data was restored from a backup.
+    - `afterwards` has the manual steps that this cluster needs, and `advice` has those that it may need.
     """
 
     version: Literal[1] = 1
@@ -126,6 +126,7 @@ class RecoveryReport(RecoveryRecord):
     still_out: tuple[str, ...] = ()
     workloads: WorkloadImpact | None = None
     afterwards: tuple[str, ...]
+    advice: tuple[str, ...] = ()
     timeline: tuple[TimelineEntry, ...]
 
 
@@ -165,7 +166,6 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         *urgent_tasks(kubernetes),
         *_endpoint_advice(facts_by_kind["check-machines"], facts_by_kind["update-endpoint"]),
         *_workload_tasks(workloads, safety_snapshot),
-        *_safety_snapshot_advice(safety_snapshot),
         *new_machine_tasks(facts_by_kind["check-machines"]),
     ]
     follow_up += [
@@ -183,8 +183,14 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         follow_up.append(sign_elsewhere_hint(plan.cluster, str(snapshot["snapshot_id"])))
     follow_up += _operator_advice(kubernetes)
     follow_up += _stale_object_advice(kubernetes)
-    has_workers = kubernetes.get("reporting_workers") != 0
-    follow_up += (task for task in plan.afterwards if has_workers or task != RESTART_WORKERS_TASK)
+    follow_up += plan.afterwards
+    set_aside = by_node("aside", "set-data-aside")
+    advice = general_advice(
+        plan,
+        safety_snapshot=safety_snapshot,
+        has_old_data=bool(set_aside),
+        stores_kubernetes=bool(kubernetes or facts_by_kind["talos-verify"]),
+    )
 
     return RecoveryReport(
         recovery_id=plan.recovery_id,
@@ -209,11 +215,12 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         kubernetes=kubernetes,
         snapshot=snapshot,
         safety_snapshot=safety_snapshot,
-        set_aside=by_node("aside", "set-data-aside"),
+        set_aside=set_aside,
         safety_copies=by_node("copy", "copy-data", "talos-copy-data"),
         still_out=tuple(member.name or member.node for member in unrecovered),
         workloads=workloads,
         afterwards=tuple(follow_up),
+        advice=() if is_aborted else tuple(advice),
         timeline=tuple(
             TimelineEntry(at=e.at, kind=e.kind.value, step=e.step, detail=e.detail, seconds=e.seconds) for e in entries
         ),
@@ -255,25 +262,8 @@ def _count_discarded_revisions(plan: Plan, source_revision: object, final_revisi
 
 def _workload_tasks(workloads: WorkloadImpact | None, safety_snapshot: StepFacts) -> Iterator[str]:
     if workloads is not None:
-        safety_flags = f"--from {_snapshot_argument(safety_snapshot)}" if safety_snapshot else ""
+        safety_flags = f"--from {snapshot_argument(safety_snapshot)}" if safety_snapshot else ""
         yield from follow_up_tasks(workloads, source_flags=workloads.source_flags or safety_flags)
-
-
-def _snapshot_argument(snapshot: StepFacts) -> str:
-    snapshot_id = snapshot["snapshot_id"]
-    return f"{snapshot_id} --trust-unsigned {snapshot_id}" if snapshot.get("unsigned") else f"{snapshot_id}"
-
-
-def _safety_snapshot_advice(snapshot: StepFacts) -> Iterator[str]:
-    if not snapshot:
-        return
-    yield hint(
-        f"If you need the discarded writes, download safety snapshot {snapshot['snapshot_id']} within "
-        f"{SAFETY_SNAPSHOT_PROTECTION.days} days:",
-        ShellCommand(f"etcd-dr snapshot download {_snapshot_argument(snapshot)} --to discarded.db"),
-        f"The file is unencrypted, and contains the discarded writes up to revision {snapshot.get('revision')}. Any "
-        "later writes exist only in the old data directories on the nodes. To keep the snapshot in the store, pin it.",
-    )
 
 
 def _phase_times(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime, ...]:
@@ -390,9 +380,8 @@ def report_markdown(report: RecoveryReport) -> str:
         _format_table("## Snapshot after the recovery", report.snapshot),
         _format_table("## Old data directories (moved aside)", dict(report.set_aside)),
         _format_table("## Safety copies", dict(report.safety_copies)),
-        "\n".join(
-            ["## Remaining manual steps\n", *map(_markdown_item, report.afterwards)] if report.afterwards else []
-        ),
+        _format_list("## Remaining manual steps", report.afterwards),
+        _format_list("## General advice", report.advice),
         markdown_section(report.workloads) if report.workloads is not None else "",
         "## Timeline\n\n| Time (UTC) | Event | Step | Seconds | Detail |\n| --- | --- | --- | ---: | --- |\n"
         + "\n".join(_timeline_row(entry) for entry in report.timeline),
@@ -427,6 +416,10 @@ def _format_summary(report: RecoveryReport) -> str:
 
 def format_actual_loss(report: RecoveryReport) -> str:
     return "" if report.real_loss_revisions is None else format_count(report.real_loss_revisions, "revision")
+
+
+def _format_list(title: str, items: Sequence[str]) -> str:
+    return "\n".join([f"{title}\n", *map(_markdown_item, items)]) if items else ""
 
 
 def _format_table(title: str, facts: StepFacts | dict[str, str]) -> str:

@@ -508,7 +508,3 @@ def follow_up_tasks(assessment: Assessment) -> Iterator[str]:
             f"Add the new addresses ({', '.join(moved)}) to your talosconfig, the etcd-dr configuration, and any load "
             "balancer or DNS record for the Kubernetes API, and remove those of the lost machines."
         )
-    yield hint(
-        "If you no longer have a talosconfig, create one from a stored machine configuration:",
-        ShellCommand("etcd-dr docs renew-a-talosconfig"),
-    )

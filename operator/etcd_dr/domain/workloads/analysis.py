@@ -21,7 +21,12 @@ from etcd_dr.domain.workloads.impact import AffectedObject, EffectCode, EffectGr
 from etcd_dr.domain.workloads.jobs import check_cron_jobs, check_jobs
 from etcd_dr.domain.workloads.nodes import add_control_plane_nodes, check_nodes
 from etcd_dr.domain.workloads.pods import PodChanges
-from etcd_dr.domain.workloads.reverted import ROUTINE_RESOURCES, check_other_objects, check_stateful_workloads
+from etcd_dr.domain.workloads.reverted import (
+    ROUTINE_RESOURCES,
+    check_operator,
+    check_other_objects,
+    check_stateful_workloads,
+)
 from etcd_dr.domain.workloads.states import ClusterStates, ComparedRecords, Edit, Effect, ObjectName, RuleResults
 from etcd_dr.domain.workloads.volumes import check_volumes
 
@@ -131,6 +136,7 @@ def _run_rules(states: ClusterStates, terminating: Iterable[ObjectName], options
     yield from check_stateful_workloads(states, pods)
     yield from check_nodes(states, pods, deleted_nodes=options.deleted_nodes)
     yield from add_control_plane_nodes(states, options.control_plane)
+    yield from check_operator(states)
     yield from check_other_objects(states)
     yield from (Effect(EffectCode.UNREADABLE, name) for name in states.unreadable)
 

@@ -30,6 +30,7 @@ class EffectCode(StrEnum):
     VOLUME_RETURNS = "volume.returns"
     SECRET_FORGOTTEN = "secret.forgotten"  # noqa: S105 - not a password
     FINALIZER_FORGOTTEN = "finalizer.forgotten"
+    OPERATOR_REVERTED = "operator.reverted"
     SUSPENSION_REVERTED = "suspension.reverted"
 
 

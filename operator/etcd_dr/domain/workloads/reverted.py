@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
 from etcd_dr.domain.objects.finished_tasks import completion_evidence
-from etcd_dr.domain.objects.stored import SPEC, StoredObject
+from etcd_dr.domain.objects.stored import ANNOTATIONS, METADATA, SPEC, StoredObject
 from etcd_dr.domain.workloads.deletions import has_finalizers
 from etcd_dr.domain.workloads.impact import EffectCode
 from etcd_dr.domain.workloads.jobs import CRON_JOB_SUSPEND, JOB_SUSPEND
@@ -35,6 +35,8 @@ ROUTINE_RESOURCES = frozenset(
 """The resources that Kubernetes itself keeps changing."""
 _WITH_OWN_RULE = {"persistentvolumeclaims", "persistentvolumes", "secrets"}
 _TEMPLATE = (SPEC, ObjectField(3, "template"))
+_CONFIG_CHECKSUM = "etcd-dr/config"
+"""The annotation that the chart sets on the operator's pods."""
 _SUSPEND_FIELDS = {"jobs": [JOB_SUSPEND], "cronjobs": [CRON_JOB_SUSPEND], "deployments": [ObjectField(7, "paused")]}
 _CUSTOM_SUSPEND_FIELDS = [ObjectField(0, name) for name in ("suspend", "suspended", "pause", "paused")]
 
@@ -72,6 +74,20 @@ def _describe_images(before: ObjectBody, after: ObjectBody) -> str:
         new = dict(zip(old, new.values(), strict=False))
     changes = (f"{new[name]} to {image}" for name, image in old.items() if new.get(name, image) != image)
     return ", ".join(dict.fromkeys(changes))
+
+
+def check_operator(states: ClusterStates) -> Iterator[Effect]:
+    """Report etcd-dr's own Deployment if it was installed, reconfigured or upgraded after the restore point."""
+    for name, before, after in states.changes("deployments"):
+        if (settings := _operator_settings(after)) and settings != _operator_settings(before):
+            yield Effect(EffectCode.OPERATOR_REVERTED, name)
+
+
+def _operator_settings(deployment: StoredObject | None) -> tuple[str, ...]:
+    for template in deployment.body.parts(*_TEMPLATE) if deployment is not None else ():
+        if checksum := template.entries(METADATA, ANNOTATIONS).get(_CONFIG_CHECKSUM):
+            return checksum, *images_of(template).values()
+    return ()
 
 
 def check_other_objects(states: ClusterStates) -> Iterator[Effect]:

@@ -33,6 +33,7 @@ _TITLES: Mapping[str, str] = {
     EffectCode.VOLUME_RETURNS: "Deleted later, so the disk may be gone",
     EffectCode.SECRET_FORGOTTEN: "Forgotten",
     EffectCode.FINALIZER_FORGOTTEN: "Forgotten without running its finalizers",
+    EffectCode.OPERATOR_REVERTED: "Backup settings reverted",
     EffectCode.SUSPENSION_REVERTED: "Suspension reverted",
 }
 _PREVENTED_TITLES: Mapping[str, str] = {
@@ -112,6 +113,11 @@ def markdown_section(impact: WorkloadImpact) -> str:
 
 def follow_up_tasks(impact: WorkloadImpact, *, source_flags: str) -> Iterator[str]:
     """`source_flags` select the discarded data in `objects restore`. They are empty if it is not in the store."""
+    if operators := impact.unprevented(EffectCode.OPERATOR_REVERTED):
+        yield (
+            f"Deploy your current etcd-dr settings again now, because the restore reverted {format_objects(operators)}. "
+            "An older retention policy can delete snapshots."
+        )
     if downgraded := impact.unprevented(EffectCode.DOWNGRADED):
         yield f"Check the downgraded workloads: {format_objects(downgraded)}."
     if retained := [edit.model_copy(update={"detail": ""}) for edit in impact.edits if edit.resource in _SHORT_NAMES]:

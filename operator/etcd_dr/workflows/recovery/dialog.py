@@ -70,8 +70,6 @@ class PlanningDialog(Protocol):
 class RecoveryDialog(PlanningDialog, Protocol):
     """The methods named `ask_*` and `confirm_*` raise Cancelled if the user quits or declines."""
 
-    def show_inspection(self) -> None: ...
-
     def show_assessment(self, overview: RecoveryOverview) -> None: ...
 
     def show_methods(self, methods: Sequence[Candidate], *, are_alternatives: bool = False) -> None:

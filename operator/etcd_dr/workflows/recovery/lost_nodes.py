@@ -13,6 +13,7 @@ from etcd_dr.domain.recovery.cluster_records import NODE_KEY, ClusterRecords
 from etcd_dr.domain.recovery.endpoint_references import SEARCHED_COLLECTIONS, EndpointChange, EndpointReference
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption, find_webhook_nodes, predict_deadlocks
+from etcd_dr.domain.recovery.worker_tasks import format_names
 from etcd_dr.workflows.recovery.blueprint import Blueprint
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 
@@ -52,6 +53,7 @@ def describe_nodes(
     facts |= {
         "webhooks": _to_json(exemptions),
         "worker_webhooks": _to_json(without_workers),
+        "disconnected_workers": format_names(sorted(records.worker_kubelets)) if disconnects_workers else "",
         "unreachable_workers": ", ".join(unreachable),
         "location_labels": ", ".join(sorted({label for node in lost for label in node.location_labels})),
         "lacks_cloud_provider": any(node.provider_id for node in lost)

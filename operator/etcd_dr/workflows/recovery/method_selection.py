@@ -71,7 +71,6 @@ def _unblock_scheduling(session: RecoverySession) -> None:
 
 
 def inspect_cluster(session: RecoverySession, request: RestoreRequest, dialog: RecoveryDialog) -> RecoveryOverview:
-    dialog.show_inspection()
     with dialog.waiting_for(_INSPECTION):
         overview = session.assess(request.choice)
     _raise_if_cancelled(session, overview)
@@ -159,11 +158,11 @@ def _choose_for_dry_run(selection: Selection, request: RestoreRequest, dialog: R
 
 
 def _choose_with_prompts(selection: Selection, request: RestoreRequest, dialog: RecoveryDialog) -> Selection | None:
-    undeclared = rules.undeclared_members(selection.overview.assessment)
-    if undeclared and (states := dialog.ask_for_member_states(undeclared)):
-        selection = selection.reassess(
-            replace(selection.choice, statements={**selection.choice.statements, **states}), dialog
-        )
+    if undeclared := rules.undeclared_members(selection.overview.assessment):
+        if states := dialog.ask_for_member_states(undeclared):
+            selection = selection.reassess(
+                replace(selection.choice, statements={**selection.choice.statements, **states}), dialog
+            )
         dialog.show_assessment(selection.overview)
 
     if request.offers_all_methods:
