@@ -6,6 +6,7 @@ import base64
 import io
 import json
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import patch
 
@@ -17,10 +18,11 @@ from pyrage import x25519
 from builders.command_line import CommandLine
 from etcd_dr.adapters.context import EventLog
 from etcd_dr.cli.hint_completion import HintCompleter
-from etcd_dr.redaction import REDACTED, redact_keys
+from etcd_dr.redaction import REDACTED, path_or_redacted, redact_keys
 from fakes.clock import FakeClock
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
+from real.store_settings import ServedBucket
 
 IDENTITY = x25519.Identity.generate()
 PEM = Ed25519PrivateKey.generate().private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
@@ -35,6 +37,14 @@ KEYS = {
     "truncated": OPENSSH[:250],
     "base64": base64.b64encode(PEM.encode()).decode(),
 }
+UNRECOGNIZABLE_KEYS = {
+    "wrapped base64": base64.encodebytes(KEYS["key file"].encode()).decode().strip(),
+    "two lines": base64.encodebytes(str(IDENTITY).encode()).decode().strip(),
+    "PEM body": "\n".join(OPENSSH.splitlines()[1:-1]),
+    "hex": str(IDENTITY).encode().hex(),
+    "slashes": "/JalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY",
+}
+unrecognizable_keys = pytest.mark.parametrize("key", UNRECOGNIZABLE_KEYS.values(), ids=list(UNRECOGNIZABLE_KEYS))
 VERIFY = ("snapshot", "verify", "--level", "intact")
 DEBUG_JSON = ("-o", "json", "--log-level", "debug")
 
@@ -55,8 +65,14 @@ def cli(tmp_path: Path) -> CommandLine:
     return cli
 
 
+@pytest.fixture
+def bucket_url(tmp_path: Path) -> Iterator[str]:
+    with ServedBucket(tmp_path) as bucket:
+        yield bucket.endpoint
+
+
 def assert_hidden(key: str, output: str) -> None:
-    secret = "".join(word for word in re.findall(r"[A-Za-z0-9+/]{39,}", key) if not word.startswith("age1"))
+    secret = "".join(word for word in re.findall(r"[A-Za-z0-9+/]{20,}", key) if not word.startswith("age1"))
     fragments = [secret[start : start + 12].lower() for start in range(len(secret) - 12)]
     assert fragments
     assert [fragment for fragment in fragments if fragment in output.lower()] == []
@@ -150,5 +166,77 @@ def test_other_text_is_not_redacted(text: str) -> None:
 def test_existing_file_with_a_name_like_a_key_is_read(cli: CommandLine) -> None:
     file = cli.directory / "age-secret-key-120260101120000"
     file.write_text(str(IDENTITY))
+
+    assert cli(*VERIFY, "--identity", file).status == 0
+
+
+@unrecognizable_keys
+@pytest.mark.parametrize(
+    "command",
+    [
+        (*VERIFY, "--identity"),
+        (*VERIFY, "--signing-key"),
+        (*VERIFY, "--signer"),
+        ("config", "keygen", "--show-public-key"),
+        ("config", "keygen", "-y"),
+    ],
+    ids=" ".join,
+)
+@pytest.mark.parametrize("is_quoted", [True, False])
+def test_key_option_hides_a_key_in_any_format(
+    cli: CommandLine, command: tuple[str, ...], key: str, is_quoted: bool
+) -> None:
+    result = cli(*command, *([key] if is_quoted else key.split()), *DEBUG_JSON)
+
+    assert result.status not in (0, 70)
+    assert_hidden(key, result.out + result.err)
+
+
+@unrecognizable_keys
+@pytest.mark.parametrize(
+    "setting", ["ENCRYPTION__IDENTITY_FILES", "ENCRYPTION__RECIPIENTS", "TRUST__SIGNING_KEY", "TRUST__SIGNERS"]
+)
+def test_key_variable_hides_a_key_in_any_format(cli: CommandLine, setting: str, key: str) -> None:
+    for command in (VERIFY, ("config", "show"), ("config", "check")):
+        result = cli(*command, *DEBUG_JSON, environment={f"ETCD_DR_{setting}": key})
+
+        assert result.status != 70
+        assert_hidden(key, result.out + result.err)
+
+
+@unrecognizable_keys
+@pytest.mark.parametrize("command", [("config", "show"), ("config", "check"), ("config", "check", "--store", "main")])
+def test_store_setting_hides_a_key_in_any_format(
+    cli: CommandLine, bucket_url: str, command: tuple[str, ...], key: str
+) -> None:
+    s3 = {"bucket": "backups", "endpoint": bucket_url, "access_key_file": "access-key", "secret_key_file": key}
+    (cli.directory / "etcd-dr.yaml").write_text(json.dumps({"stores": [{"name": "main", "s3": s3}]}))
+
+    result = cli(*command, *DEBUG_JSON)
+
+    assert REDACTED in result.out + result.err
+    assert_hidden(key, result.out + result.err)
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "key",
+        "IDENTITY-FILE",
+        "keys/production/etcd/identity",
+        "/Volumes/USB STICK/My Keys/etcd-dr.key",
+        "/secrets/store/AWS_SECRET_ACCESS_KEY",
+        "/etc/etcd-dr/4f9c0b1e7a2d4c6b8e0f1a3c5d7e9b2a",
+        "~/.ssh/id_ed25519",
+    ],
+)
+def test_path_of_a_missing_file_is_kept(path: str) -> None:
+    assert path_or_redacted(path) == path
+
+
+@pytest.mark.parametrize("comment", [r"# copy kept on \\nas\keys", r"# C:\new\r\notes"])
+def test_key_file_with_a_backslash_in_a_comment_is_read(cli: CommandLine, comment: str) -> None:
+    file = cli.directory / "etcd-dr.key"
+    file.write_text(f"{comment}\n{KEYS['key file']}")
 
     assert cli(*VERIFY, "--identity", file).status == 0

@@ -23,6 +23,7 @@ from etcd_dr.cli.aliases import expand_alias, raise_if_foreign_command
 from etcd_dr.cli.command_table import COMMANDS, subcommands_of
 from etcd_dr.cli.former_options import replace_former_options
 from etcd_dr.cli.global_options import GLOBAL_PARAMETERS, GlobalOptions
+from etcd_dr.cli.key_arguments import hide_key_arguments
 from etcd_dr.cli.output import translate_write_errors
 from etcd_dr.cli.parameters import Option
 from etcd_dr.cli.process import Process
@@ -215,6 +216,9 @@ class ProgramCall:
     """The innermost context that parsing has reached, so that an error is reported for the right command."""
     option_spellings: dict[str, str] = field(default_factory=dict)
     """The name under which each option was first given, keyed by the option's current name."""
+
+    def __post_init__(self) -> None:
+        self.arguments = hide_key_arguments(self.arguments)
 
     @property
     def command(self) -> Command | None:

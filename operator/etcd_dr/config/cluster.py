@@ -31,7 +31,16 @@ from etcd_dr.config.durations import (
     format_long_duration,
     parse_duration,
 )
-from etcd_dr.config.fields import ClusterName, CorrectableValue, Count, FilePath, Number, Section, Text, TimeZoneName
+from etcd_dr.config.fields import (
+    ClusterName,
+    CorrectableValue,
+    Count,
+    KeyFilePath,
+    Number,
+    Section,
+    Text,
+    TimeZoneName,
+)
 from etcd_dr.domain.cron_aliases import CRON_ALIASES
 from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.domain.thresholds import Thresholds
@@ -166,7 +175,7 @@ class ControlPlaneFilesSection(Section):
     allow_unencrypted: bool = False
     """Allow the files, which contain private keys, to be stored unencrypted if encryption is disabled."""
 
-    encryption_config: FilePath | None = None
+    encryption_config: KeyFilePath | None = None
     """Path of the API server's EncryptionConfiguration, if you keep it elsewhere. It is tested against the Secrets in
     snapshots, but is not stored."""
 
@@ -444,7 +453,7 @@ class ExternalBackupsSection(Section):
     """Time between checks for new files."""
     limit: int = Field(default=100, ge=1, le=10_000)
     """Number of most recent files to read. Each file is read once. Older files are only counted."""
-    token_file: FilePath | None = None
+    token_file: KeyFilePath | None = None
     """File with the k3s or RKE2 server token, which is required to restore their snapshots. etcd-dr checks that the
     token matches."""
 

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from pydantic import Field, field_validator, model_validator
 
 from etcd_dr.config.durations import PositiveDuration
-from etcd_dr.config.fields import CorrectableValue, FilePath, Section
+from etcd_dr.config.fields import CorrectableValue, FilePath, KeyFilePath, Section
 from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
 
 _UNIT_NAME = r"^[A-Za-z0-9:_.@\\][A-Za-z0-9:_.@\\-]*$"
@@ -35,9 +35,9 @@ class EtcdSection(Section):
     control-plane node. The endpoints then follow the member list."""
     cacert: FilePath | None = None
     """CA bundle for the members' server certificates. Defaults to the system's CA bundle."""
-    cert: FilePath | None = None
+    cert: KeyFilePath | None = None
     """Client certificate. It is reloaded for every connection, so it can be rotated."""
-    key: FilePath | None = None
+    key: KeyFilePath | None = None
     """Private key of the client certificate."""
     server_name: str | None = None
     """Name to expect in the members' certificates, if it differs from the endpoint's host."""
@@ -46,7 +46,7 @@ class EtcdSection(Section):
     password. Recoveries cannot run with this setting."""
     username: str | None = None
     """etcd user name, if authentication is enabled. Taking a snapshot requires the root role."""
-    password_file: FilePath | None = None
+    password_file: KeyFilePath | None = None
     """File with the user's password."""
     dial_timeout: PositiveDuration = timedelta(seconds=3)
     """Timeout for one attempt to connect to a member."""
@@ -119,7 +119,7 @@ def suggest_ipv6_brackets(url: str) -> str:
 class TalosSection(Section):
     """Connection settings for the Talos machine API on the cluster nodes. The names follow talosctl options."""
 
-    config_file: FilePath | None = None
+    config_file: KeyFilePath | None = None
     """Path of the talosconfig, which is reloaded for each run. Defaults to TALOSCONFIG, then ~/.talos/config, then the
     standard mount path in a pod."""
     context: str | None = None
@@ -182,9 +182,9 @@ class SshSection(Section):
     """User to log in as."""
     port: int | None = Field(default=None, ge=1, le=65535)
     """Port of the ssh server."""
-    identity_file: FilePath | None = None
+    identity_file: KeyFilePath | None = None
     """Private key file. Defaults to the keys in your ssh agent and your default keys."""
-    config_file: FilePath | None = None
+    config_file: KeyFilePath | None = None
     """ssh configuration file to use instead of ~/.ssh/config, such as a file stored with the break-glass kit."""
     options: tuple[str, ...] = ()
     """Additional options for `ssh -o`, such as ProxyJump=bastion."""
@@ -246,7 +246,7 @@ class PodsSection(Section):
     """The StatefulSet, as NAMESPACE/NAME. The namespace defaults to that of the kubeconfig context or the pod."""
     container: str | None = None
     """Name of the etcd container. Defaults to the container that is named etcd or runs etcd."""
-    kubeconfig: FilePath | None = None
+    kubeconfig: KeyFilePath | None = None
     """Path of the kubeconfig. Defaults to KUBECONFIG, then ~/.kube/config, then the pod's service account."""
     context: str | None = None
     """Context in the kubeconfig. Defaults to the current context."""

@@ -10,6 +10,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
@@ -34,7 +35,7 @@ from pydantic import (
 from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.domain.validation_messages import describe_validation_errors
-from etcd_dr.redaction import REDACTED, is_key_instead_of_path
+from etcd_dr.redaction import REDACTED, is_key_instead_of_path, path_or_redacted
 
 _VARIABLE_OR_URL = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})|^[a-z]+://")
 CONFIG_DIRECTORY = "directory"
@@ -112,6 +113,16 @@ def _parse_path(value: object, info: ValidationInfo) -> object:
     return path if path.exists() and not config_relative_path.exists() else config_relative_path
 
 
+def _parse_key_path(value: object, info: ValidationInfo) -> object:
+    if isinstance(value, str) and path_or_redacted(value.strip()) == REDACTED:
+        context = info.context or {}
+        exists = os.path.lexists(Path(context.get(CONFIG_DIRECTORY) or "", value.strip()))
+        has_own_error = "\0" in value or (info.context is not None and _VARIABLE_OR_URL.search(value))
+        if not (exists or has_own_error):
+            return Path(REDACTED)
+    return _parse_path(value, info)
+
+
 def _normalize_prefix(text: str) -> str:
     parts = text.strip("/").split("/")
     if text.strip("/") and any(part in ("", ".", "..") for part in parts):
@@ -165,6 +176,8 @@ ClusterName = Annotated[str, AfterValidator(_check_cluster_name)]
 TimeZoneName = Annotated[str, AfterValidator(check_time_zone)]
 Prefix = Annotated[str, AfterValidator(_normalize_prefix)]
 FilePath = Annotated[Path, BeforeValidator(_parse_path)]
+KeyFilePath = Annotated[Path, BeforeValidator(_parse_key_path)]
+"""The path of a file with a key or another secret. A value that does not look like a path is discarded."""
 
 
 class Section(BaseModel):

@@ -19,7 +19,7 @@ from pydantic import AfterValidator, Field, PlainSerializer, PrivateAttr, field_
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.connections import suggest_ipv6_brackets
 from etcd_dr.config.durations import Duration, PositiveDuration, format_config_duration
-from etcd_dr.config.fields import ClusterName, CorrectableValue, FilePath, ListenAddress, Section, Text
+from etcd_dr.config.fields import ClusterName, CorrectableValue, FilePath, KeyFilePath, ListenAddress, Section, Text
 from etcd_dr.config.helm_values import CHART_SECRETS, ChartSecrets
 from etcd_dr.config.store_location import location_of
 from etcd_dr.config.stores.section import StoreSection
@@ -84,7 +84,7 @@ class KubernetesSection(Section):
     """Allows the operator to use the Kubernetes API (see docs/how-to/use-custom-resources.md). Backups and monitoring
     do not depend on the API."""
 
-    kubeconfig: FilePath | None = None
+    kubeconfig: KeyFilePath | None = None
     """Path of a kubeconfig. Defaults to the pod's service account."""
     context: str | None = None
     """Context in the kubeconfig. Defaults to the current context."""
@@ -115,11 +115,11 @@ class NotificationSection(Section):
     url: str | None = Field(default=None, repr=False)
     """Webhook URL. If the URL is a secret, as chat webhook URLs are, use `url_file` instead. PagerDuty requires a URL
     only in the EU."""
-    url_file: FilePath | None = None
+    url_file: KeyFilePath | None = None
     """File that contains only the URL, such as a mounted Secret. Reloaded for each notification."""
-    routing_key_file: FilePath | None = None
+    routing_key_file: KeyFilePath | None = None
     """File that contains only the PagerDuty integration key (Events API v2). Reloaded for each notification."""
-    headers_file: FilePath | None = None
+    headers_file: KeyFilePath | None = None
     """File with HTTP headers, one per line, such as `Authorization: Bearer TOKEN`."""
     ca_file: FilePath | None = None
     """CA bundle for the receiver's certificate. Defaults to the system's CA bundle."""
@@ -200,7 +200,7 @@ class StatusPageSection(Section):
     """Serve the status page."""
     listen: ListenAddress = "127.0.0.1:9380"
     """Listen address. An address other than loopback requires `token_file` or `proxy`."""
-    token_file: FilePath | None = None
+    token_file: KeyFilePath | None = None
     """File with the access token, which must have at least 16 characters. Reloaded when it changes."""
     proxy: ProxySection | None = None
     base_path: str = ""
@@ -258,9 +258,9 @@ class EncryptionSection(Section):
     recipients: tuple[str, ...] = ()
     """Public keys, such as age1…, ssh-ed25519 … or ssh-rsa …. The private key of any one recipient can decrypt a
     snapshot. Plugin and post-quantum recipients require the age program (see docs/how-to/encrypt-snapshots.md)."""
-    recipients_files: tuple[FilePath, ...] = ()
+    recipients_files: tuple[KeyFilePath, ...] = ()
     """Files with one recipient per line."""
-    identity_files: tuple[FilePath, ...] = ()
+    identity_files: tuple[KeyFilePath, ...] = ()
     """Files with age identities (private keys). Required by verify, fetch, recover and drill. The operator normally has
     none."""
 
@@ -274,9 +274,9 @@ class TrustSection(Section):
     """Public keys of the trusted signers, in `.pub` file format: ssh-ed25519 AAAA… operator@prod. List both keys during
     a key rotation. If this and `signers_files` are empty, everything in the store is trusted, regardless of who wrote
     it."""
-    signers_files: tuple[FilePath, ...] = ()
+    signers_files: tuple[KeyFilePath, ...] = ()
     """Files with one public key per line."""
-    signing_key: FilePath | None = None
+    signing_key: KeyFilePath | None = None
     """Key that this machine signs with. Specify a private key from `etcd-dr config keygen --signing` or ssh-keygen,
     or the public key of a key in an ssh agent or a hardware token. A passphrase is requested interactively, so the operator
     needs a key without one."""

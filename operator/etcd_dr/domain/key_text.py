@@ -16,6 +16,7 @@ _QUOTES_AND_SPACES = " \t\u00a0\u200b\ufeff\"'`\u2018\u2019\u201c\u201d"
 _AGE_IDENTITY = re.compile(
     r"AGE-(?:SECRET-KEY-(?:PQ-)?|PLUGIN-[A-Z0-9.+_-]{1,64}?-)1(?:(?!AGE-)[A-Z0-9]){6,}", re.IGNORECASE
 )
+_SSH_PUBLIC_KEY = re.compile(r"(?:ssh|ecdsa|sk)-\S+ [A-Za-z0-9+/=]+(?: .*)?")
 _RECIPIENT_AT_END = re.compile(r"\b(age1[a-z0-9+._-]+)[\s#]*$")
 _PEM_KEY = re.compile(r"(-----BEGIN ([A-Z ]*)PRIVATE KEY-----)([^-:]*)(-----END \2PRIVATE KEY-----)")
 """Matches a PEM private key without headers. Only keys with a passphrase have headers."""
@@ -34,14 +35,23 @@ class IdentityEntry:
 
 
 def decode_key_file(body: bytes) -> str:
-    """Return the text of a private key file, with its line breaks repaired."""
+    """Return the text of a private key file, repairing its line breaks unless it is already well formed."""
     text = as_utf8(body).decode(errors="replace")
     if b"\0" in body[:2]:  # UTF-16 without a byte order mark
         with suppress(UnicodeDecodeError):
             text = body.decode("utf-16-be" if body[0] == 0 else "utf-16-le")
-    text = _ESCAPED_LINE_BREAK.sub("\n", text.replace("\r\n", "\n"))
+    text = text.replace("\r\n", "\n")
+    if _has_one_key_per_line(text):
+        return text
+    text = _ESCAPED_LINE_BREAK.sub("\n", text)
     keys = list(_PEM_KEY.finditer(text))
     return _format_pem(keys[0]) if keys else text
+
+
+def _has_one_key_per_line(text: str) -> bool:
+    lines = [line.strip(_QUOTES_AND_SPACES) for line in text.splitlines()]
+    entries = [line for line in lines if line and not line.startswith("#")]
+    return bool(entries) and all(_AGE_IDENTITY.fullmatch(line) or _SSH_PUBLIC_KEY.fullmatch(line) for line in entries)
 
 
 def _format_pem(match: re.Match[str]) -> str:

@@ -11,7 +11,7 @@ from urllib.parse import unquote, urlsplit
 from pydantic import Field, field_validator, model_validator
 
 from etcd_dr.config.durations import Duration, PositiveDuration
-from etcd_dr.config.fields import STRAY_CHARACTERS, FilePath
+from etcd_dr.config.fields import STRAY_CHARACTERS, FilePath, KeyFilePath
 from etcd_dr.config.stores.bucket import BucketSection, validate_endpoint, validate_object_lock
 
 PUBLIC_CLOUD_SUFFIX = "core.windows.net"
@@ -52,11 +52,11 @@ class AzureSection(BucketSection):
     """URL of the Blob service. Defaults to `https://ACCOUNT.blob.core.windows.net`."""
     ca_file: FilePath | None = None
     """CA bundle for the endpoint's certificate."""
-    account_key_file: FilePath | None = None
+    account_key_file: KeyFilePath | None = None
     """File that contains only the account key. Reloaded when it changes."""
-    sas_token_file: FilePath | None = None
+    sas_token_file: KeyFilePath | None = None
     """File that contains only a SAS token. Reloaded when it changes."""
-    connection_string_file: FilePath | None = None
+    connection_string_file: KeyFilePath | None = None
     """File that contains only a connection string. Reloaded when it changes."""
     object_lock_mode: Literal["GOVERNANCE", "COMPLIANCE"] | None = None
     """Set an unlocked (GOVERNANCE) or locked (COMPLIANCE) immutability policy on every blob. The container must

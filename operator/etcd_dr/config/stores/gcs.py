@@ -10,7 +10,7 @@ from typing import ClassVar, Literal, Self
 from pydantic import Field, field_validator, model_validator
 
 from etcd_dr.config.durations import Duration, PositiveDuration
-from etcd_dr.config.fields import STRAY_CHARACTERS, CorrectableValue, FilePath
+from etcd_dr.config.fields import STRAY_CHARACTERS, CorrectableValue, FilePath, KeyFilePath
 from etcd_dr.config.stores.bucket import BucketSection, validate_endpoint, validate_object_lock
 
 _MIB = 1 << 20
@@ -36,7 +36,7 @@ class GcsSection(BucketSection):
     """URL of the JSON API. Defaults to STORAGE_EMULATOR_HOST, then https://storage.googleapis.com."""
     ca_file: FilePath | None = None
     """CA bundle to trust in addition to the system's CAs, for a private endpoint or a proxy."""
-    credentials_file: FilePath | None = None
+    credentials_file: KeyFilePath | None = None
     """Service account key or Workload Identity Federation configuration, in JSON format. Reloaded when it changes."""
     object_lock_mode: Literal["GOVERNANCE", "COMPLIANCE"] | None = None
     """Set an unlocked (GOVERNANCE) or locked (COMPLIANCE) retention on every object. The bucket must have object

@@ -11,7 +11,7 @@ from typing import ClassVar, Literal, Self
 from pydantic import Field, field_validator, model_validator
 
 from etcd_dr.config.durations import Duration, PositiveDuration
-from etcd_dr.config.fields import STRAY_CHARACTERS, CorrectableValue, FilePath, Text
+from etcd_dr.config.fields import STRAY_CHARACTERS, CorrectableValue, FilePath, KeyFilePath, Text
 from etcd_dr.config.stores.bucket import BucketSection, validate_endpoint, validate_object_lock
 
 _MIB = 1 << 20
@@ -54,13 +54,13 @@ class S3Section(BucketSection):
     """CA bundle for the endpoint's certificate."""
     profile: str | None = None
     """Profile in the shared AWS files or in `credentials_file`."""
-    credentials_file: FilePath | None = None
+    credentials_file: KeyFilePath | None = None
     """File in the AWS shared credentials format, or with KEY=value lines. Reloaded when it changes."""
-    access_key_file: FilePath | None = None
+    access_key_file: KeyFilePath | None = None
     """File that contains only the access key ID, such as a mounted Secret. Reloaded when it changes."""
-    secret_key_file: FilePath | None = None
+    secret_key_file: KeyFilePath | None = None
     """File that contains only the secret access key."""
-    session_token_file: FilePath | None = None
+    session_token_file: KeyFilePath | None = None
     """File that contains only the session token, for temporary credentials."""
     storage_class: str | None = None
     """Storage class, such as STANDARD_IA. Defaults to the bucket's storage class."""
@@ -68,7 +68,7 @@ class S3Section(BucketSection):
     """Server-side encryption, in addition to etcd-dr's own encryption."""
     sse_kms_key_id: str | None = None
     """KMS key for `aws:kms`. Defaults to the bucket's key."""
-    sse_customer_key_file: FilePath | None = None
+    sse_customer_key_file: KeyFilePath | None = None
     """File with the 32-byte key for `customer`, raw or base64-encoded. Objects cannot be read without this key."""
     object_lock_mode: Literal["GOVERNANCE", "COMPLIANCE"] | None = None
     """Object Lock mode for every object, which prevents deletion until the retention period ends."""
