@@ -108,6 +108,9 @@ class DirectoryAdmin(StoreAdmin):
     def deny_deletions(self) -> None:
         self._deny("unlink")
 
+    def deny_writes(self) -> None:
+        self._deny("mkdir")
+
     def _deny(self, name: str) -> None:
         def deny(*_: object, **__: object) -> None:
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
@@ -137,6 +140,9 @@ class MockS3Admin(StoreAdmin):
 
     def deny_reads(self) -> None:
         self.server.quirks.append(rejects_requests(lambda request: request.method in ("GET", "HEAD")))
+
+    def deny_writes(self) -> None:
+        self.server.quirks.append(rejects_requests(lambda request: request.method not in ("GET", "HEAD")))
 
     def deny_deletions(self) -> None:
         """Allow only the probe's deletion, like the documented policy."""
@@ -204,6 +210,9 @@ class SimulatedAdmin(StoreAdmin):
 
     def deny_reads(self) -> None:
         self.cloud.denied_methods |= {"GET", "HEAD"}
+
+    def deny_writes(self) -> None:
+        self.cloud.denied_methods |= {"PUT", "POST", "DELETE"}
 
     def deny_deletions(self) -> None:
         self.cloud.denied_methods.add("DELETE")

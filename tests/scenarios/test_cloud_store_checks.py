@@ -19,6 +19,7 @@ from real.store_settings import system_context
 
 LAYOUT = ClusterLayout("", "prod")
 RETENTION = {"keep_daily": 30}
+SCHEDULE = {"cron": "@hourly"}
 on_azure = pytest.mark.parametrize("admin", [SimulatedAzureAdmin], indirect=True)
 on_gcs = pytest.mark.parametrize("admin", [SimulatedGcsAdmin], indirect=True)
 on_both_clouds = pytest.mark.parametrize("admin", [SimulatedAzureAdmin, SimulatedGcsAdmin], indirect=True)
@@ -30,7 +31,8 @@ def admin(request: pytest.FixtureRequest) -> StoreAdmin:
 
 
 def configure(admin: StoreAdmin, **cluster: object) -> CommandLine:
-    etcd = {"endpoints": [admin.settings["endpoint"].removesuffix("/testaccount")]}  # required, but never contacted
+    # An endpoint is required, but it is never contacted.
+    etcd = {"endpoints": [admin.settings.get("endpoint", "http://etcd.invalid:2379").removesuffix("/testaccount")]}
     config = {
         "clusters": [{"name": "prod", "store": "main", "etcd": etcd, **cluster}],
         "stores": [{"name": "main", admin.kind: admin.settings}],
@@ -232,3 +234,27 @@ def test_lock_settings_require_support_in_the_bucket(admin: StoreAdmin, mode: st
 
     assert "cannot lock" not in store.advice()
     assert admin.cloud.find("data").lock_mode == provider_mode
+
+
+@on_stores_with("deny_writes")
+def test_denied_write_fails_the_check_only_with_a_schedule(admin: StoreAdmin) -> None:
+    check_store(admin, schedule=SCHEDULE)
+    admin.deny_writes()
+
+    result = configure(admin, schedule=SCHEDULE)("config", "check", "--store", "main")
+
+    reasons = {"directory": "Permission denied", "s3": "AccessDenied", "gcs": "HTTP 403", "azure": "Authorization"}
+    assert result.status == 77
+    assert reasons[admin.kind] in result.err
+    assert check_store(admin)["warnings"] == []
+
+
+@on_azure
+def test_unsupported_lock_settings_fail_the_check(admin: StoreAdmin) -> None:
+    admin.settings |= {"object_lock_mode": "GOVERNANCE", "object_lock_for": "1d"}
+    cli = configure(admin, schedule=SCHEDULE)
+    assert cli("config", "check", "--store", "main").status == 78
+
+    admin.enable_locks()
+
+    assert cli("config", "check", "--store", "main").status == 0

@@ -18,7 +18,6 @@ from hashlib import sha256
 from pathlib import Path
 from threading import Lock
 
-from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, ManifestInvalid, StoreDenied, StoreFull, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
@@ -26,6 +25,7 @@ from etcd_dr.operator.logs import log_failure, wrap_error
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.status import ClusterState
 from etcd_dr.workflows.clusters import read_marker
+from etcd_dr.workflows.snapshots.store_check import check_snapshot_writable
 
 CHECK_INTERVAL = timedelta(seconds=10)
 """The minimum time between two checks of a cluster's store.
@@ -85,8 +85,7 @@ class StoreCheck:
 
     def _check_write_access(self) -> None:
         scope = self._scope
-        snapshot_id = SnapshotId.create(scope.now(), scope.context.tokens.token())
-        scope.store.check_writable(scope.layout.data(snapshot_id))
+        check_snapshot_writable(scope.archive)
         scope.update(guarantees=scope.store.guarantees())
 
     def _record_failure(self, error: EtcdDrError, *, can_read: bool) -> None:

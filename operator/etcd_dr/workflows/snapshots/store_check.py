@@ -7,11 +7,14 @@ from dataclasses import dataclass
 
 from etcd_dr.config.cluster import ClusterSection, RetentionSection
 from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.retention import lifecycle
 from etcd_dr.domain.snapshots.evaluation import evaluate_check_failure
+from etcd_dr.errors import StoreDenied, StoreError
 from etcd_dr.hints import hint
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.clusters import read_marker
 from etcd_dr.workflows.snapshots.delete_access import can_delete, describe_denied_deletions
 from etcd_dr.workflows.snapshots.hidden import check_version_listing
 from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle, check_lifecycle_access
@@ -27,11 +30,28 @@ class StoreUser:
 
 
 def check_store(
-    store: ObjectStore, users: Sequence[StoreUser], *, note: Callable[[str], None]
+    store: ObjectStore, users: Sequence[StoreUser], *, prefix: str, is_configured: bool, note: Callable[[str], None]
 ) -> tuple[str, list[str]]:
-    """Return a description of the store and the warnings. `note` receives the problems that the user cannot fix."""
-    details = [store.guarantees().detail]
+    """Return a description of the store and the warnings. `note` receives the problems that the user cannot fix.
+
+    Raises StoreError if scheduled snapshots could not be written. If the store is not configured, no schedule depends on
+    it yet, so that is only a warning.
+    """
     warnings = []
+    writers = [user for user in users if user.cluster.schedule is not None]
+    for user in writers:
+        if (error := _find_write_error(user.archive)) is not None:
+            if is_configured:
+                raise error
+            warnings.append(hint(str(error), error.next_step))
+    try:
+        details = [store.guarantees().detail]
+    except StoreError as probe_error:
+        is_read_only = isinstance(probe_error, StoreDenied) or probe_error.context.get("errno") == "EROFS"
+        if not is_read_only or (is_configured and writers):
+            raise
+        next(store.list(f"{prefix}/".lstrip("/")), None)
+        return f"the store is read-only ({probe_error.message})", warnings
     if (problem := check_lifecycle_access(store)) is not None:
         details.append("lifecycle rules were not checked")
         message = hint(f"{store.url()}: {problem.summary}", problem.next_step)
@@ -45,6 +65,26 @@ def check_store(
             details.append("these credentials cannot delete objects, so they cannot prune snapshots")
             warnings += describe_denied_deletions(user.archive, user.retention.policy, user.cluster.change_log)
     return "; ".join(dict.fromkeys(details)), list(dict.fromkeys(warnings))
+
+
+def check_snapshot_writable(archive: Archive) -> None:
+    """Raise StoreError unless a snapshot could be uploaded now. No object is created."""
+    snapshot_id = SnapshotId.create(archive.context.clock.now(), archive.context.tokens.token())
+    archive.store.check_writable(archive.layout.data(snapshot_id))
+
+
+def _find_write_error(archive: Archive) -> StoreError | None:
+    try:
+        check_snapshot_writable(archive)
+        read_marker(archive)  # Every snapshot first checks which cluster owns the prefix.
+    except StoreError as error:
+        return type(error)(
+            f"cannot store scheduled snapshots: {error.message}",
+            subject=archive.store.url(archive.layout.root),
+            next_step=error.next_step,
+            context=error.context,
+        )
+    return None
 
 
 def _bucket_warnings(archive: Archive, cluster: ClusterSection, retention: RetentionSection) -> Iterator[str]:

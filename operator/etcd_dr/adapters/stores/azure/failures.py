@@ -39,7 +39,9 @@ _REJECTED = _Explanation(
     "Check that the credentials belong to this account and have not expired or been rotated, and that this "
     "machine's clock is correct.{expiry}",
 )
-_DENIED = _Explanation(StoreDenied, "cannot {action}: access denied for the credentials from {source}", "{grant}")
+_DENIED = _Explanation(
+    StoreDenied, "cannot {action}: access denied for the credentials from {source} ({reason})", "{grant}"
+)
 _NOT_BLOB_SERVICE = _Explanation(
     StoreMisconfigured,
     "cannot {action}: unexpected response from {endpoint} ({reason})",
@@ -84,6 +86,9 @@ _BY_CODE = {
         "the container {container} does not exist in the account {account}",
         "Check both names. etcd-dr does not create containers. List the existing and the recently deleted containers:",
         "az storage container list --account-name {account} --include-deleted --auth-mode login --output table",
+    ),
+    "AccountIsDisabled": _DENIED._replace(
+        next_step="Check the status of the account {account} and of its subscription in the Azure portal."
     ),
     "AuthorizationPermissionMismatch": _DENIED,
     "AuthorizationResourceTypeMismatch": _DENIED,

@@ -12,6 +12,10 @@ from typing import Any
 from azure.storage.blob import ContainerProperties, ImmutabilityPolicy
 
 from etcd_dr.config.stores.azure import AzureSection
+from etcd_dr.errors import StoreMisconfigured
+
+_CANNOT_LOCK = "etcd-dr cannot lock new blobs, because the container does not support version-level immutability"
+_CANNOT_LOCK_HINT = "Enable that support, or remove the object_lock settings. See `etcd-dr docs use-object-lock`."
 
 
 def lock_options(section: AzureSection, now: datetime) -> dict[str, Any]:
@@ -51,8 +55,10 @@ def advise_on_locking(section: AzureSection, container: ContainerProperties) -> 
             "and from updating records such as the snapshot index. Use version-level immutability instead."
         )
     if section.locks_objects and not is_version_level:
-        return (
-            "etcd-dr cannot lock new blobs, because the container does not support version-level immutability. Enable "
-            "that support, or remove the object_lock settings. See `etcd-dr docs use-object-lock`."
-        )
+        return f"{_CANNOT_LOCK}. {_CANNOT_LOCK_HINT}"
     return ""
+
+
+def require_lock_support(container: ContainerProperties, *, url: str) -> None:
+    if not container.immutable_storage_with_versioning_enabled:
+        raise StoreMisconfigured(_CANNOT_LOCK, subject=url, next_step=_CANNOT_LOCK_HINT)

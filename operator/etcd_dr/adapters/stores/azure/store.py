@@ -18,7 +18,7 @@ from azure.storage.blob import BlobPrefix, BlobProperties, ContainerProperties
 from etcd_dr.adapters.stores.azure.commands import REHYDRATE_COMMAND, REHYDRATE_TEXT, format_blob_options
 from etcd_dr.adapters.stores.azure.container import BlobContainer, is_directory
 from etcd_dr.adapters.stores.azure.download import BlobDownload
-from etcd_dr.adapters.stores.azure.immutability import advise_on_locking, describe_locking
+from etcd_dr.adapters.stores.azure.immutability import advise_on_locking, describe_locking, require_lock_support
 from etcd_dr.adapters.stores.azure.upload import BlockUpload
 from etcd_dr.adapters.stores.azure.versions import parse_hidden_objects
 from etcd_dr.adapters.stores.errors import object_too_large_error, soft_deleted_error
@@ -112,6 +112,9 @@ class AzureObjectStore:
             client.get_blob_client(check_key).stage_block("write-check", b"etcd-dr write check\n")
         with suppress(StoreError):
             self._container.discard_blocks(check_key)
+        if self._container.section.locks_objects:  # Azure evaluates the lock settings only when a blob is committed.
+            with suppress(StoreDenied):
+                require_lock_support(self._read_container_properties(), url=self.url())
 
     def check_deletable(self, folder: str) -> None:
         self._container.delete(validate_folder(folder, store=self.url()) + DELETE_CHECK_NAME)

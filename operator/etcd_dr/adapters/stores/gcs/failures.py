@@ -34,6 +34,7 @@ _URL_SECRETS = re.compile(r"(?<=//)\S+@|\?\S+")
 """Matches a proxy's password, and the query string, in which the ID of an upload acts as a credential."""
 _ORIGIN = re.compile(r"https?://[^/]+")
 _PERMISSION = re.compile(r"\bstorage\.(?:objects|buckets)\.\w+")
+_ACCOUNT_DISABLED = re.compile(r"accountDisabled|billing account")
 _LOCKED = re.compile(r"retentionPolicyNotMet|objectUnderActiveHold|is under active|is subject to .*retention")
 _HANDSHAKE_FAILURE = re.compile(r"CERTIFICATE|VERSION|HANDSHAKE_FAILURE")
 """Matches the OpenSSL errors that a retry cannot fix."""
@@ -121,6 +122,8 @@ def _classify_response(response: Response, bucket: str) -> GcsFailure:
             )
             if "storage.objects.setRetention" in response.text:
                 next_step = "To let etcd-dr lock new objects, grant roles/storage.objectAdmin on the bucket."
+            elif _ACCOUNT_DISABLED.search(response.text):
+                next_step = "Check the project's status and its billing account in the Google Cloud console."
             return GcsFailure(StoreDenied, f"access denied ({reason})", next_step)
         case 404 | 410 if "/upload/" in response.url:
             return GcsFailure(StoreError, f"the store discarded the upload ({reason})", "Run the command again.")
