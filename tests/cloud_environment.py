@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import atexit
 import os
+import shutil
 import socket
+import tempfile
 
 _CLOUD_VARIABLE_PREFIXES = (
     "AWS_",
@@ -41,3 +43,6 @@ def isolate_environment() -> None:
         if name.startswith(_CLOUD_VARIABLE_PREFIXES):
             del os.environ[name]
     os.environ.update(NO_CLOUD_ACCESS)
+    # The operator remembers its store directories, and a later test run can reuse their paths.
+    os.environ["STATE_DIRECTORY"] = tempfile.mkdtemp(prefix="etcd-dr-state-")
+    atexit.register(shutil.rmtree, os.environ["STATE_DIRECTORY"], ignore_errors=True)

@@ -181,3 +181,26 @@ def test_mass_deletion_pins_a_snapshot_and_alerts_until_it_is_unpinned(
     assert alert["evidence"]["pinned_id"] == pinned_id
     assert alert["evidence"]["next_id"] == next_id
     assert "-n shop --before-deletion --dry-run" in alert["next_step"]
+
+
+def test_waits_for_an_unmounted_store_after_a_restart(shared_cluster: LocalCluster, tmp_path: Path) -> None:
+    settings = operator_settings(shared_cluster, tmp_path, change_log={"enabled": True})
+    store = tmp_path / "store"
+    with OperatorUnderTest(tmp_path, settings) as operator:
+        operator.wait_for_metrics(f"restorable_points{LABELS} 1.0")
+        share = store.rename(tmp_path / "share")
+        store.mkdir()
+        operator.wait_for_metrics(f"store_probe_success{LABELS} 0.0")
+
+    with OperatorUnderTest(tmp_path, settings) as operator:
+        operator.wait_for_event("store_check.failed")
+        assert (
+            CommandLine(tmp_path)("config", "check", "--store", "main", "-o", "json").error["code"]
+            == "store.unreachable"
+        )
+        assert list(store.iterdir()) == []
+
+        share.rename(store)
+
+        operator.wait_for_event("store_check.passed")
+        operator.wait_for_metrics(f"store_probe_success{LABELS} 1.0")

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import click
 
+from etcd_dr.adapters.stores.mount_guard import SERVICE_STATE_DIRECTORY
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
@@ -30,6 +31,7 @@ _UNIT_TEMPLATE = """\
 #   S3:    AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=...
 #   Azure: AZURE_STORAGE_CONNECTION_STRING=...
 #   GCS:   GOOGLE_APPLICATION_CREDENTIALS=/etc/etcd-dr/service-account.json
+# After you change a variable, restart the service. Credential files are reloaded without a restart.
 [Unit]
 Description=etcd-dr operator: verified etcd snapshots and member monitoring
 Wants=network-online.target
@@ -40,6 +42,7 @@ StartLimitIntervalSec=0
 ExecStart={program} operator --config {file}
 EnvironmentFile=-{environment}
 Environment=TMPDIR=/var/tmp
+StateDirectory={state_directory}
 Restart=always
 RestartSec=10
 TimeoutStopSec={stop_seconds}
@@ -67,8 +70,8 @@ def unit(invocation: Invocation) -> None:
     """Print a systemd unit that runs the operator.
 
     The service uses the current configuration. It runs as root, because root owns etcd's client keys. It can write only
-    to the directories in the configuration and to a private /var/tmp. If you add a directory to the configuration,
-    regenerate the unit.
+    to the directories in the configuration, to /var/lib/etcd-dr-operator and to a private /var/tmp. If you add a
+    directory to the configuration, regenerate the unit.
 
     Examples:
       # Install the unit
@@ -100,6 +103,7 @@ def unit(invocation: Invocation) -> None:
         program=_quote_for_systemd(program),
         file=_quote_for_systemd(file.absolute()),
         environment=_ENVIRONMENT_FILE,
+        state_directory=SERVICE_STATE_DIRECTORY.name,
         stop_seconds=round((config.operator.shutdown_grace + _SHUTDOWN_MARGIN).total_seconds()),
         mounts="".join(f"RequiresMountsFor={_quote_for_systemd(path)}\n" for path in writable_dirs),
         writable="".join(f"ReadWritePaths={_quote_for_systemd(path)}\n" for path in writable_dirs),

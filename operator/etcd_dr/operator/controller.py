@@ -44,7 +44,7 @@ from etcd_dr.ports.operator import Leadership, Term
 from etcd_dr.wiring.copies import open_archives
 from etcd_dr.wiring.maintenance import maintenance_ports
 from etcd_dr.wiring.members import connect_etcd, key_counter, make_health_monitor, mass_deletion_thresholds
-from etcd_dr.wiring.stores import layout_of, open_store, with_external_backups
+from etcd_dr.wiring.stores import layout_of, open_store, remember_store_directory, with_external_backups
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.wiring.upgrades import inspect_member_nodes
 from etcd_dr.workflows.archive import Archive
@@ -186,6 +186,8 @@ def make_controllers(
     leases = config.kubernetes.leases if config.kubernetes else None
 
     def open_stores(name: str, target: Target) -> tuple[Archive, ...]:
+        for store in target.stores:
+            remember_store_directory(store.section, context.events)
         if target.copies:  # a misconfigured store must not prevent backups to the other stores
             return stack.enter_context(open_archives(target.stores, context, cluster=name, trust=config.trust))
         section = target.require_store()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.stores.extras import requires_extra
+from etcd_dr.adapters.stores.mount_guard import MountGuard
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.ports.context import Context, EventSink
@@ -29,8 +30,10 @@ def open_store(
     if section.directory is not None:
         from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 
+        # Another tool's directory has an unknown layout, and etcd-dr never writes to it.
+        guard = None if allow_empty_segments else MountGuard(section.directory.path, section.prefix)
         store = DirectoryObjectStore(
-            section.directory, prefix=section.prefix, clock=context.clock, tokens=context.tokens
+            section.directory, prefix=section.prefix, clock=context.clock, tokens=context.tokens, guard=guard
         )
     elif section.s3 is not None:
         from etcd_dr.adapters.stores.s3.store import S3ObjectStore  # loads boto3
@@ -63,6 +66,16 @@ def open_store(
         raise AssertionError(f"no adapter for store type {section.kind}")
     store.signatures = make_signatures(trust, context.events)
     return store
+
+
+def remember_store_directory(section: StoreSection, events: EventSink) -> None:
+    """Let later processes on this machine notice that a directory store has been unmounted."""
+    if section.directory is None:
+        return
+    try:
+        MountGuard(section.directory.path, section.prefix).remember_across_restarts()
+    except OSError as error:  # The guard's other checks still apply.
+        events.emit("store.directory_not_remembered", store=section.name, reason=str(error))
 
 
 def open_target_store(target: Target, context: Context) -> ObjectStore:

@@ -26,6 +26,7 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
+from etcd_dr.adapters.stores.mount_guard import MountGuard
 from etcd_dr.adapters.stores.object_keys import (
     is_valid_key,
     is_valid_segment,
@@ -142,8 +143,9 @@ class FileTree:
     are synced to disk.
     """
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, guard: MountGuard | None = None) -> None:
         self.root = root.absolute()
+        self._guard = guard
 
     def url(self, key: str = "") -> str:
         return f"file://{self.root}/{key}"
@@ -173,10 +175,13 @@ class FileTree:
     def open_directory(self, folders: Sequence[str], *, create: bool = False) -> Iterator[int]:
         """Open a directory in the store and yield its file descriptor.
 
-        Raises StoreMisconfigured if the store's root directory does not exist.
+        Raises StoreMisconfigured if the store's root directory does not exist, and StoreUnreachable if its file system
+        is not mounted.
         """
         folder = self._open_root()
         try:
+            if self._guard is not None:
+                self._guard.raise_if_unmounted(folder)
             for segment in folders:
                 child = _open_subdirectory(folder, segment, create=create)
                 os.close(folder)
@@ -325,8 +330,9 @@ class DirectoryObjectStore(FileTree):
         clock: Clock,
         tokens: TokenSource,
         prefix: str = "",
+        guard: MountGuard | None = None,
     ) -> None:
-        super().__init__(section if isinstance(section, Path) else section.path)
+        super().__init__(section if isinstance(section, Path) else section.path, guard)
         self._clock = clock
         self._tokens = tokens
         self._prefix = prefix
