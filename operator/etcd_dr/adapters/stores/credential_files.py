@@ -29,7 +29,19 @@ _MAX_READ_ATTEMPTS = 3
 _ASSIGNMENT = re.compile(r"\A(?:export\s+)?(?:AWS|AZURE)_[A-Z_]+\s*=", re.IGNORECASE)
 _STRAY_CHARACTERS = STRAY_CHARACTERS.replace("`", "") + "\u200c\u200d\u200e\u200f\u2060\u00ad\u00ab\u00bb"
 """Characters that pasting can add around a value. A backtick is excluded, because a password can end with one."""
-_FileVersions = list[tuple[int, ...]]
+FileVersions = list[tuple[int, ...]]
+
+
+def file_versions(paths: Sequence[Path]) -> FileVersions:
+    """Return a value for each file that changes with the file. The value is empty for a missing or empty file."""
+    versions: FileVersions = []
+    for path in paths:
+        version: tuple[int, ...] = ()
+        with suppress(OSError):
+            if (stat := path.stat()).st_size:
+                version = (stat.st_dev, stat.st_ino, stat.st_mtime_ns, stat.st_ctime_ns, stat.st_size)
+        versions.append(version)
+    return versions
 
 
 class CredentialFiles(Generic[T]):
@@ -62,19 +74,15 @@ class CredentialFiles(Generic[T]):
         """Return the latest valid credentials. The same object is returned until a file changes."""
         with self._mutex:
             with suppress(OSError, UnicodeDecodeError, ConfigError):
-                if self._stat() != self._versions:
+                if file_versions(self._paths) != self._versions:
                     self._versions, self._credentials = self._read_consistently()
             return self._credentials
 
-    def _stat(self) -> _FileVersions:
-        stats = [path.stat() for path in self._paths]
-        return [(stat.st_dev, stat.st_ino, stat.st_mtime_ns, stat.st_size) for stat in stats]
-
-    def _read_consistently(self) -> tuple[_FileVersions, T]:
+    def _read_consistently(self) -> tuple[FileVersions, T]:
         for _ in range(_MAX_READ_ATTEMPTS):
-            versions = self._stat()
+            versions = file_versions(self._paths)
             credentials = self._load()
-            if self._stat() == versions:
+            if file_versions(self._paths) == versions:
                 break
         return versions, credentials
 

@@ -13,6 +13,12 @@ from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
+from azure.core.credentials import AccessTokenInfo
+from azure.identity import CertificateCredential
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
@@ -101,6 +107,15 @@ def entra(tls_files: TlsFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         monkeypatch.setenv("AZURE_TENANT_ID", "tenant")
         monkeypatch.setenv("AZURE_FEDERATED_TOKEN_FILE", str(tmp_path / "federated-token"))
         yield entra
+
+
+def client_certificate() -> bytes:
+    """Return a new key and its certificate. Microsoft Entra requires RSA."""
+    key = rsa.generate_private_key(65537, 2048)
+    name = x509.Name.from_rfc4514_string("CN=client")
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, START_TIME, START_TIME + timedelta(days=1))
+    certificate = builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) + certificate
 
 
 def blob_entry(name: str, properties: str = f"<Last-Modified>{MODIFIED}</Last-Modified>") -> str:
@@ -364,6 +379,43 @@ def test_workload_identity_exchanges_its_token_once(
     (exchange,) = entra.requests
     assert b"client_assertion=service-account-token" in exchange.body
     assert {request.headers["Authorization"] for request in tls_service.requests} == {"Bearer entra-token"}
+
+
+def test_identity_reloads_a_rotated_token_and_ignores_a_missing_one(
+    entra: BlobService, identity_store: AzureObjectStore, tmp_path: Path
+) -> None:
+    entra.responses *= 2
+    identity_store.head("a")
+
+    (tmp_path / "federated-token").unlink()
+    identity_store.head("a")
+    (tmp_path / "federated-token").write_text("rotated-token")
+    identity_store.head("a")
+
+    _, exchange = entra.requests
+    assert b"client_assertion=rotated-token" in exchange.body
+
+
+def test_identity_reloads_a_rotated_certificate_and_ignores_a_damaged_one(
+    entra: BlobService, identity_store: AzureObjectStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the token request is replaced. The access token is the thumbprint that the SDK has loaded."""
+    certificate = tmp_path / "client.pem"
+    thumbprints = []
+
+    def issue_token(credential: CertificateCredential, *_: object, **__: object) -> AccessTokenInfo:
+        thumbprints.append(credential._client_credential["thumbprint"])
+        return AccessTokenInfo(thumbprints[-1], 2**40)
+
+    monkeypatch.setattr(CertificateCredential, "get_token_info", issue_token)
+    monkeypatch.setenv("AZURE_TOKEN_CREDENTIALS", "EnvironmentCredential")
+    monkeypatch.setenv("AZURE_CLIENT_CERTIFICATE_PATH", str(certificate))
+
+    for content in (client_certificate(), b"damaged", client_certificate()):
+        certificate.write_bytes(content)
+        identity_store.head("a")
+
+    assert len(set(thumbprints)) == 2
 
 
 def test_managed_identity_requests_its_token_without_the_proxy(

@@ -165,7 +165,7 @@ def test_reuses_the_token_and_makes_no_background_requests(
     assert len(token_service.requests) == 1
 
 
-@pytest.mark.parametrize("source", ["setting", "variable"])
+@pytest.mark.parametrize("source", ["setting", "variable", "gcloud"])
 def test_reloads_a_rotated_key_and_ignores_a_damaged_one(
     source: str,
     open_store: OpenStore,
@@ -176,6 +176,9 @@ def test_reloads_a_rotated_key_and_ignores_a_damaged_one(
 ) -> None:
     if source == "variable":
         monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", str(key_file))
+    elif source == "gcloud":
+        monkeypatch.setenv("CLOUDSDK_CONFIG", str(key_file.parent))
+        key_file = key_file.rename(key_file.with_name("application_default_credentials.json"))
     store = open_store(credentials_file=key_file if source == "setting" else None)
 
     store.head("data")

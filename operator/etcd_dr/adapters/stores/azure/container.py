@@ -17,11 +17,12 @@ from azure.core.exceptions import ClientAuthenticationError
 from azure.storage.blob import BlobClient, BlobProperties, BlobServiceClient, ContainerClient, generate_blob_sas
 from requests import Session
 
-from etcd_dr.adapters.stores.azure.credentials import AccountAccess, select_access
+from etcd_dr.adapters.stores.azure.credentials import AccountAccess, identity_files, select_access
 from etcd_dr.adapters.stores.azure.failures import DELEGATE, SDK_ERRORS, translate_error
 from etcd_dr.adapters.stores.azure.immutability import lock_options
 from etcd_dr.adapters.stores.azure.retries import BlobRetryPolicy
 from etcd_dr.adapters.stores.ca_bundle import read_ca_bundle
+from etcd_dr.adapters.stores.credential_files import FileVersions, file_versions
 from etcd_dr.adapters.stores.errors import object_exists_error
 from etcd_dr.adapters.stores.http_transport import StoreHttpAdapter
 from etcd_dr.config.stores.azure import AzureSection
@@ -61,6 +62,7 @@ class BlobContainer:
         self._session = self._http.attach(Session())
         self._mutex = threading.Lock()
         self._identity: DefaultAzureCredential | None = None
+        self._identity_versions: FileVersions = []
         self._connection: tuple[AccountAccess, BlobServiceClient] | None = None
 
     def url(self, key: str = "") -> str:
@@ -183,15 +185,23 @@ class BlobContainer:
         was_cancelled = self.context.cancellation.is_cancelled
         try:
             with self._mutex:
-                if self._connection is None or self._connection[0] != access:
-                    self._connection = (access, self._build_service(access))
-                service = self._connection[1]
+                service = self._current_service(access)
             yield service
         except SDK_ERRORS as error:
             failure = translate_error(error, access, section=self.section, key=key, action=action)
             if failure.retryable and not was_cancelled:  # Cleanup that starts after cancellation expects a StoreError.
                 self.context.raise_if_cancelled()
             raise failure from None  # The SDK's error can contain a SAS signature.
+
+    def _current_service(self, access: AccountAccess) -> BlobServiceClient:
+        versions = file_versions(identity_files()) if access.uses_identity else []
+        if self._connection is None or self._connection[0] != access:
+            self._connection = (access, self._build_service(access))
+        elif versions != self._identity_versions and all(versions):
+            with suppress(*SDK_ERRORS):  # While a certificate is invalid, the previous one remains in use.
+                self._connection = (access, self._build_service(access))
+        self._identity_versions = versions
+        return self._connection[1]
 
     def _build_service(self, access: AccountAccess) -> BlobServiceClient:
         return BlobServiceClient(

@@ -13,6 +13,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 from urllib.parse import parse_qs
 
 from azure.core.utils import parse_connection_string
@@ -67,6 +68,12 @@ def select_access(section: AzureSection, events: EventSink) -> Callable[[], Acco
             reason=f"credential file not found ({paths[0]}), using {selected.source} from the environment",
         )
     return lambda: selected
+
+
+def identity_files() -> list[Path]:
+    """Return the files of the Microsoft Entra identity. The SDK caches their content."""
+    variables = ("AZURE_CLIENT_CERTIFICATE_PATH", "AZURE_FEDERATED_TOKEN_FILE")
+    return [Path(path) for name in variables if (path := os.environ.get(name))]
 
 
 def _read_file(section: AzureSection) -> AccountAccess:

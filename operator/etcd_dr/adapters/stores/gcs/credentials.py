@@ -2,8 +2,11 @@
 
 1. `credentials_file`.
 2. Anonymous access, if STORAGE_EMULATOR_HOST is set.
-3. The file in GOOGLE_APPLICATION_CREDENTIALS. It is loaded here, because the SDK would never reload it.
-4. The remaining Application Default Credentials: the gcloud login, then the metadata server (workload identity).
+3. The file in GOOGLE_APPLICATION_CREDENTIALS.
+4. The file of the gcloud login.
+5. The metadata server (workload identity).
+
+The files are loaded here, because the SDK would never reload them.
 """
 
 from __future__ import annotations
@@ -18,11 +21,12 @@ from typing import Any
 import google.auth
 from google.auth import iam
 from google.auth.credentials import AnonymousCredentials, Signing, with_scopes_if_required
-from google.auth.exceptions import GoogleAuthError
+from google.auth.exceptions import DefaultCredentialsError, GoogleAuthError
 from google.oauth2 import service_account
 
 from etcd_dr.adapters.stores.credential_files import (
     CredentialFiles,
+    file_versions,
     read_text,
     should_use_files,
     strip_stray_characters,
@@ -31,6 +35,7 @@ from etcd_dr.config.stores.gcs import GcsSection
 from etcd_dr.errors import ConfigError, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import EventSink
+from etcd_dr.redaction import path_or_redacted
 
 EMULATOR_VARIABLE = "STORAGE_EMULATOR_HOST"
 _FILE_VARIABLE = "GOOGLE_APPLICATION_CREDENTIALS"
@@ -45,7 +50,7 @@ def select_credentials(section: GcsSection, request: Any, events: EventSink) -> 
     if os.environ.get(EMULATOR_VARIABLE):
         return AnonymousCredentials
     if not environment_file:
-        return cache(lambda: with_scopes_if_required(google.auth.default(request=request)[0], _SCOPES))
+        return _default_credentials(request)
     if section.credentials_file is not None:
         events.emit(
             "store.keys_from_environment",
@@ -53,13 +58,26 @@ def select_credentials(section: GcsSection, request: Any, events: EventSink) -> 
             store=f"gs://{section.bucket}/",
             reason=f"credentials file not found ({section.credentials_file}), using {_FILE_VARIABLE}",
         )
-    if environment_file.lstrip().startswith("{"):  # an error about the path would print the key
-        raise ConfigError(
-            "the variable must contain the path of a file, but it contains JSON",
-            subject=_FILE_VARIABLE,
-            next_step="Save the key in a file, and set the variable to the path of that file.",
-        )
-    return _watch_file(Path(environment_file))
+    return _watch_file(Path(path_or_redacted(environment_file)))
+
+
+def _default_credentials(request: Any) -> Callable[[], Any]:
+    """Use the gcloud login from the time that its file first exists, and the metadata server until then."""
+    directory = os.environ.get("CLOUDSDK_CONFIG") or os.path.expanduser("~/.config/gcloud")  # noqa: PTH111 - never raises
+    login_file = Path(directory, "application_default_credentials.json")
+    login: Callable[[], Any] | None = None
+    machine_identity = cache(lambda: with_scopes_if_required(google.auth.default(request=request)[0], _SCOPES))
+
+    def current() -> Any:
+        nonlocal login
+        if login is None and all(file_versions([login_file])):
+            try:
+                login = _watch_file(login_file)
+            except ConfigError as error:  # A request may raise only the errors that the store translates.
+                raise DefaultCredentialsError(str(error)) from None
+        return machine_identity() if login is None else login()
+
+    return current
 
 
 def _watch_file(path: Path) -> Callable[[], Any]:

@@ -40,6 +40,7 @@ from etcd_dr.adapters.context import CancellablePause, CancellationSwitch, NoEve
 from etcd_dr.adapters.stores.ca_bundle import read_ca_bundle
 from etcd_dr.adapters.stores.errors import object_replaced_error
 from etcd_dr.adapters.stores.s3.client import build_client, find_ca_bundle, is_region_inherited, open_session
+from etcd_dr.adapters.stores.s3.credential_chain import ChainCredentials
 from etcd_dr.adapters.stores.s3.credentials import uses_credential_files
 from etcd_dr.adapters.stores.s3.failures import CONNECT_ERROR_NAMES, LIBRARY_ERRORS, translate_error
 from etcd_dr.adapters.stores.s3.transport import S3Transport
@@ -71,6 +72,7 @@ With the default settings, uploads are retried for longer than this.
 """
 _ATTEMPTS_DURING_OUTAGE = 2
 _FAIL_FAST_SECONDS = 3.0
+_CREDENTIAL_RELOAD_SECONDS = 10.0
 S3Parameters = dict[str, Any]
 T = TypeVar("T")
 CHECKSUM_ALGORITHMS = ("crc32c", "md5", "none")
@@ -232,6 +234,8 @@ class S3Bucket:
         self._cancellation = cancellation or CancellationSwitch()
         self._pause = pause or CancellablePause(self._cancellation)
         self._should_fail_fast = fail_fast
+        self._is_interactive = fail_fast
+        self._credentials_loaded_at = clock.monotonic()
         self._is_known_to_exist = False
         self._is_in_outage = False
         self.call_policy = RetryPolicy.for_calls(section)
@@ -302,7 +306,7 @@ class S3Bucket:
                 elapsed_seconds=attempt_started_at - started_at
             )
             try:
-                return self._call_once(operation, key, parameters)
+                return self._call_with_current_credentials(operation, key, parameters)
             except StoreUnreachable as error:
                 now = self._clock.monotonic()
                 self._should_fail_fast &= error.context.get("error") in CONNECT_ERROR_NAMES
@@ -319,6 +323,25 @@ class S3Bucket:
                 if is_abandoned():
                     raise
         raise AssertionError("unreachable code")
+
+    def _call_with_current_credentials(self, operation: str, key: str, parameters: S3Parameters) -> S3Response:
+        """Repeat a denied request with reloaded credentials, because no file reveals a credential_process's new key.
+
+        Interactive commands do not reload, because a profile can prompt for an MFA code.
+        """
+        credentials = self._session.get_credentials()
+        if self._is_interactive or not isinstance(credentials, ChainCredentials):
+            return self._call_once(operation, key, parameters)
+        reload_count = credentials.reload_count
+        try:
+            return self._call_once(operation, key, parameters)
+        except StoreDenied:
+            if self._clock.monotonic() - self._credentials_loaded_at >= _CREDENTIAL_RELOAD_SECONDS:
+                credentials.reload()
+                self._credentials_loaded_at = self._clock.monotonic()
+            if credentials.reload_count == reload_count:
+                raise
+        return self._call_once(operation, key, parameters)
 
     def _call_once(self, operation: str, key: str, parameters: S3Parameters) -> S3Response:
         location = {"Key": key} if key else {}

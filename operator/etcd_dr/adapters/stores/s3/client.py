@@ -13,6 +13,7 @@ import os
 from contextlib import suppress
 from datetime import datetime
 from email.utils import parsedate_to_datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree as ET
@@ -27,6 +28,7 @@ from botocore.utils import parse_timestamp
 
 from etcd_dr import __version__
 from etcd_dr.adapters.stores.ca_bundle import validate_ca_bundle
+from etcd_dr.adapters.stores.s3.credential_chain import ChainCredentials
 from etcd_dr.adapters.stores.s3.credentials import FileCredentials, uses_credential_files
 from etcd_dr.config.stores.s3 import S3Section
 
@@ -49,16 +51,23 @@ _MODEL_LOADER = ServiceModelLoader()
 
 
 def open_session(section: S3Section) -> Any:
-    """Create a botocore session with the configured credentials.
-
-    If AWS_REGION is set, the session uses that region, as other AWS tools do. By default, botocore reads only
-    AWS_DEFAULT_REGION.
-    """
+    """Create a botocore session with the configured credentials."""
+    credentials: FileCredentials | ChainCredentials
     if uses_credential_files(section):
-        session = botocore.session.Session()
-        session.register_component("credential_provider", CredentialResolver([FileCredentials(section)]))
+        session = _new_session(profile=None)
+        credentials = FileCredentials(section)
     else:
-        session = botocore.session.Session(profile=section.profile)
+        session = _new_session(section.profile)
+        default_region = DEFAULT_SIGNING_REGION if section.endpoint else None
+        region = section.region or session.get_config_variable("region") or default_region
+        credentials = ChainCredentials(partial(_new_session, section.profile), region=region)
+    session.register_component("credential_provider", CredentialResolver([credentials]))
+    return session
+
+
+def _new_session(profile: str | None) -> Any:
+    """Create a session that honors AWS_REGION, as other AWS tools do. botocore reads only AWS_DEFAULT_REGION."""
+    session = botocore.session.Session(profile=profile)
     if region := os.environ.get("AWS_REGION"):
         session.set_config_variable("region", region)
     session.register_component("data_loader", _MODEL_LOADER)
