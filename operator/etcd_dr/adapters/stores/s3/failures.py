@@ -181,8 +181,6 @@ ERROR_MAPPINGS = (
         hint(
             "Increase the proxy's body size limit to {body_limit} MB. For nginx, set client_max_body_size. For "
             "ingress-nginx, set the annotation nginx.ingress.kubernetes.io/proxy-body-size.",
-            "Alternatively, reduce part_size_bytes. The proxy must still accept at least 5 MiB, the minimum S3 part "
-            "size.",
         ),
         "413",
     ),
@@ -202,7 +200,6 @@ ERROR_MAPPINGS = (
         hint(
             "Correct the clock on this machine or on the store. To check time synchronization, run:",
             ShellCommand("timedatectl"),
-            ShellCommand("chronyc tracking"),
         ),
         "RequestTimeTooSkewed",
     ),
@@ -553,7 +550,8 @@ def _diagnose_config_file(path: Path, reason: str) -> tuple[str, dict[str, str]]
     except OSError:
         return reason, {}
     if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        command = f'text=$(iconv -f UTF-16 -t UTF-8 {file}) && printf "%s\\n" "$text" > {file}'
+        original = f"{file}.utf16"
+        command = f"(set -C; umask 077; mv -n {file} {original} && iconv -f UTF-16 -t UTF-8 {original} > {file})"
         return f"{path} is encoded as UTF-16 (the PowerShell default) instead of UTF-8", {
             "file_hint": hint("Convert the file to UTF-8:", ShellCommand(command))
         }
