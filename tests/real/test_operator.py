@@ -191,6 +191,7 @@ def test_waits_for_an_unmounted_store_after_a_restart(shared_cluster: LocalClust
         share = store.rename(tmp_path / "share")
         store.mkdir()
         operator.wait_for_metrics(f"store_probe_success{LABELS} 0.0")
+    operator.log_file.unlink()  # It contains the address of the first process.
 
     with OperatorUnderTest(tmp_path, settings) as operator:
         operator.wait_for_event("store_check.failed")
@@ -202,5 +203,4 @@ def test_waits_for_an_unmounted_store_after_a_restart(shared_cluster: LocalClust
 
         share.rename(store)
 
-        operator.wait_for_event("store_check.passed")
-        operator.wait_for_metrics(f"store_probe_success{LABELS} 1.0")
+        operator.wait_for_metrics(f"store_probe_success{LABELS} 1.0", f"restorable_points{LABELS} 1.0")
