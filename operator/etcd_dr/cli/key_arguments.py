@@ -6,12 +6,13 @@ import re
 from collections import deque
 from collections.abc import Sequence
 
-from etcd_dr.redaction import REDACTED, path_or_redacted
+from etcd_dr.redaction import REDACTED, contains_key, path_or_redacted
+from etcd_dr.renamed import OPTIONS
 
 _PUBLIC_KEY_FLAGS = ("--recipient", "--signer")
-_PUBLIC_KEY = re.compile(r"(?:^|[\s'\"])(?:age1|AGE1|AAAA|ssh-)")
+_PUBLIC_KEY = re.compile(r"(?:^|[ '\"])(?:age1|AGE1|AAAA|ssh-)")
 _KEY_FLAGS = {
-    *("--identity", "--signing-key", "--recipients-file", "--show-public-key", "--public-of"),
+    *("--identity", "--signing-key", "--recipients-file", "--show-public-key", *OPTIONS["config keygen"]),
     *("--key", "--key-file", "--cert", "--cert-file"),
     *("--talosconfig", "--kubeconfig", "--pods-kubeconfig", "--encryption-config"),
     *("--password-file", "--token-file"),
@@ -37,7 +38,10 @@ def hide_key_arguments(arguments: Sequence[str]) -> list[str]:
 
 
 def _take_value(flag: str, value: str, remaining: deque[str]) -> str:
-    if path_or_redacted(value) != REDACTED or (flag in _PUBLIC_KEY_FLAGS and _PUBLIC_KEY.search(value)):
+    if path_or_redacted(value) != REDACTED:
+        return value
+    # A recognized private key is kept, so that the error can explain the mix-up. It is redacted in the output.
+    if flag in _PUBLIC_KEY_FLAGS and (_PUBLIC_KEY.search(value) or contains_key(value)):
         return value
     # Without quotes, the shell passes each line of wrapped base64 as a separate argument.
     while _FULL_BASE64_LINE.fullmatch(value) and remaining and not remaining[0].startswith("-"):

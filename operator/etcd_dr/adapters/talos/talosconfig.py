@@ -44,6 +44,7 @@ from etcd_dr.domain.text import as_utf8, join_host_port
 from etcd_dr.domain.yaml_loader import exceeded_limit, load_yaml
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.redaction import path_or_redacted
 
 IN_CLUSTER_FILE = Path("/var/run/secrets/talos.dev/config")
 _MAX_BYTES = 4 << 20
@@ -83,7 +84,7 @@ def find_talosconfig(
 def _default_paths(environment: Mapping[str, str], home: Path | None) -> list[Path]:
     configured = environment.get("TALOSCONFIG")
     if configured:
-        return [Path(configured)]
+        return [Path(path_or_redacted(configured))]
     talos_home = environment.get("TALOS_HOME")
     if talos_home:
         return [Path(talos_home) / "config", IN_CLUSTER_FILE]
