@@ -140,9 +140,9 @@ def managed_cluster_error(server: DistributionServer) -> NothingPossible:
         steps = [f"{number}. {step}" for number, step in enumerate(server.restore_steps(), start=1)]
     else:
         steps = [
-            ShellCommand("mkdir k0s && tar -xzf K0S_BACKUP.tar.gz -C k0s"),
-            ShellCommand("etcd-dr snapshot download --with-revision-bump --overwrite --to k0s/etcd-snapshot.db"),
-            ShellCommand("(cd k0s && tar -czf ../restore.tar.gz *) && k0s restore restore.tar.gz"),
+            ShellCommand("mkdir k0s && tar -xzf K0S_BACKUP.tar.gz -C k0s --exclude etcd-snapshot.db"),
+            ShellCommand("etcd-dr snapshot download --with-revision-bump --to k0s/etcd-snapshot.db"),
+            ShellCommand("(set -C; cd k0s && tar -czf - * > ../restore.tar.gz) && k0s restore restore.tar.gz"),
         ]
     return NothingPossible(
         f"this etcd cluster is managed by {distribution.name} and must be restored with {distribution.name} commands",

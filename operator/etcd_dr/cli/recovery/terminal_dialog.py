@@ -52,6 +52,7 @@ from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.hints import hint
+from etcd_dr.redaction import path_or_redacted
 from etcd_dr.workflows.recovery.dialog import RecoveryProgress, RestoreRequest
 from etcd_dr.workflows.recovery.session import RecoveryOverview, RecoverySession
 
@@ -283,7 +284,7 @@ def _parse_key_path(response: str) -> Path | None:
     if not os.path.exists(path):  # noqa: PTH110
         raise UsageError(
             "file not found",
-            subject=response,
+            subject=path_or_redacted(response),
             next_step="Specify the file that contains the age identity (AGE-SECRET-KEY-...).",
         )
     return Path(path)
