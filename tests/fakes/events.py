@@ -40,9 +40,12 @@ class RecordingProgress:
 
     phases: list[str] = field(default_factory=list)
     count_bytes: int = 0
+    totals: dict[str, int] = field(default_factory=dict)
 
     def begin(self, phase: str, *, total_bytes: int | None) -> None:
         self.phases.append(phase)
+        if total_bytes:
+            self.totals[phase] = total_bytes
 
     def advance(self, count_bytes: int) -> None:
         self.count_bytes += count_bytes

@@ -12,7 +12,6 @@ import pytest
 from builders.planning import PlanningHarness
 from builders.recovery import NODES, RecoveryHarness
 from etcd_dr.cli.output import Screen, draw
-from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
 from etcd_dr.cli.recovery.result_pages import outcome_page
 from etcd_dr.domain.objects.relaxed_webhooks import RelaxedConfiguration
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
@@ -344,17 +343,11 @@ def test_result_does_not_call_an_unchecked_kubernetes_recovered(recovery: Recove
 
 def test_wait_and_failure_name_what_is_missing(recovery: RecoveryHarness) -> None:
     recovery.kubernetes.runs_pods = False
-    printer = RecoveryProgressPrinter(Screen(io.StringIO()), recovery.plan)
-    descriptions = set()
+    reasons: list[str] = []
 
-    def on_wait(reason: str) -> None:
-        printer.note_wait(reason)
-        descriptions.add(printer.describe_wait())
+    error = recovery.run_expecting_failure(ports=replace(recovery.recovery_ports(), on_wait=reasons.append))
 
-    ports = replace(recovery.recovery_ports(), on_wait=on_wait)
-    error = recovery.run_expecting_failure(ports=ports, on_entry=printer.show)
-
-    assert any("(waiting for kube-controller-manager to create" in text for text in descriptions)
+    assert "waiting for kube-controller-manager to create" in reasons[0]
     assert "etcd has been verified and is serving requests, but Kubernetes has not been verified" in error.next_step
 
 

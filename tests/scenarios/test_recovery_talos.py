@@ -238,6 +238,7 @@ def test_bootstrap_restores_an_empty_node(runner: TalosRunner, bootstrap_step: s
 
     assert facts["member_id"] == "5d8c4fc53e3a81c7"
     assert facts["uploads"] == 1
+    assert runner.ports.context.progress.totals == {f"uploading to {bootstrap_step.node}": len(b"a database")}
     assert facts["wiped_again"] == 0
 
 

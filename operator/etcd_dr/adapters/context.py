@@ -19,6 +19,7 @@ from etcd_dr.domain.json_text import dump_json, needs_ascii
 from etcd_dr.errors import Cancelled
 from etcd_dr.ports.context import Cancellation, Clock, EventSink, Level
 from etcd_dr.redaction import redact_keys
+from etcd_dr.terminal import TRANSIENT_LINE
 
 _MIN_CLOCK_STEP_SECONDS = 1.0  # smaller clock adjustments take effect immediately
 _CLOCK_SETTLE_SECONDS = 60.0
@@ -206,7 +207,7 @@ class EventLog:
             text = _format_text_line(line)
         else:
             text = dump_json(line, ascii_only=needs_ascii(self._stream.encoding), default=repr)
-        with self._lock, suppress(OSError, ValueError):
+        with self._lock, TRANSIENT_LINE.hidden(), suppress(OSError, ValueError):
             self._stream.write(f"{text}\n")
             self._stream.flush()
 

@@ -115,6 +115,8 @@ def _download(url: str, *, ca_bundle: str) -> Iterator[bytes]:
 
     import urllib3  # noqa: PLC0415 - urllib3 is slow to import, and only the Job needs it
 
+    from etcd_dr.adapters.network_errors import describe_network_error  # noqa: PLC0415 - imports urllib3
+
     tls = ssl.create_default_context(cadata=ca_bundle or None)
     # Match botocore. Python 3.13 enables strict checks by default, and many private CAs fail them.
     tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -143,7 +145,7 @@ def _download(url: str, *, ca_bundle: str) -> Iterator[bytes]:
                     yield chunk
         except (urllib3.exceptions.HTTPError, StoreUnreachable) as error:
             if attempts >= _MAX_ATTEMPTS_WITHOUT_PROGRESS:
-                cause = error.__cause__ or error
+                cause = describe_network_error(error) or error
                 raise StoreUnreachable(f"the pod cannot download from the store at {server}: {cause}") from error
         else:
             return

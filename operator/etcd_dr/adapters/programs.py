@@ -23,6 +23,7 @@ from typing import IO
 from etcd_dr.concurrency import start_call
 from etcd_dr.errors import ToolMissing
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
+from etcd_dr.terminal import TRANSIENT_LINE
 
 Write = Callable[[bytes], object]
 StdinFeed = Callable[[Write], object]
@@ -303,7 +304,7 @@ def _pump_input(stdin: IO[bytes], chunks: Iterator[bytes], input_consumed: threa
 
 def write_to_terminal(text: str) -> None:
     if sys.stderr is not None and sys.stderr.isatty():
-        with contextlib.suppress(OSError):
+        with TRANSIENT_LINE.hidden(), contextlib.suppress(OSError):
             sys.stderr.write(text)
             sys.stderr.flush()
 

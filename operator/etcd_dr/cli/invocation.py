@@ -399,7 +399,7 @@ class Invocation:
             clock=clock,
             tokens=SystemTokens(),
             events=events,
-            progress=create_progress(Screen(self.stderr), monotonic=clock.monotonic, is_quiet=self.options.quiet),
+            progress=create_progress(Screen(self.stderr), is_quiet=self.options.quiet),
             cancellation=cancellation or CancellationSwitch(),
             fail_fast=fail_fast,
         )

@@ -31,6 +31,7 @@ from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import LocalStorageFull
 from etcd_dr.hints import ShellCommand, hint_parts
 from etcd_dr.redaction import redact_keys
+from etcd_dr.terminal import TRANSIENT_LINE
 
 if TYPE_CHECKING:
     from etcd_dr.documents.base import JsonDocument
@@ -132,7 +133,7 @@ class Screen:
     def write(self, text: str) -> None:
         """Write the text and flush the stream. Raises ReaderGone or LocalStorageFull if the write fails."""
         try:
-            with translate_write_errors(self.stream):
+            with TRANSIENT_LINE.hidden(), translate_write_errors(self.stream):
                 self.stream.write(text)
                 self.stream.flush()
         except UnicodeEncodeError:
@@ -140,7 +141,7 @@ class Screen:
 
     def write_bytes(self, data: bytes) -> None:
         """Write the bytes without encoding or escaping them. Raises the same errors as `write`."""
-        with translate_write_errors(self.stream):
+        with TRANSIENT_LINE.hidden(), translate_write_errors(self.stream):
             remaining = memoryview(data)
             while remaining:  # With PYTHONUNBUFFERED, a write can be partial.
                 remaining = remaining[self.stream.buffer.write(remaining) :]
@@ -335,6 +336,18 @@ def draw(screen: Screen, *parts: PageElement, indent: int = 0) -> None:
 def render_to_string(screen: Screen, *parts: PageElement, indent: int = 0, is_redrawn: bool = False) -> str:
     """Render the page elements as a string. If `is_redrawn` is set, truncate lines to the screen width."""
     return "".join(_render_lines(screen, parts, indent=indent, is_redrawn=is_redrawn))
+
+
+def fit_on_line(screen: Screen, text: str, *, suffix: str = "") -> str:
+    """Return the escaped text and the suffix, with the text shortened so that the line does not wrap."""
+    width = (screen.width or _UNLIMITED_WIDTH) - 1  # Some terminals wrap as soon as the last column is filled.
+    text = escape_unprintable(text)
+    if _display_width(text + suffix) > width:
+        suffix = f"...{suffix}"[:width]
+        text = text[:width]
+        while _display_width(text + suffix) > width:
+            text = text[:-1]
+    return text + suffix
 
 
 def _render_lines(screen: Screen, parts: Sequence[PageElement], *, indent: int, is_redrawn: bool) -> Iterator[str]:

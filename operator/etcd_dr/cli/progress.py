@@ -1,14 +1,14 @@
-"""Progress reporting on standard error.
-
-A progress bar is shown on a terminal. If the output is redirected, one line is printed for each phase instead.
-"""
+"""Reports the phases of a workflow and the problems of stores on standard error."""
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
-from functools import partial
+from contextlib import ExitStack
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from etcd_dr.cli.activity_display import Activity, ActivityDisplay, display_for
 from etcd_dr.cli.output import Screen
 from etcd_dr.domain.text import escape_unprintable, format_duration, format_rate, format_size
 from etcd_dr.hints import hint
@@ -63,10 +63,8 @@ class StoreFallbackPrinter:
             self._events.emit(event, level=level, **fields)
 
 
-def create_progress(screen: Screen, *, monotonic: Callable[[], float], is_quiet: bool) -> Progress:
-    if is_quiet:
-        return NoProgress()
-    return ProgressBar(screen) if screen.can_redraw else ProgressLines(screen, monotonic=monotonic)
+def create_progress(screen: Screen, *, is_quiet: bool, prints_summaries: bool = True) -> Progress:
+    return NoProgress() if is_quiet else PhaseProgress(display_for(screen.stream), prints_summaries=prints_summaries)
 
 
 class NoProgress:
@@ -77,59 +75,56 @@ class NoProgress:
     def finish(self) -> None: ...
 
 
-class ProgressLines:
-    """Prints one line for each completed phase, such as `reading: 1.3 GB in 5.2s, 250 MB/s`."""
-
-    def __init__(self, screen: Screen, *, monotonic: Callable[[], float]) -> None:
-        self._screen = screen
-        self._monotonic = monotonic
-        self._phase = ""
-        self._started_at = 0.0
-        self._done_bytes = 0
-
-    def begin(self, phase: str, *, total_bytes: int | None) -> None:  # noqa: ARG002 - required by the Progress protocol
-        self._phase = phase
-        self._started_at = self._monotonic()
-        self._done_bytes = 0
-
-    def advance(self, count_bytes: int) -> None:
-        self._done_bytes += count_bytes
-
-    def finish(self) -> None:
-        seconds = self._monotonic() - self._started_at
-        details = [format_duration(seconds)]
-        if self._done_bytes:
-            details = [f"{format_size(self._done_bytes)} in {details[0]}", format_rate(self._done_bytes, seconds)]
-        self._screen.line(f"{_PHASE_LABELS.get(self._phase, self._phase)}: {', '.join(filter(None, details))}")
+@dataclass(frozen=True, slots=True)
+class _RunningPhase:
+    activity: Activity
+    thread_id: int
+    cleanup: ExitStack
 
 
-class ProgressBar:
-    def __init__(self, screen: Screen) -> None:
-        # rich is slow to import, and is needed only on a terminal.
-        from rich import progress
-        from rich.console import Console
+class PhaseProgress:
+    """Shows running phases on an `ActivityDisplay`. This class is thread-safe.
 
-        self._bar: progress.Progress | None = None
-        self._columns = (
-            progress.TextColumn("{task.description}"),
-            progress.BarColumn(bar_width=20),
-            progress.DownloadColumn(),
-            progress.TransferSpeedColumn(),
-            progress.TimeRemainingColumn(compact=True),
-        )
-        console = Console(file=screen.stream, highlight=False, markup=False, emoji=False)
-        self._create_bar = partial(progress.Progress, console=console, transient=True, refresh_per_second=5)
+    If the display is not transient and `prints_summaries` is set, each outermost phase ends with a line such as
+    `reading: 1.3 GB in 5.2 s, 250 MB/s`.
+    """
+
+    def __init__(self, display: ActivityDisplay, *, prints_summaries: bool = True) -> None:
+        self._display = display
+        self._prints_summaries = prints_summaries and not display.is_transient
+        self._phases: list[_RunningPhase] = []
 
     def begin(self, phase: str, *, total_bytes: int | None) -> None:
-        self._bar = self._create_bar(*self._columns)
-        self._task = self._bar.add_task(_PHASE_LABELS.get(phase, phase), total=total_bytes)
-        self._bar.start()
+        activity = Activity(lambda: _PHASE_LABELS.get(phase, phase), self._display.monotonic(), total_bytes)
+        with ExitStack() as cleanup:
+            cleanup.enter_context(self._display.showing(activity))
+            if self._display.is_transient:  # Otherwise, `advance` refreshes. A thread would prevent forking workers.
+                cleanup.enter_context(self._display.refreshing())
+            self._phases.append(_RunningPhase(activity, threading.get_ident(), cleanup.pop_all()))
 
     def advance(self, count_bytes: int) -> None:
-        if self._bar is not None:
-            self._bar.advance(self._task, count_bytes)
+        if phase := self._current_phase():
+            phase.activity.advance(count_bytes, self._display.monotonic())
+            if not self._display.is_transient:
+                self._display.refresh()
 
     def finish(self) -> None:
-        if self._bar is not None:
-            self._bar.stop()
-            self._bar = None
+        if phase := self._current_phase():
+            self._phases.remove(phase)
+            phase.cleanup.close()
+            if self._prints_summaries and not self._own_phases():
+                self._print_summary(phase.activity)
+
+    def _own_phases(self) -> list[_RunningPhase]:
+        return [phase for phase in self._phases.copy() if phase.thread_id == threading.get_ident()]
+
+    def _current_phase(self) -> _RunningPhase | None:
+        phases = self._own_phases() or self._phases.copy()
+        return phases[-1] if phases else None
+
+    def _print_summary(self, activity: Activity) -> None:
+        seconds = self._display.monotonic() - activity.started_at
+        details = [format_duration(seconds)]
+        if done_bytes := activity.done_bytes:
+            details = [f"{format_size(done_bytes)} in {details[0]}", format_rate(done_bytes, seconds)]
+        self._display.screen.line(escape_unprintable(f"{activity.label()}: {', '.join(filter(None, details))}"))

@@ -68,7 +68,11 @@ class EventSink(Protocol):
 
 
 class Progress(Protocol):
-    """Reports the progress of a long transfer. Calls are cheap enough to make for every chunk."""
+    """Reports the progress of a long transfer. Calls are cheap enough to make for every chunk.
+
+    Phases can be nested, and can run in several threads. A call applies to the newest phase of its thread, or to the
+    newest phase of all if its thread has none.
+    """
 
     def begin(self, phase: str, *, total_bytes: int | None) -> None: ...
 
@@ -118,6 +122,15 @@ class Context:
         finally:
             self.progress.finish()
             phase.seconds = self.clock.monotonic() - started_at
+
+    def track_writes(self, write: Callable[[bytes], object]) -> Callable[[bytes], None]:
+        """Return a function that calls `write`, and counts the bytes towards the current phase."""
+
+        def tracked(block: bytes) -> None:
+            write(block)
+            self.progress.advance(len(block))
+
+        return tracked
 
     def track_chunks(self, chunks: Iterable[bytes], *, report_progress: bool = True) -> Iterator[bytes]:
         for chunk in chunks:

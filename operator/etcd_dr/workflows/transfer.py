@@ -59,6 +59,7 @@ def receive_stream(
     subject: str,
     context: Context,
     on_first_message: Callable[[], object] = lambda: None,
+    report_progress: bool = True,
 ) -> CheckedStream:
     """Receive a snapshot stream and pass it to `write` in blocks.
 
@@ -79,7 +80,8 @@ def receive_stream(
         pending_bytes = 0
         check.digest(block)
         write(block)
-        context.progress.advance(len(block))
+        if report_progress:
+            context.progress.advance(len(block))
 
     with context.cancellation.on_cancel(stream.cancel):
         for number, chunk in enumerate(stream):
@@ -231,12 +233,16 @@ class SnapshotUploader:
         self._sha256 = hashlib.sha256()
         self._secret = os.urandom(32)
         self._written = Gmac(self._secret)
+        self._downloaded = Gmac(self._secret)
+        self._encoded_bytes = 0
+        self._is_uploaded = False
 
     def run(self, blocks: Iterable[bytes]) -> StoredCopy:
         """Upload all blocks and read them back. The upload is always either committed or aborted."""
         clock = self._context.clock
         started_at = clock.monotonic()
-        self._upload_all(blocks)
+        self._upload_all(self._count_blocks(blocks))
+        self._is_uploaded = True
         digest = Digest.of_sha256(self._sha256.digest())
         size_bytes = self._written.size_bytes
         uploaded_at = clock.monotonic()
@@ -245,13 +251,32 @@ class SnapshotUploader:
         reading = Phase("reading back", clock.monotonic() - uploaded_at, size_bytes)
         return StoredCopy(digest, size_bytes, check, (storing, reading))
 
+    def show_progress(self, wait_until_done: Callable[[], bool], *, plain_bytes: int) -> None:
+        """Show the rest of a `run` in another thread. `wait_until_done` waits briefly, and returns whether it ended."""
+        is_done = wait_until_done()
+        while not is_done:
+            is_uploaded = self._is_uploaded
+            label = "verifying the upload" if is_uploaded else "uploading the snapshot"
+            with self._context.phase(label, total_bytes=self._written.size_bytes if is_uploaded else plain_bytes):
+                shown_bytes = 0
+                while not is_done and is_uploaded == self._is_uploaded:
+                    done_bytes = self._downloaded.size_bytes if is_uploaded else self._encoded_bytes
+                    self._context.progress.advance(done_bytes - shown_bytes)
+                    shown_bytes = done_bytes
+                    is_done = wait_until_done()
+
+    def _count_blocks(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
+        for block in blocks:
+            yield block
+            self._encoded_bytes += len(block)
+
     def _read_back(self, digest: Digest) -> ReadBackResult:
         """Verify an upload by downloading the object and comparing GMACs.
 
         If they match, `digest` is reported as the stored object's digest.
         """
         written = self._written
-        downloaded = Gmac(self._secret)
+        downloaded = self._downloaded
         try:
             with self._archive.store.read(self._key) as chunks:
                 for chunk in self._context.track_chunks(chunks, report_progress=False):

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pexpect
 
+from builders.terminal import screen_text
 from real.kubeadm.machines import Machine, Network
 from real.readme_sandbox import INSTALL
 
@@ -26,7 +27,7 @@ _PROMPTS = {
 
 @dataclass(frozen=True)
 class Transcript:
-    """The result of a command in a terminal. `prompts` are the names of the prompts that it showed."""
+    """The result of a command in a terminal. `output` is the final screen, and `prompts` names its prompts."""
 
     status: int
     output: str
@@ -39,19 +40,19 @@ def answer_prompts(command: list[str], *, method: str = "") -> Transcript:
     answers["removed nodes"] = "no"
     prompts = []
     output = ""
-    environment = {**os.environ, "COLUMNS": "200"}
+    environment = {**os.environ, "COLUMNS": "200", "TERM": "xterm"}
     terminal = {"encoding": "utf-8", "timeout": 600, "dimensions": (50, 200)}
     with pexpect.spawn(command[0], command[1:], env=environment, **terminal) as child:
         while (index := child.expect([pexpect.EOF, r"(?:q to quit|\(yes/no)\): ", _PROMPTS["plan"]])) != 0:
             shown = child.before + child.after
             output += shown
-            last_line = shown.splitlines()[-1]
+            last_line = screen_text(shown).splitlines()[-1]
             name = next((name for name, pattern in _PROMPTS.items() if re.search(pattern, last_line)), None)
-            assert name is not None, f"unexpected prompt:\n{output}"
-            assert len(prompts) < 10, f"too many prompts:\n{output}"
+            assert name is not None, f"unexpected prompt:\n{screen_text(output)}"
+            assert len(prompts) < 10, f"too many prompts:\n{screen_text(output)}"
             prompts.append(name)
             child.sendline(child.match[1] if index == 2 else answers[name])
-        return Transcript(child.wait(), (output + child.before).replace("\r\n", "\n"), prompts)
+        return Transcript(child.wait(), screen_text(output + child.before), prompts)
 
 
 class User:
@@ -95,7 +96,7 @@ class User:
         return result
 
     def run_in_terminal(self, script: str, *, method="") -> Transcript:
-        return answer_prompts([*self.machine.enter(), *self._shell(script)], method=method)
+        return answer_prompts([*self.machine.enter(), "env", "TERM=xterm", *self._shell(script)], method=method)
 
     def _shell(self, script: str):
         home = "/root" if self.name == "root" else f"/home/{self.name}"

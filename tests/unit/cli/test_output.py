@@ -31,7 +31,7 @@ from etcd_dr.cli.output import (
     render_to_string,
     table,
 )
-from etcd_dr.cli.progress import NoProgress, ProgressBar, ProgressLines, create_progress
+from etcd_dr.cli.progress import NoProgress, create_progress
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.monthly_report.report import ReportVerdict
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus
@@ -49,7 +49,6 @@ from etcd_dr.errors import (
     StoreDenied,
 )
 from etcd_dr.hints import ShellCommand, hint
-from fakes.clock import FakeClock
 
 LONG_WORD = "0123456789" * 12
 
@@ -206,16 +205,16 @@ def test_layout_adapts_to_a_narrow_terminal(element: PageElement, text: str) -> 
 
 
 @pytest.mark.parametrize(
-    ("is_terminal", "variables", "has_color", "progress"),
+    ("is_terminal", "variables", "has_color", "can_redraw"),
     [
-        pytest.param(True, {"TERM": "xterm"}, True, ProgressBar, id="color terminal"),
-        pytest.param(True, {"TERM": "vt100", "NO_COLOR": "1"}, False, ProgressBar, id="NO_COLOR is set"),
-        pytest.param(True, {"TERM": "dumb"}, False, ProgressLines, id="dumb terminal"),
-        pytest.param(False, {"TERM": "xterm"}, False, ProgressLines, id="pipe"),
+        pytest.param(True, {"TERM": "xterm"}, True, True, id="color terminal"),
+        pytest.param(True, {"TERM": "vt100", "NO_COLOR": "1"}, False, True, id="NO_COLOR is set"),
+        pytest.param(True, {"TERM": "dumb"}, False, False, id="dumb terminal"),
+        pytest.param(False, {"TERM": "xterm"}, False, False, id="pipe"),
     ],
 )
 def test_color_and_progress_depend_on_the_terminal(
-    monkeypatch: pytest.MonkeyPatch, is_terminal: bool, variables: dict[str, str], has_color: bool, progress: type
+    monkeypatch: pytest.MonkeyPatch, is_terminal: bool, variables: dict[str, str], has_color: bool, can_redraw: bool
 ) -> None:
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
@@ -225,41 +224,9 @@ def test_color_and_progress_depend_on_the_terminal(
 
     assert "ok" in text
     assert ("\x1b[32m" in text) == has_color
-    assert screen.can_redraw == (progress is ProgressBar)
+    assert screen.can_redraw == can_redraw
     assert screen.can_redraw or "\x1b" not in text
-    assert isinstance(create_progress(screen, monotonic=FakeClock().monotonic, is_quiet=False), progress)
-    assert isinstance(create_progress(screen, monotonic=FakeClock().monotonic, is_quiet=True), NoProgress)
-
-
-def test_progress_lines_print_one_line_per_phase() -> None:
-    clock = FakeClock()
-    stream = FakeStream()
-    progress = ProgressLines(Screen(stream), monotonic=clock.monotonic)
-
-    progress.begin("receiving", total_bytes=1_300_000_000)
-    for _ in range(13):
-        progress.advance(100_000_000)
-    clock.advance(5)
-    progress.finish()
-    progress.begin("examining", total_bytes=None)
-    clock.advance(2)
-    progress.finish()
-
-    assert stream.getvalue() == "receiving the snapshot: 1.3 GB in 5 s, 260 MB/s\nchecking the database: 2 s\n"
-
-
-def test_progress_bar_is_erased_when_it_finishes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("TERM", "xterm")
-    stream = FakeStream(is_terminal=True)
-    progress = ProgressBar(Screen(stream))
-
-    progress.begin("receiving", total_bytes=100)
-    progress.advance(50)
-    progress.finish()
-    progress.finish()
-
-    assert "receiving" in stream.getvalue()
-    assert stream.getvalue().endswith("\x1b[2K")
+    assert isinstance(create_progress(screen, is_quiet=True), NoProgress)
 
 
 ERROR = StoreDenied(

@@ -61,10 +61,13 @@ def explain_connection(
                 "If the host is up, check that etcd is running and listening on this address.", CHECK_HEALTH_HINT
             )
         case "silent":
+            # etcd opens its ports before it loads the database (embed/etcd.go, StartEtcd).
             error_class = MemberTimeout
-            message = "the member accepts connections but does not respond (the process is suspended or hung)"
+            message = "the member accepts connections but does not respond (it may still be starting)"
             next_step = hint(
-                "Check the process state on the member's host (T means stopped, D means waiting for disk I/O):",
+                "etcd responds only after it has loaded its database and reached a majority of the members, which can "
+                "take minutes. If it was not started recently, check the process state on the member's host (T means "
+                "stopped, D means waiting for disk I/O):",
                 ShellCommand("ps -o pid,stat,wchan:20,cmd -C etcd"),
                 CHECK_HEALTH_HINT,
             )

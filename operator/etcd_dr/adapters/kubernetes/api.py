@@ -35,6 +35,7 @@ from kubernetes.client.exceptions import ApiException
 from kubernetes.config import ConfigException
 
 from etcd_dr.adapters.kubernetes.transport import KubernetesLogin, KubernetesTransport
+from etcd_dr.adapters.network_errors import describe_network_error
 from etcd_dr.errors import (
     ApiDenied,
     ApiSlow,
@@ -569,7 +570,7 @@ def _error_from_status(status: int, document: dict[str, Any], *, call: str, subj
 def _network_error(error: Exception, *, call: str, subject: str) -> ApiUnreachable:
     # If the TLS handshake fails while the library requests a token, the details are in `reason`.
     text = str(error.reason).replace("\n", ": ") if isinstance(error, ApiException) else str(error).partition("\n")[0]
-    detail = text[:_MAX_DETAIL_LENGTH] or type(error).__name__
+    detail = (describe_network_error(error) or text)[:_MAX_DETAIL_LENGTH] or type(error).__name__
     context: dict[str, str | int | float | bool | None] = {"call": call, "kind": type(error).__name__}
     # Compare the exact type, because urllib3 reports "connection refused" with a subclass of this error.
     if type(error) is urllib3.exceptions.ConnectTimeoutError or _has_no_route(error):

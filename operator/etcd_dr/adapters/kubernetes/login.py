@@ -33,6 +33,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.input_files import read_input_file
+from etcd_dr.terminal import TRANSIENT_LINE
 
 _KUBECONFIG_HINT = hint(
     "Specify a kubeconfig that works with kubectl. Use --kubeconfig on the command line, or kubernetes.kubeconfig "
@@ -92,7 +93,8 @@ def _load_kubeconfig(files: str, selected: _KubeconfigContext) -> KubernetesLogi
         if merged is None:
             raise ConfigException("no configuration found")
         loader = KubeConfigLoader(merged, selected.context, config_base_path=None)  # type: ignore[no-untyped-call]
-        loader.load_and_set(configuration)  # type: ignore[no-untyped-call]  # has no types
+        with TRANSIENT_LINE.hidden():  # A credential plug-in can prompt.
+            loader.load_and_set(configuration)  # type: ignore[no-untyped-call]  # has no types
         if getattr(loader, "proxy", None):
             configuration.no_proxy = ""  # in kubectl, NO_PROXY does not apply to proxy-url
         elif is_loopback_server(configuration.host):

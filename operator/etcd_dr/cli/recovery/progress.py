@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from threading import Lock
 
-from etcd_dr.cli.output import Screen, draw, hint_block
+from etcd_dr.cli.output import Screen, draw, fit_on_line, hint_block
 from etcd_dr.cli.recovery.pages import merge_similar, step_label
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
@@ -65,8 +65,7 @@ class RecoveryProgressPrinter:
     """Prints the progress of a recovery as journal entries are written. This class is thread-safe.
 
     Each phase is printed when it starts. If `verbose` is set, each step is printed when it finishes instead, and a step
-    that waits for a condition is also printed when it starts. Printed lines are never redrawn, so the output works on a
-    dumb terminal.
+    that waits for a condition is also printed when it starts. `notices` shows the steps that are running.
 
     For a resumed recovery, `done` contains the IDs of the steps that are already complete.
     """
@@ -84,24 +83,33 @@ class RecoveryProgressPrinter:
         self._skipped: set[tuple[int, str]] = set()
         self._failures: list[JournalEntry] = []
         self._running: dict[str, Step] = {}
-        self._wait_reason = ""
+        self._wait_reasons: set[tuple[int, str]] = set()
         self._is_started = False
         self._is_aborting = False
         self._lock = Lock()
         self.notices = WaitNotices(screen, self.describe_wait)
 
     def note_wait(self, reason: str) -> None:
-        self._wait_reason = reason
+        """Print the reason for an unusual wait. Each reason appears once in a phase."""
+        with self._lock:
+            if (self._current_phase, reason) not in self._wait_reasons:
+                self._wait_reasons.add((self._current_phase, reason))
+                draw(self._screen, hint_block(reason, label="still waiting: "))
 
     def describe_wait(self) -> str:
-        with self._lock:
-            running = list(self._running.values())
+        running = self._running.copy().values()
         if not running:
             return "write to the store" if self._is_started else "acquire the lock, and inspect the cluster again"
         if any(isinstance(step, ManualStep) for step in running):
             return ""
-        labels = "; ".join(step.undo if self._is_aborting and step.undo else step_label(step) for step in running)
-        return f"{labels} ({self._wait_reason})" if self._wait_reason else labels
+        nodes_by_label: dict[tuple[str, str], list[str]] = {}
+        for step in running:
+            label = step.undo if self._is_aborting and step.undo else step_label(step)
+            before, node, after = label.rpartition(step.node) if step.node else (label, "", "")
+            nodes_by_label.setdefault((before, after), []).append(node)
+        return "; ".join(
+            before + ", ".join(sorted(set(nodes))) + after for (before, after), nodes in nodes_by_label.items()
+        )
 
     def show(self, entry: JournalEntry) -> None:
         with self._lock:
@@ -117,7 +125,6 @@ class RecoveryProgressPrinter:
 
     def _track_running_steps(self, entry: JournalEntry) -> None:
         self._is_started = True
-        self._wait_reason = ""
         if entry.kind in (EntryKind.INTENT, EntryKind.UNDO_INTENT):
             self._running[entry.step] = self._plan.step(entry.step)
             self._is_aborting = entry.kind is EntryKind.UNDO_INTENT
@@ -142,12 +149,12 @@ class RecoveryProgressPrinter:
                 self.notices.reset()
                 phase = self._phases[number - 1]
                 title = phase.title if entry.kind is EntryKind.INTENT else f"undo: {phase.undo_title}"
-                draw(self._screen, hint_block(title, label=self._phase_counter(number)))
+                self._screen.line(fit_on_line(self._screen, self._phase_counter(number) + title))
         elif reason := entry.facts.get("skipped"):
             self._show_skipped(self._plan.step(entry.step), str(reason))
 
     def _show_skipped(self, step: Step, reason: str) -> None:
-        """Report that a step in the title of the current phase did not run. Each reason appears once in a phase."""
+        """Report that a step did not run, unless it is auxiliary. Each reason appears once in a phase."""
         if ACTIVITIES[step.kind].label and (self._current_phase, reason) not in self._skipped:
             self._skipped.add((self._current_phase, reason))
             text = f"{step_label(step)}: skipped: {reason}"

@@ -15,7 +15,7 @@ from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
-from etcd_dr.cli.progress import NoProgress
+from etcd_dr.cli.progress import create_progress
 from etcd_dr.cli.recovery.planned_nodes import with_planned_nodes
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
@@ -79,8 +79,7 @@ def open_session(
 
     If an error suggests running `recover resume` or `recover abort`, `resume_flags` are added to the suggested command.
     If the process receives a termination signal, the session is canceled. Event logging is disabled because the
-    recovery commands print their own progress. Unless `verbose` is set, transfers are shown only as progress bars that
-    disappear.
+    recovery commands print their own progress. Unless `verbose` is set, a finished transfer prints no summary.
 
     `new_nodes` are the values of `--new-node`. If the command runs an existing plan, `find_plan` returns it, so that
     the plan's new machines and its access to the store are used instead. If there are new machines, discovery waits
@@ -99,8 +98,10 @@ def open_session(
         flags = [*resume_flags, "--no-store-writes"] if no_store_writes else resume_flags
         stack.enter_context(_add_flags_to_hints(state_dir_flags, flags))
         context = invocation.context(stack.enter_context(cancel_on_signals()), with_events=False)
-        if not verbose and not Screen(invocation.stderr).can_redraw:
-            context = replace(context, progress=NoProgress())
+        progress = create_progress(
+            Screen(invocation.stderr), is_quiet=invocation.options.quiet, prints_summaries=verbose
+        )
+        context = replace(context, progress=progress)
         store: ObjectStore | None = None
         if target.store is not None:
             target, store = stack.enter_context(open_selected_store(target, context))

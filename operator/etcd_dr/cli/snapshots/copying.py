@@ -8,7 +8,6 @@ from dataclasses import replace
 from etcd_dr.cli.cluster_access import ClusterAccess
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Page
-from etcd_dr.cli.progress import NoProgress
 from etcd_dr.cli.snapshots.stores import copy_destination
 from etcd_dr.documents.common import FailureDocument
 from etcd_dr.documents.copy_commands import CopyProblemDocument, StoreCopyDocument
@@ -23,10 +22,7 @@ _MAX_PRINTED_PROBLEMS = 10
 
 def copy_destinations(access: ClusterAccess) -> list[CopyDestination]:
     """Return the cluster's stores as destinations, starting with the main store."""
-    archive = access.archive
-    if len(archive.copies) > 1:  # Parallel transfers cannot share the progress display.
-        archive = archive.with_context(replace(archive.context, progress=NoProgress()))
-    stores = zip(access.target.stores, archive.per_store, strict=True)
+    stores = zip(access.target.stores, access.archive.per_store, strict=True)
     main, *copies = (copy_destination(access.target, store, store_archive) for store, store_archive in stores)
     return [replace(main, may_claim=False), *copies]
 

@@ -8,16 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from enum import Enum, auto
+from enum import IntEnum, auto
 from itertools import groupby
 
-from etcd_dr.domain.recovery.steps import Step
+from etcd_dr.domain.recovery.steps import Step, TakeSnapshot
+from etcd_dr.domain.text import format_count
+
+_MAX_TITLE_LENGTH = 73  # With its counter, a title then fits in 80 columns.
 
 
-class Purpose(Enum):
-    """Consecutive steps with the same purpose form one phase."""
+class Purpose(IntEnum):
+    """The purposes of phases, in their usual order. A step with the purpose `ANY` belongs to the current phase."""
 
-    PREPARE = auto()
+    ANY = auto()
     STOP = auto()
     INSTALL = auto()
     START = auto()
@@ -25,8 +28,6 @@ class Purpose(Enum):
     VERIFY = auto()
     START_KUBERNETES = auto()
     JOIN = auto()
-    TEST_KUBERNETES = auto()
-    SAVE = auto()
     MANUAL = auto()
 
 
@@ -34,8 +35,8 @@ class Purpose(Enum):
 class Activity:
     """The description of one kind of step in the title of a phase.
 
-    In `label`, `{nodes}` stands for the nodes of the steps, and `{title}` for a step's own title. Short auxiliary steps
-    have no label. Every step that waits for a condition has one, so that the user knows what the recovery waits for.
+    In `label`, `{nodes}` stands for the nodes of the steps, `{title}` for a step's own title, and `{snapshot}` for the
+    kind of snapshot. Auxiliary steps have no label, and never start a phase.
     """
 
     purpose: Purpose
@@ -44,78 +45,78 @@ class Activity:
 
 _TITLE = "{title}"
 ACTIVITIES: Mapping[str, Activity] = {
-    "preflight": Activity(Purpose.PREPARE, _TITLE),
-    "talos-preflight": Activity(Purpose.PREPARE, _TITLE),
-    "fetch-snapshot": Activity(Purpose.PREPARE, "download and verify the backup"),
-    "fetch-survivor": Activity(Purpose.PREPARE, "download and verify the surviving data"),
-    "check-machines": Activity(Purpose.PREPARE, _TITLE),
-    "talos-check-config": Activity(Purpose.PREPARE, "check the machine configurations"),
-    "talos-compare-configs": Activity(Purpose.PREPARE, "check the machine configurations"),
-    "stage-manifests": Activity(Purpose.PREPARE, "prepare the manifests"),
-    "check-volumes": Activity(Purpose.INSTALL, _TITLE),
-    "renew-certificates": Activity(Purpose.PREPARE, "renew the certificates on {nodes}"),
-    "move-duplicates": Activity(Purpose.STOP, "move the duplicate manifests aside"),
-    "start-stopped-kubelet": Activity(Purpose.START, "start the kubelet on {nodes}"),
-    "upload-source": Activity(Purpose.PREPARE, "upload the data"),
-    "check-new-writes": Activity(Purpose.PREPARE),
-    "protect-workloads": Activity(Purpose.STOP, _TITLE),
-    "stage-data": Activity(Purpose.STOP),
+    "preflight": Activity(Purpose.ANY, "run checks"),
+    "talos-preflight": Activity(Purpose.ANY, "run checks"),
+    "fetch-snapshot": Activity(Purpose.ANY, "prepare the new data"),
+    "fetch-survivor": Activity(Purpose.ANY, "prepare the new data"),
+    "check-machines": Activity(Purpose.ANY, "run checks"),
+    "talos-check-config": Activity(Purpose.ANY, "run checks"),
+    "talos-compare-configs": Activity(Purpose.ANY, "run checks"),
+    "stage-manifests": Activity(Purpose.ANY, "prepare the new data"),
+    "renew-certificates": Activity(Purpose.ANY, "renew certificates"),
+    "move-duplicates": Activity(Purpose.ANY, "move duplicate manifests"),
+    "start-stopped-kubelet": Activity(Purpose.ANY, "start the kubelet"),
+    "upload-source": Activity(Purpose.ANY, "prepare the new data"),
+    "check-new-writes": Activity(Purpose.ANY),
+    "protect-workloads": Activity(Purpose.ANY, "prepare the new data"),
+    "stage-data": Activity(Purpose.ANY),
+    "build-data": Activity(Purpose.ANY, "prepare the new data"),
+    "restart-kubelet": Activity(Purpose.ANY),
+    "prepare-machine": Activity(Purpose.ANY, "set up {nodes}"),
+    "talos-apply-config": Activity(Purpose.ANY, "set up {nodes}"),
+    "disarm-alarms": Activity(Purpose.ANY, "disarm alarms"),
+    "talos-disarm": Activity(Purpose.ANY, "disarm alarms"),
+    "delete-nodes": Activity(Purpose.ANY, "delete lost Nodes"),
+    "verify-kubernetes": Activity(Purpose.ANY, "test Kubernetes"),
+    "await-nodes": Activity(Purpose.ANY, "test Kubernetes"),
+    "verify-versions": Activity(Purpose.ANY, "test Kubernetes"),
+    "restore-webhooks": Activity(Purpose.ANY),
+    "accept-cluster-id": Activity(Purpose.ANY),
+    "take-snapshot": Activity(Purpose.ANY, "take a {snapshot}"),
     "fence-writers": Activity(Purpose.STOP, "stop the etcd clients"),
-    "build-data": Activity(Purpose.STOP, "build the new data"),
     "stop-etcd": Activity(Purpose.STOP, "stop etcd on {nodes}"),
-    "restart-kubelet": Activity(Purpose.STOP),
-    "copy-data": Activity(Purpose.STOP, "copy the old data to this machine"),
-    "talos-copy-data": Activity(Purpose.STOP, "copy the old data to this machine"),
+    "copy-data": Activity(Purpose.STOP, "copy the old data"),
+    "talos-copy-data": Activity(Purpose.STOP, "copy the old data"),
     "remove-member": Activity(Purpose.STOP, "remove the failed member"),
     "talos-remove-member": Activity(Purpose.STOP, "remove the failed member"),
+    "check-volumes": Activity(Purpose.INSTALL, _TITLE),
     "set-data-aside": Activity(Purpose.INSTALL, "move the old data aside"),
     "place-data": Activity(Purpose.INSTALL, "install the new data"),
-    "put-companions": Activity(Purpose.INSTALL, "restore the missing files"),
-    "replace-files": Activity(Purpose.INSTALL, "replace the selected files"),
-    "switch-manifests": Activity(Purpose.INSTALL, "switch the manifests on {nodes}"),
+    "put-companions": Activity(Purpose.INSTALL, "restore files"),
+    "replace-files": Activity(Purpose.INSTALL, "restore files"),
+    "switch-manifests": Activity(Purpose.INSTALL, "switch versions"),
     "reserve-volume": Activity(Purpose.INSTALL),
     "bind-volume": Activity(Purpose.INSTALL, "reattach the volumes"),
     "give-up-volumes": Activity(Purpose.INSTALL, _TITLE),
-    "prepare-machine": Activity(Purpose.INSTALL, "install the cluster's files on {nodes}"),
-    "talos-apply-config": Activity(Purpose.INSTALL, "configure {nodes} and wait for the boot"),
     "talos-wipe": Activity(Purpose.INSTALL, "wipe and reboot {nodes}"),
-    "talos-await-ready": Activity(Purpose.INSTALL, _TITLE),
+    "talos-await-ready": Activity(Purpose.INSTALL, "wait for the nodes"),
     "update-peer-urls": Activity(Purpose.START, "update the peer URLs"),
-    "add-learner": Activity(Purpose.START, _TITLE),
+    "add-learner": Activity(Purpose.START, "add a learner"),
     "start-kubelet": Activity(Purpose.START),
     "start-etcd": Activity(Purpose.START, "start etcd on {nodes}"),
     "talos-reboot": Activity(Purpose.START, "reboot {nodes}"),
-    "talos-bootstrap": Activity(Purpose.START, "bootstrap the cluster on {nodes}"),
-    "promote-learner": Activity(Purpose.START, _TITLE),
-    "await-joined": Activity(Purpose.START, _TITLE),
-    "await-cluster": Activity(Purpose.START, _TITLE),
+    "talos-bootstrap": Activity(Purpose.START, "bootstrap {nodes}"),
+    "promote-learner": Activity(Purpose.START, "wait for the members"),
+    "await-joined": Activity(Purpose.START, "wait for the members"),
+    "await-cluster": Activity(Purpose.START, "wait for the members"),
     "talos-await-members": Activity(Purpose.START, _TITLE),
     "compact-history": Activity(Purpose.REPAIR, "compact the keyspace"),
     "talos-compact": Activity(Purpose.REPAIR, "compact the keyspace"),
-    "defragment-member": Activity(Purpose.REPAIR, "defragment the members"),
-    "talos-defragment": Activity(Purpose.REPAIR, "defragment the members"),
-    "disarm-alarms": Activity(Purpose.REPAIR, _TITLE),
-    "talos-disarm": Activity(Purpose.REPAIR, _TITLE),
+    "defragment-member": Activity(Purpose.REPAIR, "defragment"),
+    "talos-defragment": Activity(Purpose.REPAIR, "defragment"),
     "verify-cluster": Activity(Purpose.VERIFY, _TITLE),
     "talos-verify": Activity(Purpose.VERIFY, _TITLE),
     "verify-members": Activity(Purpose.VERIFY, _TITLE),
     "remove-addresses": Activity(Purpose.VERIFY),
-    "start-ahead": Activity(Purpose.START_KUBERNETES, "start and test Kubernetes on {nodes}"),
+    "start-ahead": Activity(Purpose.START_KUBERNETES, "start the etcd clients"),
     "lift-fence": Activity(Purpose.START_KUBERNETES, "start the etcd clients"),
-    "relax-webhooks": Activity(Purpose.START_KUBERNETES, "relax the admission webhooks"),
-    "kubeadm-init": Activity(Purpose.START_KUBERNETES, _TITLE),
+    "relax-webhooks": Activity(Purpose.START_KUBERNETES, "relax webhooks"),
+    "kubeadm-init": Activity(Purpose.START_KUBERNETES, "run kubeadm init on {nodes}"),
     "update-endpoint": Activity(Purpose.START_KUBERNETES),
     "record-nodes": Activity(Purpose.START_KUBERNETES),
     "mark-node": Activity(Purpose.START_KUBERNETES),
-    "await-api-server": Activity(Purpose.START_KUBERNETES, "wait for kube-apiserver"),
-    "delete-nodes": Activity(Purpose.JOIN, "delete the Nodes of the lost machines"),
+    "await-api-server": Activity(Purpose.ANY, "test Kubernetes"),
     "kubeadm-join": Activity(Purpose.JOIN, "run kubeadm join on {nodes}"),
-    "verify-kubernetes": Activity(Purpose.TEST_KUBERNETES, "wait for a test pod to run"),
-    "await-nodes": Activity(Purpose.TEST_KUBERNETES, "wait for the control-plane nodes to become ready"),
-    "verify-versions": Activity(Purpose.TEST_KUBERNETES, "verify the versions"),
-    "restore-webhooks": Activity(Purpose.TEST_KUBERNETES, _TITLE),
-    "accept-cluster-id": Activity(Purpose.SAVE),
-    "take-snapshot": Activity(Purpose.SAVE, _TITLE),
     "by-hand": Activity(Purpose.MANUAL, "wait for a manual step"),
 }
 """The activity of each kind of step."""
@@ -123,33 +124,55 @@ ACTIVITIES: Mapping[str, Activity] = {
 
 @dataclass(frozen=True, slots=True)
 class ProgressPhase:
+    purpose: Purpose
     steps: tuple[Step, ...]
 
     @property
     def title(self) -> str:
-        labeled = [step for step in self.steps if ACTIVITIES[step.kind].label]
-        labels = map(self._label, labeled) if labeled else (step.title for step in self.steps)
-        return ", ".join(dict.fromkeys(labels))
+        own_steps = [step for step in self.steps if ACTIVITIES[step.kind].purpose in (self.purpose, Purpose.ANY)]
+        return _summarize(own_steps or self.steps)
 
     @property
     def undo_title(self) -> str:
-        return ProgressPhase(tuple(step for step in self.steps if step.undo) or self.steps).title
+        return _summarize([step for step in self.steps if step.undo] or self.steps)
 
-    def _label(self, step: Step) -> str:
-        nodes = ", ".join(other.node for other in self.steps if other.kind == step.kind)
-        return ACTIVITIES[step.kind].label.format(nodes=nodes, title=step.title)
+
+def _summarize(steps: Sequence[Step]) -> str:
+    labeled = [step for step in steps if ACTIVITIES[step.kind].label]
+    if not labeled:
+        return steps[0].title
+    title = _join_labels(labeled, names_nodes=True)
+    if len(title) <= _MAX_TITLE_LENGTH:
+        return title
+    return min(title, _join_labels(labeled, names_nodes=False), key=len)
+
+
+def _join_labels(steps: Sequence[Step], *, names_nodes: bool) -> str:
+    labels = []
+    for step in steps:
+        names = dict.fromkeys(other.node for other in steps if other.kind == step.kind)
+        nodes = ", ".join(names) if names_nodes else format_count(len(names), "node")
+        snapshot = "safety snapshot" if isinstance(step, TakeSnapshot) and step.cluster_id else "snapshot"
+        labels.append(ACTIVITIES[step.kind].label.format(nodes=nodes, title=step.title, snapshot=snapshot))
+    return "; ".join(dict.fromkeys(labels))
 
 
 def group_into_phases(steps: Sequence[Step]) -> list[ProgressPhase]:
     """Return the phases in plan order. Steps that run concurrently are always in the same phase."""
-    groups: list[list[Step]] = []
-    current_purpose = None
+    phases: list[ProgressPhase] = []
     for _, concurrent in groupby(steps, key=lambda step: step.phase):
-        concurrent_steps = list(concurrent)
+        concurrent_steps = tuple(concurrent)
         activities = (ACTIVITIES[step.kind] for step in concurrent_steps)
-        purpose = next((activity.purpose for activity in activities if activity.label), current_purpose)
-        if not groups or purpose is not current_purpose:
-            groups.append([])
-        groups[-1] += concurrent_steps
-        current_purpose = purpose
-    return [ProgressPhase(tuple(group)) for group in groups]
+        purpose = max((activity.purpose for activity in activities if activity.label), default=Purpose.ANY)
+        if not phases or _starts_phase(purpose, current=phases[-1].purpose):
+            phases.append(ProgressPhase(purpose, concurrent_steps))
+        else:
+            phases[-1] = ProgressPhase(phases[-1].purpose, phases[-1].steps + concurrent_steps)
+    return phases
+
+
+def _starts_phase(purpose: Purpose, *, current: Purpose) -> bool:
+    """Return whether steps start a new phase. Stopping a member or replacing its data is always announced."""
+    if purpose is current:
+        return False
+    return purpose > current or purpose in (Purpose.STOP, Purpose.INSTALL) or current is Purpose.MANUAL

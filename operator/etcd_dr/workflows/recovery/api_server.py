@@ -21,6 +21,7 @@ from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecut
 _UNAUTHORIZED = 401
 _DROPPED_PACKETS_TIMEOUT_SECONDS = 20.0
 _UNREACHABLE_WEBHOOK = re.compile(r'failed calling webhook "([^"]+)"')
+_RBAC_DENIAL = re.compile(r'forbidden: User "([^"]+)" cannot (.+)')
 NO_API_ACCESS = "the node has no kube-apiserver or no admin kubeconfig"
 _ETCD_IS_HEALTHY_HINT = "The problem is not in etcd, which has been verified and is serving requests."
 ResultT = TypeVar("ResultT")
@@ -77,12 +78,19 @@ class ApiServerPoller:
                     ) from error
                 if reason == "certificate":
                     raise self._node_fault(error.message, quotes_log=False) from error
-                raise ConditionNotMet(error.message) from error
+                raise ConditionNotMet(self._describe_failure(error)) from error
 
         try:
             return self.execution.retry(attempt, seconds=max(0.0, self.expires_at - started_at))
         except MemberTimeout as error:
             raise self._node_fault(error.message, quotes_log=is_server_failing) from error
+
+    def _describe_failure(self, error: KubernetesError) -> str:
+        if isinstance(error, ApiUnreachable) and "status" not in error.context:
+            return f"{API_SERVER} on {self.node} is not responding ({error.message})"
+        if denial := _RBAC_DENIAL.search(error.message):
+            return f"{API_SERVER} on {self.node} has not granted {denial[1]} the permission to {denial[2]}"
+        return error.message
 
     def _node_fault(self, message: str, *, quotes_log: bool) -> NodeFault:
         node = self.execution.kubelet_node(self.node)

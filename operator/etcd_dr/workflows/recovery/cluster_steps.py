@@ -115,6 +115,8 @@ def await_members(step: steps.AwaitMembersStep, execution: RecoveryExecution) ->
         processes.check()
         denied_addresses.clear()
         members, statuses = _query_members(step, execution, on_denied=denied_addresses.add)
+        for address in sorted(denied_addresses):  # Waiting does not fix a rejected login.
+            execution.ports.on_wait(str(statuses[address]))
         awaited = [
             member
             for member in members or ()

@@ -108,14 +108,16 @@ class MemberComparer:
     def _copy_database(self, member: MemberAssessment, file: ScratchFile) -> None:
         deadline = self.limits.stream_deadline(member.database_bytes or 0)
         has_deleted_files = member.data is not None and member.data.is_lost_on_exit  # A snapshot could crash etcd.
+        phase = self.context.phase(f"copying the database of {member.name}", total_bytes=member.database_bytes)
         if not member.is_live or has_deleted_files or member.id is None or self.connector is None:
-            with self.context.phase(f"copying the database of {member.name}", total_bytes=member.database_bytes):
+            with phase:
                 repeat_if_dropped(
-                    lambda: self._node(member).read_database(file.append, deadline=deadline),
+                    lambda: self._node(member).read_database(self.context.track_writes(file.append), deadline=deadline),
                     before_retry=lambda _: file.clear(),
                 )
             return
         with (
+            phase,
             connect_to_member(self.connector, member.endpoint, member.id) as connection,
             connection.snapshot(stall_deadline=self.limits.stall_deadline, total_deadline=deadline) as stream,
         ):

@@ -60,6 +60,8 @@ _RETRY_SECONDS = 30.0
 The limit must cover two delays. A leader election takes a few seconds, and etcd rejects membership changes until all
 members have been connected for 5 seconds (HealthInterval in server.go).
 """
+_MIN_USUAL_WAIT_SECONDS = 60.0
+_MAX_USUAL_WAIT_SECONDS = 180.0
 
 ResultT = TypeVar("ResultT")
 
@@ -137,7 +139,7 @@ class RecoveryPorts:
         volumes: Opens the StatefulSet's volumes. It is None unless the members run in pods.
         confirm_manual_step: Shows a manual step and returns whether the user has completed it. It is None if the
             recovery is not interactive.
-        on_wait: Receives the reason each time a step has to try again.
+        on_wait: Receives the reason for a wait that is unusually long, or that the user must know about at once.
         has_store: Whether a store is configured for reading snapshots.
         no_store_writes: Disables writes to the store. The recovery then cannot lock out other recoveries, and cannot be
             resumed from another machine.
@@ -351,6 +353,7 @@ class RecoveryExecution:
 
         def wait_for_node(error: EtcdError) -> None:
             self.warn("recovery.transfer_broken", node=name, error=error)
+            self.ports.on_wait(f"retrying an interrupted transfer: {error}")
             self.ports.pause(self.limits.poll_interval_seconds)
             self.retry(contact, seconds=self.limits.reboot_deadline)
 
@@ -407,9 +410,14 @@ class RecoveryExecution:
         If the time limit is reached, MemberTimeout is raised and describes the last failure. AccessDenied, TlsRefused
         and errors other than EtcdError propagate immediately, unless a clock difference causes them: Talos issues a
         new certificate at each boot, before it synchronizes its clock (controllers/secrets/api.go).
+
+        Failures are normal while a server starts, so `on_wait` receives one only after each quarter of the time limit,
+        but at most once a minute and at least every three minutes.
         """
         clock = self.context.clock
         deadline = float("inf")
+        usual_seconds = min(max(seconds / 4, _MIN_USUAL_WAIT_SECONDS), _MAX_USUAL_WAIT_SECONDS)
+        report_at = clock.monotonic() + usual_seconds
         while True:
             next_step = ""
             try:
@@ -439,7 +447,9 @@ class RecoveryExecution:
                     next_step=next_step,
                     context={"reason": "deadline"},
                 )
-            self.ports.on_wait(problem)
+            if clock.monotonic() >= report_at:
+                report_at = clock.monotonic() + usual_seconds
+                self.ports.on_wait(hint(problem, next_step))
             self.ports.pause(self.limits.poll_interval_seconds)
 
     def new_file(self, path: Path) -> AbstractContextManager[PartialFile]:
@@ -456,7 +466,6 @@ class RecoveryExecution:
                 sha256.update(block)
                 part.write(block)
                 count_bytes += len(block)
-                self.context.progress.advance(len(block))
 
             send(write)
         return Digest.of_sha256(sha256.digest()), count_bytes

@@ -103,16 +103,18 @@ def _download_member(member: ComparedMember, execution: RecoveryExecution, file:
             _stream_member(member, execution, write)
             return
         file.clear()
-    if execution.ports.talos is not None:
-        with execution.talos(member.node) as node:
-            read_talos_file(execution, node, DATABASE_FILE, write)
-    else:
-        execution.node(member.node).read_database(write, deadline=execution.limits.copy_deadline())
+    with execution.context.phase(f"copying from {member.node}"):
+        if execution.ports.talos is not None:
+            with execution.talos(member.node) as node:
+                read_talos_file(execution, node, DATABASE_FILE, write)
+        else:
+            tracked = execution.context.track_writes(write)
+            execution.node(member.node).read_database(tracked, deadline=execution.limits.copy_deadline())
 
 
 def _stream_member(member: ComparedMember, execution: RecoveryExecution, write: _Write) -> None:
     limits = execution.limits
-    with execution.member(member.endpoint) as connection:
+    with execution.context.phase(f"copying from {member.name}"), execution.member(member.endpoint) as connection:
         pin_by_name(connection, member.name, deadline=limits.snapshot.call_deadline)
         stall = limits.snapshot.stall_deadline
         with connection.snapshot(stall_deadline=stall, total_deadline=limits.copy_deadline()) as stream:
@@ -123,3 +125,4 @@ def _stream_member(member: ComparedMember, execution: RecoveryExecution, write: 
             with execution.context.cancellation.on_cancel(stream.cancel):
                 for chunk in stream:
                     write(chunk.blob)
+                    execution.context.progress.advance(len(chunk.blob))

@@ -40,7 +40,7 @@ def copy_data(step: steps.CopyData, execution: RecoveryExecution) -> StepFacts:
     if previous_facts and str(execution.workspace.digest(path)) == previous_facts.get("digest"):
         return previous_facts
     export = partial(node.export_data, deadline=execution.limits.node_deadline)
-    digest, size_bytes = download_from_node(execution, path, export)
+    digest, size_bytes = download_from_node(execution, path, export, node=step.node)
     return {"digest": str(digest), "size_bytes": size_bytes, "copy": str(path)}
 
 

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.text import format_size
 from etcd_dr.errors import NodeUnreachable
 from etcd_dr.ports.control_plane import Write
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, ResultT
@@ -16,34 +15,51 @@ _MAX_ATTEMPTS_WITHOUT_PROGRESS = 10
 OnProgress = Callable[[int], None]
 
 
-def keep_transferring(execution: RecoveryExecution, transfer: Callable[[OnProgress], ResultT]) -> ResultT:
+def keep_transferring(
+    execution: RecoveryExecution,
+    transfer: Callable[[OnProgress], ResultT],
+    *,
+    label: str,
+    total_bytes: int | None = None,
+) -> ResultT:
     """Call `transfer` until it succeeds. It reports its position, and makes progress if it gets further than before."""
     clock = execution.context.clock
     furthest = 0
+    shown_position = 0
     failures = 0
     active_at = clock.monotonic()
 
     def on_progress(position: int) -> None:
-        nonlocal furthest, failures, active_at
+        nonlocal furthest, shown_position, failures, active_at
         active_at = clock.monotonic()
-        execution.ports.on_wait(f"{format_size(position)} transferred")
+        execution.context.progress.advance(position - shown_position)
+        shown_position = position
         if position > furthest:
             furthest = position
             failures = 0
 
     while True:
+        shown_position = 0
         try:
-            return transfer(on_progress)
+            with execution.context.phase(label, total_bytes=total_bytes):
+                return transfer(on_progress)
         except NodeUnreachable as error:
             failures += 1
             is_stalled = clock.monotonic() - active_at >= execution.limits.node_deadline
             if is_stalled or failures >= _MAX_ATTEMPTS_WITHOUT_PROGRESS:
                 raise
-            execution.ports.on_wait(f"trying again after this error: {error}")
+            execution.ports.on_wait(f"retrying an interrupted transfer: {error}")
             execution.ports.pause(_RETRY_INTERVAL_SECONDS)
 
 
-def download_from_node(execution: RecoveryExecution, path: Path, read: Callable[[Write], object]) -> tuple[Digest, int]:
+def download_from_node(
+    execution: RecoveryExecution,
+    path: Path,
+    read: Callable[[Write], object],
+    *,
+    node: str,
+    total_bytes: int | None = None,
+) -> tuple[Digest, int]:
     """Save the output of `read` in a file, and return the file's digest and size."""
 
     def download(on_progress: OnProgress) -> tuple[Digest, int]:
@@ -57,4 +73,4 @@ def download_from_node(execution: RecoveryExecution, path: Path, read: Callable[
 
         return execution.save(path, lambda write: read(lambda block: count(write, block)))
 
-    return keep_transferring(execution, download)
+    return keep_transferring(execution, download, label=f"copying from {node}", total_bytes=total_bytes)

@@ -305,7 +305,8 @@ def database_for_checks(execution: RecoveryExecution) -> Path:
     path = execution.workspace.path("source", "unverified.db")
     if not (step.endpoint and _stream_survivor(step, execution, path)):
         node = execution.node(step.node)
-        download_from_node(execution, path, partial(node.read_database, deadline=execution.limits.copy_deadline(0)))
+        read = partial(node.read_database, deadline=execution.limits.copy_deadline(0))
+        download_from_node(execution, path, read, node=step.node, total_bytes=_planned_bytes(execution))
     return path
 
 
@@ -388,7 +389,7 @@ def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path
     that case, the directory is moved back while the file is copied.
     """
     if execution.ports.talos is not None:
-        return save_talos_file(execution, step.node, DATABASE_FILE, path)[0]
+        return save_talos_file(execution, step.node, DATABASE_FILE, path, total_bytes=_planned_bytes(execution))[0]
     node = execution.node(step.node)
     limits = execution.limits
     data = node.inspect(deadline=limits.node_deadline).data
@@ -398,10 +399,16 @@ def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path
         node.stop_etcd(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
     if was_set_aside:
         node.revert_data(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
-    digest, _ = download_from_node(execution, path, partial(node.read_database, deadline=limits.copy_deadline(0)))
+    read = partial(node.read_database, deadline=limits.copy_deadline(0))
+    digest, _ = download_from_node(execution, path, read, node=step.node, total_bytes=_planned_bytes(execution))
     if was_set_aside:
         node.set_data_aside(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
     return digest
+
+
+def _planned_bytes(execution: RecoveryExecution) -> int | None:
+    source = execution.plan.source
+    return source.plain_size_bytes if source is not None else None
 
 
 def save_snapshot(
@@ -410,6 +417,7 @@ def save_snapshot(
     limits = execution.limits.snapshot
     total_deadline = limits.stream_deadline(size_bytes)
     with (
+        execution.context.phase(f"copying from {subject}", total_bytes=size_bytes),
         execution.new_file(path) as part,
         member.snapshot(stall_deadline=limits.stall_deadline, total_deadline=total_deadline) as stream,
     ):
@@ -417,14 +425,19 @@ def save_snapshot(
     return checked.plain_digest
 
 
-def save_talos_file(execution: RecoveryExecution, name: str, source: str, path: Path) -> tuple[Digest, int]:
+def save_talos_file(
+    execution: RecoveryExecution, name: str, source: str, path: Path, *, total_bytes: int | None
+) -> tuple[Digest, int]:
     """Download a file from a Talos node, and return its digest and size.
 
     The caller must check for truncation, because Talos reports a failed read as the end of the file.
     """
-    return execution.talos_transfer(
-        name, lambda node: execution.save(path, partial(read_talos_file, execution, node, source))
-    )
+
+    def download(node: TalosAdmin) -> tuple[Digest, int]:
+        with execution.context.phase(f"copying from {name}", total_bytes=total_bytes):
+            return execution.save(path, partial(read_talos_file, execution, node, source))
+
+    return execution.talos_transfer(name, download)
 
 
 def read_talos_file(
@@ -437,6 +450,7 @@ def read_talos_file(
     ):
         for chunk in stream:
             write(chunk.blob)
+            execution.context.progress.advance(len(chunk.blob))
 
 
 def describe_edited_source(execution: RecoveryExecution) -> StepFacts:

@@ -27,7 +27,7 @@ def upload_source(step: UploadSource, execution: RecoveryExecution) -> StepFacts
             recovery_id=execution.recovery_id,
             deadline=execution.limits.node_deadline,
         )
-        keep_transferring(execution, upload)
+        keep_transferring(execution, upload, label=f"uploading to {step.node}", total_bytes=_source_bytes(execution))
     return facts
 
 
@@ -36,7 +36,9 @@ def stage_data(step: StageData, execution: RecoveryExecution) -> StepFacts:
     built = built_directory(execution, step.member)
     deadline = execution.limits.copy_deadline(_source_bytes(execution))  # The node is silent while it verifies.
     sent_bytes = keep_transferring(
-        execution, lambda _: node.stage_data(built, recovery_id=execution.recovery_id, deadline=deadline)
+        execution,
+        lambda _: node.stage_data(built, recovery_id=execution.recovery_id, deadline=deadline),
+        label=step.title,
     )
     return {"sent_bytes": sent_bytes}
 

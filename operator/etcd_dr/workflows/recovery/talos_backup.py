@@ -114,7 +114,9 @@ def _copy_file(node: str, name: str, folder: str, execution: RecoveryExecution, 
     path = execution.workspace.path("copies", folder, *name.split("/"))
     size_bytes = 0
     for _ in range(_MAX_COPY_ATTEMPTS):
-        digest, size_bytes = save_talos_file(execution, node, f"{DATA_DIRECTORY}/member/{name}", path)
+        digest, size_bytes = save_talos_file(
+            execution, node, f"{DATA_DIRECTORY}/member/{name}", path, total_bytes=min_bytes
+        )
         if size_bytes >= min_bytes:
             if digest != execution.workspace.digest(path):
                 raise NodeFault(f"the local copy of {name} does not match the data read from the node", subject=node)

@@ -36,7 +36,7 @@ class TalosMemberReader:
         stall = self.dependencies.limits.stall_deadline
         if self.member.is_live:
             with self.node.snapshot(stall_deadline=stall, total_deadline=deadline) as stream:
-                receive_stream(stream, write, subject=self.name, context=context)
+                receive_stream(stream, write, subject=self.name, context=context, report_progress=False)
             return
         received_bytes = 0
         with (

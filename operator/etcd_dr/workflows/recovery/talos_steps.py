@@ -519,7 +519,8 @@ def _check_other_nodes_empty(step: steps.TalosBootstrap, execution: RecoveryExec
 
 def _upload(step: steps.TalosBootstrap, execution: RecoveryExecution) -> int:
     database = built_directory(execution, step.member) / MEMBER_DATABASE_PATH
-    if execution.workspace.size_bytes(database) is None:
+    size_bytes = execution.workspace.size_bytes(database)
+    if size_bytes is None:
         raise RecoveryError(
             "the snapshot to upload has not been prepared on this machine", subject=execution.recovery_id
         )
@@ -527,13 +528,14 @@ def _upload(step: steps.TalosBootstrap, execution: RecoveryExecution) -> int:
     attempts = 0
     stall_deadline = execution.limits.stall_deadline
 
+    def upload(node: TalosAdmin) -> None:
+        with execution.context.phase(f"uploading to {step.node}", total_bytes=size_bytes):
+            node.upload_snapshot(_snapshot_chunks(database, execution), stall_deadline=stall_deadline)
+
     def send(node: TalosAdmin) -> None:
         nonlocal attempts
         attempts += 1
-        _retry_while_not_ready(
-            lambda: node.upload_snapshot(_snapshot_chunks(database, execution), stall_deadline=stall_deadline),
-            execution,
-        )
+        _retry_while_not_ready(partial(upload, node), execution)
 
     execution.talos_transfer(step.node, send)
     return attempts

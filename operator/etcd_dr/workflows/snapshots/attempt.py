@@ -232,7 +232,7 @@ class SnapshotAttempt:
                 if self.hooks.inspect is not None:
                     self.hooks.inspect(scratch.path)
                 relay.release()
-                copy = self._wait_for_upload(stored, key)
+                copy = self._wait_for_upload(upload, stored, key, plain_bytes=checked.file_bytes)
                 is_done = True
             finally:
                 if not is_done:
@@ -405,8 +405,11 @@ class SnapshotAttempt:
                 )
                 return None
 
-    def _wait_for_upload(self, stored: Future[StoredCopy], key: str) -> StoredCopy:
+    def _wait_for_upload(
+        self, upload: SnapshotUploader, stored: Future[StoredCopy], key: str, *, plain_bytes: int
+    ) -> StoredCopy:
         with self.dependencies.context.phase("finishing the upload", phases=self._phases):
+            upload.show_progress(lambda: bool(wait([stored], timeout=0.25).done), plain_bytes=plain_bytes)
             copy = stored.result()
         self._phases += copy.phases
         if copy.read_back_result.result is VerificationResult.FAILED:

@@ -181,6 +181,7 @@ def test_dial_timeout_applies_to_a_hung_member(scheme: str, skip_verify: bool) -
         with pytest.raises(MemberTimeout) as raised:
             member.status(deadline=3600)
         assert raised.value.context == {"reason": "silent", "waited_seconds": 0.6}
+        assert "may still be starting" in raised.value.message  # A member that loads its database looks the same.
 
 
 @pytest.mark.parametrize("key", [ed25519.Ed25519PrivateKey.generate(), ec.generate_private_key(ec.SECP521R1())])
