@@ -206,7 +206,7 @@ HOST_EXAMPLES = {
     "host.unreachable": observe_hosts(node(1), node(2), unreachable_node(3)),
     "host.denied": observe_hosts(node(1), node(2), unreachable_node(3, "node.denied")),
     "host.incomplete": with_third_node(failure=Failure("node.unreachable", "no response"), failed_section="containers"),
-    "pod.etcd_missing": with_third_node(manifests=NO_ETCD_POD, misplaced_manifests={"etcd.yaml": "/root/etcd.yaml"}),
+    "pod.etcd_missing": with_third_node(manifests=NO_ETCD_POD, misplaced_manifests={"etcd.yaml": ("/root/etcd.yaml",)}),
     "pod.claim_unseen": with_third_node(
         unknown_reason="the utility pod has no image", pods=StatefulSetDocuments().report()
     ),
@@ -232,7 +232,7 @@ HOST_EXAMPLES = {
     "host.port_taken": with_third_node(is_running=False),
     "apiserver.down": with_third_node(is_apiserver_running=False),
     "apiserver.flags": with_third_node(is_apiserver_running=False, apiserver_flag_error="Error: unknown flag: --x"),
-    "pod.moved": with_third_node(misplaced_manifests={"kube-apiserver.yaml": "/root/kube-apiserver.yaml"}),
+    "pod.moved": with_third_node(misplaced_manifests={"kube-apiserver.yaml": ("/root/kube-apiserver.yaml",)}),
     "apiserver.etcd_servers": with_third_node(manifests=ProbeResult((api_server("https://10.9.9.9:2379"),))),
     "data.missing": with_third_node(data=NO_DATA),
     "data.not_mounted": with_third_node(**UNMOUNTED),

@@ -219,7 +219,8 @@ def _manual_restore_section(facts: KitFacts) -> Iterator[str]:
             "snapshot to it."
         )
     yield "\nDownload `data` from the newest folder in `snapshots/` that contains a `manifest.json`."
-    yield "The `stages` field of the manifest lists how `data` was compressed and encrypted. Then run:"
+    yield "The `stages` field of the manifest lists how `data` was compressed and encrypted."
+    yield "Move both files to an empty directory, and run these commands there:"
     yield "\n```sh"
     decrypt = "age -d -i /PATH/TO/KEY data | zstd -d" if facts.is_encrypted else "zstd -d < data"
     yield f"{decrypt} > etcd.db"

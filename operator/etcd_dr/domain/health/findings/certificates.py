@@ -6,6 +6,7 @@ warning. Problems with an unused CA, such as a leftover from a rotation, are rep
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import timedelta
@@ -315,7 +316,7 @@ def missing_or_exposed_files(_: HostsObservation, node: NodeReport) -> Iterator[
         elif file.path.endswith(".key") and file.mode & 0o044:
             yield RuleMatch(
                 f"{file.path} has mode {file.mode:04o}, so other users can read the private key",
-                hint("Restrict the permissions:", ShellCommand(node.command(f"chmod 600 {file.path}"))),
+                hint("Restrict the permissions:", ShellCommand(node.command(f"chmod 600 {shlex.quote(file.path)}"))),
                 about=file.path,
                 code="cert.key_readable",
             )
@@ -347,7 +348,9 @@ def name_mismatch(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
                 hint(
                     "Reissue the certificate. Either the node's address or name changed after it was issued, or it "
                     "was copied from another node. To show its subject alternative names, run:",
-                    ShellCommand(node.command(f"openssl x509 -noout -ext subjectAltName -in {certificate.path}")),
+                    ShellCommand(
+                        node.command(f"openssl x509 -noout -ext subjectAltName -in {shlex.quote(certificate.path)}")
+                    ),
                 ),
                 evidence={"holds": comma_separated(sorted(certificate.names))[:300]},
                 about=certificate.path,
@@ -373,7 +376,7 @@ def wrong_issuer(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
                 hint(
                     "Compare the certificate and the CA with those on another node before you replace either file. "
                     "To show the issuer, run:",
-                    ShellCommand(node.command(f"openssl x509 -noout -issuer -in {certificate.path}")),
+                    ShellCommand(node.command(f"openssl x509 -noout -issuer -in {shlex.quote(certificate.path)}")),
                 ),
                 about=certificate.path,
             )

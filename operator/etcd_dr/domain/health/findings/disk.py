@@ -7,6 +7,7 @@ latency is also high.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
@@ -457,8 +458,8 @@ def data_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
         hint(
             first_step,
             "Check that the disk is mounted and that the path is correct:",
-            ShellCommand(node.command(f"findmnt -T {data.directory}")),
-            ShellCommand(node.command(f"ls -la {data.directory}")),
+            ShellCommand(node.command(f"findmnt -T {shlex.quote(data.directory)}")),
+            ShellCommand(node.command(f"ls -la {shlex.quote(data.directory)}")),
             "At least one other node still has data. If this node's data is permanently lost, plan a recovery:"
             if other_node_has_data
             else "If the data is permanently lost, plan a restore from a snapshot:",
@@ -537,7 +538,7 @@ def data_permissions(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatc
             hint(
                 "etcd cannot open files that were copied or restored as another user. Change their owner to the "
                 "user that etcd runs as:",
-                ShellCommand(node.command(f"chown -R {root.owner}:{root.group} {root.path}")),
+                ShellCommand(node.command(f"chown -R {root.owner}:{root.group} {shlex.quote(root.path)}")),
             ),
             evidence={"owner": root.owner, "inside": other_owners},
             code="data.owner",
@@ -548,7 +549,7 @@ def data_permissions(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatc
             f"etcd runs as UID {node.process_uid}, but {root.path} is owned by UID {root.owner}",
             hint(
                 "etcd will not be able to write to the directory after its next restart. Change the owner:",
-                ShellCommand(node.command(f"chown -R {node.process_uid} {root.path}")),
+                ShellCommand(node.command(f"chown -R {node.process_uid} {shlex.quote(root.path)}")),
             ),
             code="data.owner",
         )
@@ -557,7 +558,7 @@ def data_permissions(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatc
             f"{root.path} has mode {root.mode:04o}, so other users may be able to read every Secret in it",
             hint(
                 "etcd expects mode 0700 and logs a warning otherwise. Restrict the permissions:",
-                ShellCommand(node.command(f"chmod 700 {root.path}")),
+                ShellCommand(node.command(f"chmod 700 {shlex.quote(root.path)}")),
             ),
             code="data.mode",
         )
@@ -592,7 +593,7 @@ def disk_space(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
             hint(
                 "etcd cannot create files without free inodes. Find out what is using the inodes. To show the inode "
                 "usage, run:",
-                ShellCommand(node.command(f"df -i {data.directory}")),
+                ShellCommand(node.command(f"df -i {shlex.quote(data.directory)}")),
             ),
             evidence={"free_inodes": free_inodes, "total_inodes": total_inodes},
             code="disk.inodes",
@@ -619,7 +620,7 @@ def unsuitable_filesystem(_: HostsObservation, node: NodeReport) -> Iterator[Rul
             + (", so a reboot deletes its data" if is_volatile else ""),
             hint(
                 "Give etcd a dedicated local disk with durable storage. To show the current mount, run:",
-                ShellCommand(node.command(f"findmnt -T {data.directory}")),
+                ShellCommand(node.command(f"findmnt -T {shlex.quote(data.directory)}")),
             ),
             severity=Severity.CRITICAL if is_volatile else Severity.WARNING,
         )

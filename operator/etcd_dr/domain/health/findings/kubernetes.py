@@ -16,6 +16,7 @@ The hints refer to machine configuration fields. Talos 1.14 and later also accep
 from __future__ import annotations
 
 import re
+import shlex
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
@@ -81,7 +82,10 @@ def api_server_flags(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatc
         path = f"{node.manifests_dir}/kube-apiserver.yaml"
         yield RuleMatch(
             f"kube-apiserver rejects its flags: {node.apiserver_flag_error.partition('Error: ')[2][:200]}",
-            hint(f"Correct the flag in {path}. To show the file, run:", ShellCommand(node.command(f"cat {path}"))),
+            hint(
+                f"Correct the flag in {path}. To show the file, run:",
+                ShellCommand(node.command(f"cat {shlex.quote(path)}")),
+            ),
         )
 
 
@@ -125,7 +129,7 @@ def etcd_servers(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
             + comma_separated(join_host_port(host, port) for host, port in sorted(invalid)),
             hint(
                 f"Correct --etcd-servers in {path} on this node. To show the current value, run:",
-                ShellCommand(node.command(f"grep etcd-servers {path}")),
+                ShellCommand(node.command(f"grep etcd-servers {shlex.quote(path)}")),
             ),
             evidence={"etcd_servers": flag_value},
             severity=Severity.CRITICAL if invalid == configured else Severity.WARNING,

@@ -17,6 +17,7 @@ from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.duplicate_manifests import find_duplicates
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig
+from etcd_dr.domain.nodes.misplaced_manifests import ManifestChoice, choose_manifest
 from etcd_dr.domain.nodes.platforms import get_platform, new_node_command, talosctl
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport, forces_new_cluster
@@ -126,15 +127,18 @@ def etcd_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
         return  # The unreadable manifest may be etcd's. It is reported as `pod.unreadable`.
     if any("etcd.y" in path for path in node.fences):
         return  # Reported as `recovery.fence`.
-    moved_manifest = node.misplaced_etcd_manifest
+    candidates = comma_separated(node.misplaced_etcd_manifests)
+    choice = choose_manifest("etcd.yaml", node.misplaced_etcd_manifests) if candidates else ManifestChoice("")
+    moved_manifest = choice.path
     other_node_runs = any(other.is_running for other in observation.nodes if other is not node)
-    data_dir = next((other.etcd.data_dir for other in observation.nodes if other.etcd), "/var/lib/etcd")
+    data_dir = shlex.quote(next((other.etcd.data_dir for other in observation.nodes if other.etcd), "/var/lib/etcd"))
     if moved_manifest:  # Let the shell read the data directory from the moved manifest.
-        data_dir = f"$(grep data-dir= {moved_manifest} | cut -d= -f2)"
+        data_dir = f"$(grep data-dir= {shlex.quote(moved_manifest)} | cut -d= -f2)"
     yield RuleMatch(
         f"there is no etcd manifest in {node.manifests_dir}"
-        + (f", but there is one at {moved_manifest}" if moved_manifest else ""),
+        + (f", but the node has {candidates}" if candidates else ""),
         hint(
+            choice.caution,
             "First check whether the member's data still exists:",
             ShellCommand(node.command(f"ls {data_dir}/member")),
             _restore_manifest_hint(observation, node, moved_manifest),
@@ -142,7 +146,7 @@ def etcd_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
             "bootstrap a second cluster. Follow the steps below only if the data is missing.",
             _rejoin_hint(observation, node),
         ),
-        evidence={"manifests_dir": node.manifests_dir, "elsewhere": moved_manifest or None},
+        evidence={"manifests_dir": node.manifests_dir, "elsewhere": candidates or None},
         severity=Severity.WARNING if other_node_runs else Severity.CRITICAL,
     )
 
@@ -157,7 +161,7 @@ def _restore_manifest_hint(observation: HostsObservation, node: NodeReport, move
     if moved_manifest:
         return hint(
             "If the data exists and it is safe to start etcd, move the manifest back:",
-            ShellCommand(node.command(f"mv {moved_manifest} {path}")),
+            ShellCommand(node.command(shlex.join(["mv", "-n", moved_manifest, path]))),
         )
     advice = hint(
         f"If the data exists, restore {path} from a snapshot's control-plane files. This command saves the manifest as "
@@ -224,7 +228,10 @@ def duplicate_manifests(_: HostsObservation, node: NodeReport) -> Iterator[RuleM
     """
     for duplicate in find_duplicates(node):
         files = [manifest.file for manifest in duplicate.manifests]
-        moves = (node.command(f"mv {shlex.quote(f'{node.manifests_dir}/{file}')} /root/") for file in duplicate.copies)
+        moves = (
+            node.command(f"mv --backup=numbered {shlex.quote(f'{node.manifests_dir}/{file}')} /root/")
+            for file in duplicate.copies
+        )
         advice = "Move the copy out of the directory:"
         if duplicate.has_several_data_directories:
             directories = (f"{m.file} uses {m.data_dir or 'an unknown directory'}" for m in duplicate.manifests)
@@ -257,8 +264,8 @@ def duplicate_manifests(_: HostsObservation, node: NodeReport) -> Iterator[RuleM
     )
 )
 def moved_manifests(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    if node.misplaced_manifests and not node.misplaced_etcd_manifest:  # Otherwise, `pod.etcd_missing` is reported.
-        paths = comma_separated(node.misplaced_manifests.values())
+    if node.misplaced_manifests and not node.misplaced_etcd_manifests:  # Otherwise, `pod.etcd_missing` is reported.
+        paths = comma_separated(path for candidates in node.misplaced_manifests.values() for path in candidates)
         yield RuleMatch(
             f"{node.manifests_dir} has no {comma_separated(node.misplaced_manifests)}, but the node has {paths}",
             node.move_back_hint(),
@@ -284,7 +291,7 @@ def unreadable_manifests(_: HostsObservation, node: NodeReport) -> Iterator[Rule
                 hint(
                     "The kubelet skips manifests that it cannot parse. Compare the file with the same manifest on "
                     "another node, or move it out of the directory. To show the file, run:",
-                    ShellCommand(node.command(f"cat {path}")),
+                    ShellCommand(node.command(f"cat {shlex.quote(path)}")),
                 ),
                 about=manifest.file,
             )
@@ -381,7 +388,10 @@ def _fix_config_hint(observation: HostsObservation, node: NodeReport, fault: Con
             ShellCommand(node.command(show_command)),
         )
     if not fault.is_missing:
-        return hint("Check the file's type, owner and permissions:", ShellCommand(node.command(f"ls -ld {fault.path}")))
+        return hint(
+            "Check the file's type, owner and permissions:",
+            ShellCommand(node.command(f"ls -ld {shlex.quote(fault.path)}")),
+        )
     list_command = node.command(f"ls -la {PurePosixPath(fault.path).parent}")
     advice = hint(
         "Look for a renamed file or a backup copy in the same directory, and restore it:", ShellCommand(list_command)
@@ -393,7 +403,7 @@ def _fix_config_hint(observation: HostsObservation, node: NodeReport, fault: Con
                 advice,
                 f"If there is no copy, use the file from {other.name} as a template, and change the name and "
                 "addresses to match this node:",
-                ShellCommand(other.command(f"cat {path}")),
+                ShellCommand(other.command(f"cat {shlex.quote(path)}")),
             )
     return advice
 
@@ -440,7 +450,7 @@ def flags(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch
             hint(
                 "Move the settings that you need into that file, and remove the ignored settings to avoid "
                 "confusion. To compare the two, run:",
-                ShellCommand(node.command(f"cat {path}")),
+                ShellCommand(node.command(f"cat {shlex.quote(path)}")),
                 ShellCommand(show_command),
             ),
             evidence={"path": path},

@@ -149,7 +149,9 @@ _DELETED_FILES_HINT = hint(
     "Then replace the member, or rebuild the cluster from its data:",
     ShellCommand("etcd-dr restore"),
 )
-_COPY_OPEN_DATABASE = "for f in /proc/[0-9]*/fd/*; do case $(readlink $f) in *snap/db*) cp $f /tmp/etcd.db;; esac; done"
+_COPY_OPEN_DATABASE = (
+    "for f in /proc/[0-9]*/fd/*; do case $(readlink $f) in *snap/db*) cp --backup=numbered $f /tmp/etcd.db;; esac; done"
+)
 
 
 def adapt_to_pods(

@@ -588,7 +588,7 @@ def ordered_probe(observation: StatefulSetObservation, statefulset: StatefulSet)
             f"OrderedReady and the {probes[0]} requires quorum",
             hint(
                 "Recreate the StatefulSet with podManagementPolicy Parallel. The pods and PVCs are not affected:",
-                ShellCommand(f"{prefix}{export} > {file} && {delete} && {create}"),
+                ShellCommand(f"{prefix}(set -C; {export} > {file}) && {delete} && {create}"),
                 _UPDATE_SOURCE_HINT,
             ),
         )

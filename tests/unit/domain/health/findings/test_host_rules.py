@@ -288,7 +288,7 @@ def test_manifest_hint_warns_against_starting_without_data() -> None:
 
 
 def test_data_directory_is_read_from_the_misplaced_manifest() -> None:
-    observation = without_manifest(misplaced_manifests={"etcd.yaml": "/root/etcd.yaml"})
+    observation = without_manifest(misplaced_manifests={"etcd.yaml": ("/root/etcd.yaml",)})
 
     next_step = finding_for(observation, "pod.etcd_missing").next_step
 
