@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from etcd_dr.cli.hint_completion import add_cluster_option
@@ -16,3 +17,6 @@ class ClusterOnlyHints:
 
     def instructions(self, cluster: str) -> str:
         return "Run etcd-dr commands in a root shell on a control-plane node."
+
+    def with_pod_check(self, is_pod_reachable: Callable[[str], bool]) -> ClusterOnlyHints:
+        return self

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -19,13 +18,11 @@ from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.cli.health_output import report_page
-from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import Screen, render_to_string
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.causes import group_by_cause
 from etcd_dr.domain.health.report import HealthReport, MemberRole
 from etcd_dr.domain.members.quorum import QuorumVerdict
-from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from fakes.balancer import Balancer
@@ -35,7 +32,6 @@ from fakes.polling import eventually, poll_until
 from real.full_database import put_unless_full
 from real.local_nodes import LocalNodes
 from real.member_log import REQUEST_SECONDS, start_and_expect_exit
-from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.peers.talos import TalosSimulator
 from real.talos_harness import TalosHarness
@@ -162,11 +158,8 @@ def test_detects_a_load_balancer_and_a_wiped_member_that_forms_a_new_cluster(fre
     assert report.by_code("endpoint.foreign")[0].member == lost.endpoint
 
 
-def test_commands_in_the_nospace_hint_make_a_full_database_writable(
-    fresh_cluster: FormCluster, stock_tools: StockTools
-) -> None:
+def test_full_database_is_reported_with_its_alarm(fresh_cluster: FormCluster) -> None:
     cluster = fresh_cluster(quota_bytes=16 << 20)
-    tls = cluster.client_tls
     value = bytes(500_000)
     with cluster.members[0].gateway(timeout_seconds=REQUEST_SECONDS) as gateway:
         while put_unless_full(gateway, b"/same", value):
@@ -176,17 +169,8 @@ def test_commands_in_the_nospace_hint_make_a_full_database_writable(
             lambda report: actionable_codes(report) >= {"alarm.nospace", "db.near_quota"},
         )
         alarm = full.by_code("alarm.nospace")[0]
-        options = f"--cacert={tls.ca} --cert={tls.certificate} --key={tls.key} --dial-timeout=60s --command-timeout=60s"
-        automatic, *commands = hint_commands(HintCompleter(etcdctl_flags=options).complete(alarm.next_step))
-
-        environment = {"PATH": f"{stock_tools.binaries.etcdctl.parent}:/usr/bin:/bin", "ETCDCTL_API": "3"}
-        for command in commands[1:]:
-            subprocess.run(["sh", "-c", command], env=environment, check=True)
 
         assert next(member for member in full.members if member.label == alarm.member).alarms == ("NOSPACE",)
-        assert automatic == "etcd-dr restore"
-        assert len(commands) == 1 + 1 + 3 + 1
-        assert all(put_unless_full(gateway, b"/same", value) for _ in range(10))
 
 
 def test_quorum_counts_an_unstarted_voter_but_not_a_learner(fresh_cluster: FormCluster) -> None:

@@ -2,7 +2,8 @@
 
 The reader of a hint has neither the operator's configuration nor its credentials, and the Kubernetes API may be down.
 
-- A command that writes backups or depends on the operator's settings runs where the operator runs.
+- A command that writes backups or depends on the operator's settings runs where the operator runs, unless that is a
+  pod that `kubectl exec` cannot reach.
 - Any other command specifies the store, so that it needs no configuration file. If options cannot describe the cluster,
   for example because it has copies, the command refers to the configuration file or the Helm values instead.
 - No command contains a secret. A file that the reader must supply is a placeholder that starts with `/PATH/TO/`.
@@ -12,7 +13,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,8 @@ _OPERATOR_COMMAND = re.compile(
     r"etcd-dr (snapshot (save|import|copy|sign|pin|unpin|prune|delete|undelete|verify-external)|members defragment"
     r"|config (check|show)|status (objectives|report)|operator)\b"
 )
+_PORTABLE_COMMAND = re.compile(r"etcd-dr snapshot (save|pin|unpin|undelete)\b")
+"""The operator's commands for which options can replace the configuration."""
 _RESCUE_OPTION = re.compile(r" --(endpoint|from-data-dir)(?!\S)")
 """The options with which `snapshot save` rescues data in an outage, when `kubectl exec` does not work."""
 _CONFIGURED_STORE_OPTION = re.compile(r" --(store [a-zA-Z0-9-]+|repair)(?!\S)")
@@ -54,10 +57,26 @@ class _OperatorLocation:
 class OperatorHints:
     """Implements `HintPresenter` for the clusters in the operator's configuration."""
 
-    def __init__(self, targets: Iterable[Target], *, config_file: Path | None, environment: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        targets: Iterable[Target],
+        *,
+        config_file: Path | None,
+        environment: Mapping[str, str],
+        is_pod_reachable: Callable[[str], bool] = lambda _cluster: True,
+    ) -> None:
         self._targets = {target.effective_name: target for target in targets}
         self._location = _OperatorLocation(
             config_file and config_file.absolute(), environment.get(DEPLOYMENT_VARIABLE, "")
+        )
+        self._is_pod_reachable = is_pod_reachable
+
+    def with_pod_check(self, is_pod_reachable: Callable[[str], bool]) -> OperatorHints:
+        return OperatorHints(
+            self._targets.values(),
+            config_file=self._location.config_file,
+            environment={DEPLOYMENT_VARIABLE: self._location.deployment},
+            is_pod_reachable=is_pod_reachable,
         )
 
     def complete(self, text: str, cluster: str) -> str:
@@ -94,25 +113,25 @@ class OperatorHints:
     def _complete_command(self, command: str, target: Target) -> str:
         location = self._location
         cluster = target.effective_name
-        is_rescue = _RESCUE_OPTION.search(command) is not None
         needs_operator = _OPERATOR_COMMAND.match(command) or _CONFIGURED_STORE_OPTION.search(command)
-        if not needs_operator or not command.startswith("etcd-dr ") or (is_rescue and location.deployment):
-            options = _reader_options(target, location)
-            if is_rescue and "config" not in options:
-                options |= _recipient_options(target, location)
-            return HintCompleter(options).complete_command(command)
+        if not needs_operator or not command.startswith("etcd-dr "):
+            return HintCompleter(_reader_options(target, location)).complete_command(command)
         if not location.deployment:
             return HintCompleter({"config": location.config_file, "cluster": cluster}).complete_command(command)
+        # The pod's Talos role cannot read the machine configurations, which a snapshot should include.
+        needs_admin = target.talos is not None and command.startswith("etcd-dr snapshot save")
+        if needs_admin or _RESCUE_OPTION.search(command) or not self._is_pod_reachable(cluster):
+            return HintCompleter(_writer_options(command, target, location)).complete_command(command)
         namespace, _, name = location.deployment.partition("/")
         kubectl = shlex.join(["kubectl", "-n", namespace, "exec", "-it", f"deployment/{name}", "--"])
         return f"{kubectl} {HintCompleter({'cluster': cluster}).complete_command(command)}"
 
 
-def _reader_options(target: Target, location: _OperatorLocation) -> dict[str, Any]:
+def _reader_options(target: Target, location: _OperatorLocation, *, needs_settings: bool = False) -> dict[str, Any]:
     """Return the global options that replace the operator's configuration, keyed as in `GlobalOptions`."""
     options: dict[str, Any] = {"cluster": target.effective_name}
     config_file = _PLACEHOLDER_DIRECTORY / "values.yaml" if location.deployment else location.config_file
-    if config_file is not None and _needs_configuration(target):
+    if config_file is not None and (needs_settings or _needs_configuration(target)):
         options["config"] = config_file
     else:
         options["store"] = _store_url(target.require_store(), location)
@@ -159,9 +178,17 @@ def _member_options(target: Target, location: _OperatorLocation) -> dict[str, An
     return {"endpoints": ",".join(etcd.endpoints), "cacert": etcd.cacert, "cert": etcd.cert, "key": etcd.key}
 
 
-def _recipient_options(target: Target, location: _OperatorLocation) -> dict[str, Any]:
-    files = list(map(location.path_for_reader, target.encryption.recipients_files))
-    return {"recipient": list(target.encryption.recipients), "recipients_file": files}
+def _writer_options(command: str, target: Target, location: _OperatorLocation) -> dict[str, Any]:
+    """Return the global options that run one of the operator's commands outside its pod."""
+    is_portable = _PORTABLE_COMMAND.match(command) and not _CONFIGURED_STORE_OPTION.search(command)
+    options = _reader_options(target, location, needs_settings=not is_portable)
+    if "config" not in options:
+        options["recipient"] = list(target.encryption.recipients)
+        options["recipients_file"] = list(map(location.path_for_reader, target.encryption.recipients_files))
+    # A rescue must not wait for a key that may exist only in a Secret.
+    if target.trust is not None and target.trust.signing_key is not None and not _RESCUE_OPTION.search(command):
+        options["signing_key"] = location.path_for_reader(target.trust.signing_key)
+    return options
 
 
 def _store_url(section: StoreSection, location: _OperatorLocation) -> str:

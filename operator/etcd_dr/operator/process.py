@@ -33,6 +33,7 @@ from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.errors import ConfigError, Failure
 from etcd_dr.operator.backup_monitoring import ExternalBackupJob
 from etcd_dr.operator.controller import ClusterController, initial_cluster_state, make_controllers
+from etcd_dr.operator.hints import is_pod_reachable
 from etcd_dr.operator.http_server import HttpProbeResponse, HttpServer, build_app
 from etcd_dr.operator.leadership import leadership_lines, make_leadership
 from etcd_dr.operator.logs import library_logs_as_events
@@ -145,6 +146,7 @@ class OperatorProcess:
         )
         self._http = HttpServer(app, config.operator.listen)
         self.url = self._http.url
+        hints = hints.with_pod_check(lambda cluster: is_pod_reachable(self.board.of(cluster), self.leadership.mode))
         self.page = (
             open_page(config.status_page, self.board, self.leadership, context, hints)
             if config.status_page.enabled

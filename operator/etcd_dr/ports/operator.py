@@ -217,3 +217,7 @@ class HintPresenter(Hashable, Protocol):
     def instructions(self, cluster: str) -> str:
         """Return the sentences that explain where to run the completed commands."""
         ...
+
+    def with_pod_check(self, is_pod_reachable: Callable[[str], bool]) -> HintPresenter:
+        """Return a presenter that suggests `kubectl exec` only while `is_pod_reachable(cluster)` is true."""
+        ...

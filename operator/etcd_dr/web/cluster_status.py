@@ -123,6 +123,11 @@ class ClusterStatus:
         return any(notice.urgency is Urgency.DATA_LOSS for notice in self.notices)
 
     @property
+    def has_lost_history(self) -> bool:
+        """Whether the cluster is older than its backup, so that the next snapshot does not reduce the data at risk."""
+        return any(notice.code == "data.older_than_snapshot" for notice in self.notices)
+
+    @property
     def is_unreachable(self) -> bool:
         return _is_unreachable(self.state.report)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,9 @@ from etcd_dr.config.layers import resolve_all
 from etcd_dr.config.model import Config
 from etcd_dr.config.stores.argument import parse_store_url
 from etcd_dr.hints import ShellCommand, hint, hint_commands
+from etcd_dr.operator.hints import is_pod_reachable
+from etcd_dr.ports.operator import LeadershipMode
+from fakes.page_situations import SITUATIONS, healthy_cluster, quorum_lost
 
 S3 = {"bucket": "backups", "region": "eu-1", "endpoint": "https://s3.example.com"}
 STORE = "--store 's3://backups/etcd?region=eu-1&endpoint=https://s3.example.com'"
@@ -108,3 +112,51 @@ def test_the_store_url_has_every_setting_except_the_credentials(
 
     assert store.prefix == "etcd"
     assert store.settings == type(store.settings).model_validate(settings)
+
+
+@pytest.mark.parametrize(
+    ("command", "options"),
+    [
+        ("snapshot save", f"--cluster prod {STORE} --recipient age1public"),
+        ("snapshot unpin", f"--cluster prod {STORE}"),
+        ("snapshot prune", "--config /PATH/TO/values.yaml --cluster prod"),
+        ("config check", "--config /PATH/TO/values.yaml"),
+    ],
+)
+def test_commands_do_not_need_an_unreachable_pod(command: str, options: str) -> None:
+    hints = operator_hints().with_pod_check(lambda cluster: False)
+
+    assert complete(hints, f"etcd-dr {command}") == f"etcd-dr {command} {options}"
+
+
+def test_a_snapshot_of_talos_uses_the_readers_talosconfig() -> None:
+    command = complete(operator_hints(etcd=None, talos={"nodes": ["10.0.0.1"]}), "etcd-dr snapshot save")
+
+    assert command.startswith("etcd-dr snapshot save --cluster prod --talosconfig /PATH/TO/talosconfig ")
+    assert "--recipient age1public" in command
+
+
+@pytest.mark.parametrize(
+    ("situation", "expected"),
+    [
+        ("healthy", True),
+        ("one member down", True),
+        ("store unreachable", True),
+        ("after a restore", True),
+        ("quorum lost", False),
+        ("all members down", False),
+        ("during a restore", False),
+    ],
+)
+def test_pod_is_reachable_while_etcd_serves_kubernetes(situation: str, expected: bool) -> None:
+    assert is_pod_reachable(SITUATIONS[situation](), LeadershipMode.LEASES) == expected
+
+
+def test_pod_is_unreachable_in_survival_mode() -> None:
+    assert not is_pod_reachable(healthy_cluster(), LeadershipMode.SURVIVAL)
+
+
+def test_pod_is_reachable_during_the_outage_of_a_statefulset() -> None:
+    state = quorum_lost()
+
+    assert is_pod_reachable(replace(state, terms=replace(state.terms, platform="pods")), LeadershipMode.LEASES)

@@ -36,9 +36,7 @@ _CORRECTED_AT_STARTUP = hint(
     "a new snapshot:",
     ShellCommand("etcd-dr snapshot save"),
 )
-_WAIT_UNTIL_HEALTHY = hint(
-    "After each restart, wait until the member is healthy:", ShellCommand("etcd-dr status health")
-)
+_WAIT_UNTIL_HEALTHY = "After each restart, wait until the member is healthy."
 _CHECK_AGAIN = hint("Then take a new snapshot to check the result:", ShellCommand("etcd-dr snapshot save"))
 _REJOIN_HINT = hint(
     "These members can no longer be promoted. While the cluster has quorum, replace each one: remove it by ID, move "
@@ -121,10 +119,8 @@ def _remove_stale_members_hint(minor: tuple[int, int], platform: Platform) -> st
         "These releases remove stale members from the database at startup. If a member already runs one of them, a "
         "restart is enough.",
         _WAIT_UNTIL_HEALTHY,
-        "If the cluster has run etcd 3.6, a stale member may still be in the member list. In that case, remove the "
-        "member by ID while all members run 3.5:",
-        ShellCommand(remove),
         _CHECK_AGAIN,
+        "If a stale member remains, see `etcd-dr docs runbooks/members`.",
     )
 
 

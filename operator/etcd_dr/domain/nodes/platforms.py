@@ -36,15 +36,9 @@ _RENEWAL_HINTS: Mapping[str, str] = {
     ),
     "ca": "Plan a CA rotation. Add the new CA to every CA bundle first, then issue new certificates.",
 }
-_KUBEADM_RENEWAL_HINTS: Mapping[str, str] = {
-    "server": hint("On kubeadm, run:", ShellCommand("kubeadm certs renew etcd-server")),
-    "peer": hint("On kubeadm, run:", ShellCommand("kubeadm certs renew etcd-peer")),
-    "client": hint(
-        "On kubeadm, all certificates usually expire together. Renew them on each control-plane node:",
-        ShellCommand("kubeadm certs renew all"),
-        "Then restart the control-plane pods as described in `etcd-dr docs runbooks/certificates`. If the client "
-        "certificate is a copy, copy it again.",
-    ),
+_KUBEADM_RENEWAL_COMMANDS: Mapping[str, str] = {
+    "server": "kubeadm certs renew etcd-server",
+    "peer": "kubeadm certs renew etcd-peer",
 }
 
 
@@ -69,7 +63,6 @@ class Platform:
     distribution: ClassVar[str] = ""
     """The distribution that includes etcd, as a key of `RELEASES_BY_DISTRIBUTION`. Empty for standalone etcd."""
     supports_any_etcd_version: ClassVar[bool] = True
-    supports_compaction: ClassVar[bool] = True
     supports_doctor: ClassVar[bool] = True
     accepts_new_nodes: ClassVar[bool] = False
     """Whether `etcd-dr restore --new-node` can add a blank machine to a running cluster."""
@@ -91,7 +84,7 @@ class Platform:
     start_and_log: ClassVar[str] = "systemctl cat etcd\njournalctl -u etcd -n 50"
     """The commands that show etcd's startup configuration and log. Templates in `FAULTS` use this name."""
     process_and_log: ClassVar[str] = "etcd-dr doctor"
-    """The commands that show etcd's log and process status, most useful first. NODE is a placeholder."""
+    """The command that shows etcd's log. NODE is a placeholder."""
     renew_all: ClassVar[str] = hint(
         "Use the same CA, the same names (CN and SANs) and the same file paths. To check a certificate, run:",
         ShellCommand("openssl x509 -noout -subject -enddate -in CERT_FILE"),
@@ -116,10 +109,6 @@ class Platform:
         finished, and two members could end up being defragmented at the same time.
         """
         return self.etcdctl(endpoint, "defrag", "--command-timeout=10m")
-
-    def compact(self, endpoint: str, revision: int) -> str:
-        """Return a command that compacts the history and waits for completion. Requires `supports_compaction`."""
-        return self.etcdctl(endpoint, "compaction", "--physical", "--command-timeout=10m", str(revision))
 
     def clear_nospace_commands(self) -> str:
         revision = (
@@ -208,11 +197,8 @@ class Platform:
     def process_status_commands(self, endpoint: str | None = None) -> str:
         return self.process_and_log.replace("NODE", _host(endpoint) if endpoint else "NODE")
 
-    def show_certificate_file(self, path: str) -> str:
-        return f"openssl x509 -noout -subject -issuer -dates -in {path}"
-
     def renew_certificate_hint(self, role: CertificateRole) -> str:
-        return hint(_RENEWAL_HINTS[role], _KUBEADM_RENEWAL_HINTS.get(role))
+        return f"{_RENEWAL_HINTS[role]} See `etcd-dr docs runbooks/certificates`."
 
 
 class LocalPlatform(Platform):
@@ -230,9 +216,6 @@ class LocalPlatform(Platform):
     def change_version_hint(self, release: str, *, program: str = "") -> str:
         return f"Stop etcd, then start etcd {release}{f' ({program})' if program else ''} with the same settings."
 
-    def renew_certificate_hint(self, role: CertificateRole) -> str:
-        return _RENEWAL_HINTS[role]
-
 
 class SystemdPlatform(Platform):
     """A platform that runs etcd as a systemd unit.
@@ -247,10 +230,7 @@ class SystemdPlatform(Platform):
     restart_etcd = "systemctl restart --no-block etcd"
     timings: ClassVar[Mapping[str, float]] = {"fence_seconds": 5, "stop_seconds": 5, "start_seconds": 3}
     settings_location = "the etcd systemd unit or its environment file (`systemctl cat etcd`)"
-    process_and_log = "journalctl -u etcd --since -15min\nsystemctl status etcd"
-
-    def renew_certificate_hint(self, role: CertificateRole) -> str:
-        return _RENEWAL_HINTS[role]
+    process_and_log = "journalctl -u etcd --since -15min"
 
 
 class StaticPodPlatform(Platform):
@@ -270,9 +250,7 @@ class StaticPodPlatform(Platform):
         "ConfigMap, from which kubeadm regenerates that file)"
     )
     start_and_log = "cat /etc/kubernetes/manifests/etcd.yaml\ncrictl logs $(crictl ps -aq --name etcd | head -1)"
-    process_and_log = (
-        "tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log\ncrictl ps -a --name etcd\nsystemctl status kubelet"
-    )
+    process_and_log = "tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log"
     start_etcd = "ls /etc/kubernetes/manifests/etcd.yaml && systemctl restart --no-block kubelet"
     stop_etcd = "mv /etc/kubernetes/manifests/etcd.yaml /root/"
     restart_etcd = "timeout 60 crictl stop --timeout 20 $(crictl ps -q --name '^etcd$')"
@@ -325,6 +303,18 @@ class StaticPodPlatform(Platform):
             "Remove the setting after the upgrade. Otherwise, etcd stays pinned to that version.",
         )
 
+    def renew_certificate_hint(self, role: CertificateRole) -> str:
+        if role in _KUBEADM_RENEWAL_COMMANDS:
+            return hint(f"{_RENEWAL_HINTS[role]} On the node, run:", ShellCommand(_KUBEADM_RENEWAL_COMMANDS[role]))
+        if role == "client":
+            return hint(
+                "kubeadm's certificates usually expire together. Renew them on each control-plane node:",
+                ShellCommand("kubeadm certs renew all"),
+                "Then restart the control-plane pods as described in `etcd-dr docs runbooks/certificates`. If the "
+                "client certificate is a copy, copy it again.",
+            )
+        return super().renew_certificate_hint(role)
+
     def add_member_hint(self) -> str:
         return hint("To add a blank machine to the control plane, run:", new_node_command())
 
@@ -359,7 +349,7 @@ class StatefulSetPlatform(Platform):
     }
     settings_location = "the StatefulSet's pod template or the Helm chart's values"
     start_and_log = "kubectl -n NAMESPACE get pod POD -o yaml\nkubectl -n NAMESPACE logs POD --tail=50"
-    process_and_log = "kubectl -n NAMESPACE logs POD --tail=50\nkubectl -n NAMESPACE describe pod POD"
+    process_and_log = "kubectl -n NAMESPACE logs POD --tail=50"
     start_etcd = "etcd-dr recover run --method start"
     stop_etcd = "etcd-dr recover block-pods\nkubectl -n NAMESPACE delete pod POD"
     restart_etcd = "kubectl -n NAMESPACE delete pod POD"
@@ -386,9 +376,6 @@ class StatefulSetPlatform(Platform):
             "with the flag, write a few keys. Then remove the flag."
         )
 
-    def renew_certificate_hint(self, role: CertificateRole) -> str:
-        return _RENEWAL_HINTS[role]
-
 
 class TalosPlatform(Platform):
     """The Talos platform, which runs etcd as a system service.
@@ -399,9 +386,8 @@ class TalosPlatform(Platform):
     has_machine_api = True
     distribution = "Talos"
     supports_any_etcd_version = False
-    supports_compaction = False
     settings_location = "cluster.etcd.extraArgs in the machine configuration (`talosctl -n NODE edit machineconfig`)"
-    process_and_log = "talosctl -e NODE -n NODE logs etcd --tail 50\ntalosctl -e NODE -n NODE service etcd"
+    process_and_log = "talosctl -e NODE -n NODE logs etcd --tail 50"
     _COMMANDS: ClassVar[Mapping[tuple[str, ...], str]] = {
         ("defrag",): "defrag",
         ("alarm", "disarm"): "alarm disarm",
@@ -417,7 +403,7 @@ class TalosPlatform(Platform):
                 return talosctl(host, "etcd", subcommand)
         if arguments[:2] == ("endpoint", "hashkv"):
             # The Talos API has no HashKV call. Comparing snapshots at the same revision is equivalent.
-            return f"{talosctl(host, 'etcd', 'snapshot', f'{host}.db')}\netcd-dr snapshot status {host}.db"
+            return f"{talosctl(host, 'etcd', 'snapshot', 'NEW-FILE')} && etcd-dr snapshot status NEW-FILE"
         return super().etcdctl(endpoint, *arguments)
 
     def downgrade(self, arguments: str) -> str:
@@ -451,17 +437,9 @@ class TalosPlatform(Platform):
         )
 
     def promote_hint(self, member_id: str) -> str:
-        """Return a hint that explains how to remove a stuck learner and let it join the cluster again.
-
-        This workaround is needed because the Talos API has no call for promoting a learner.
-        """
-        return hint(
-            "Talos promotes a new learner automatically, but stops trying after ten minutes. After that timeout, "
-            "the learner must rejoin the cluster. First, remove the member:",
-            ShellCommand(self.remove_member(member_id)),
-            "Then wipe the member's node so that it rejoins the cluster. If etcd has its own volume, add ETCD to "
-            "--system-labels-to-wipe:",
-            ShellCommand("talosctl -n NODE reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL"),
+        return (
+            "Wait for Talos to promote the learner. Talos stops trying after ten minutes, and member "
+            f"{member_id} must then rejoin the cluster. See `etcd-dr docs runbooks/members`."
         )
 
     def renew_certificate_hint(self, role: CertificateRole) -> str:
@@ -474,15 +452,12 @@ class TalosPlatform(Platform):
         if role == "client":
             return hint(
                 "Create a new talosconfig while the current one is still valid:",
-                ShellCommand("talosctl config new --roles os:admin talosconfig"),
+                ShellCommand("talosctl -n NODE config new --roles os:admin NEW-TALOSCONFIG"),
                 "If the talosconfig has already expired, see `etcd-dr docs renew-a-talosconfig`. A recovery requires a "
                 "talosconfig with the os:admin role. Keep a copy outside the cluster, because a copy in a pod is "
                 "unavailable when etcd is down.",
             )
         return _RENEWAL_HINTS[role]
-
-    def show_certificate_file(self, path: str) -> str:
-        return f"talosctl config info --talosconfig {shlex.quote(path)}"
 
 
 class K3sPlatform(Platform):
@@ -495,7 +470,7 @@ class K3sPlatform(Platform):
     stop_etcd = "systemctl stop k3s"
     _SERVER: ClassVar[DistributionServer] = DistributionServer(K3S)
     settings_location = "etcd-arg in /etc/rancher/k3s/config.yaml or the flags of the k3s unit (`systemctl cat k3s`)"
-    process_and_log = "journalctl -u k3s --since -15min\nsystemctl status k3s"
+    process_and_log = "journalctl -u k3s --since -15min"
 
     def etcdctl(self, endpoint: str, *arguments: str) -> str:
         return self.etcdctl_on_any_member(shlex.join(arguments)).replace(self._SERVER.endpoint, endpoint)
@@ -534,7 +509,7 @@ class Rke2Platform(K3sPlatform):
 
     distribution = "RKE2"
     settings_location = "etcd-arg in /etc/rancher/rke2/config.yaml"
-    process_and_log = "journalctl -u rke2-server --since -15min\nsystemctl status rke2-server"
+    process_and_log = "journalctl -u rke2-server --since -15min"
     start_etcd = "systemctl start --no-block rke2-server"
     stop_etcd = RKE2.stop_command
     _SERVER: ClassVar[DistributionServer] = DistributionServer(RKE2)

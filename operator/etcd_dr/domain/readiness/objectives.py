@@ -42,11 +42,9 @@ _SNAPSHOT_IN_TIME = hint(
     ShellCommand("etcd-dr snapshot save"),
     "If this warning appears every day, set a more frequent schedule in schedule.cron.",
 )
-_CHECK_SCHEDULE_HINT = hint(
-    "Then find out why scheduled snapshots are not being taken:", ShellCommand("etcd-dr status health")
-)
+_CHECK_SCHEDULE_HINT = "To find out why scheduled snapshots are not being taken, see `etcd-dr docs runbooks/snapshots`."
 _CHECK_RECORDING_HINT = hint(
-    _SNAPSHOT_NOW, "Then find out why changes are not being recorded:", ShellCommand("etcd-dr status health")
+    _SNAPSHOT_NOW, "To find out why changes are not being recorded, see `etcd-dr docs runbooks/changes`."
 )
 _SHORTEN_INTERVAL_HINT = "Set change_log.interval to a value shorter than objectives.rpo."
 _DRILL_NOW = hint("Run a drill to measure how long each phase takes:", ShellCommand("etcd-dr drill run"))

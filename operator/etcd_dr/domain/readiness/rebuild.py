@@ -16,7 +16,7 @@ from etcd_dr.domain.nodes.expectations import RebuildProblem
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage, machine_config_host
 from etcd_dr.domain.snapshots.file_sources import describe_node_changes, describe_secret_changes, find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts
-from etcd_dr.domain.snapshots.pod_access import PERMISSION_HINT, mount_hint
+from etcd_dr.domain.snapshots.pod_access import mount_hint
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.static_pod_files import is_below
@@ -45,8 +45,7 @@ _NEXT_STEPS: dict[str, str] = {
     ),
     RebuildCode.VERSION_CONFLICT: hint(
         "Finish the upgrade with `kubeadm upgrade apply` on one control-plane node and `kubeadm upgrade node` on the "
-        "others, or undo it (see `etcd-dr docs roll-back-an-etcd-upgrade`).",
-        "If you changed only etcd's image, set etcd.local.imageTag in the ConfigMap kube-system/kubeadm-config.",
+        "others. If you did not start an upgrade or want to undo it, see `etcd-dr docs runbooks/snapshots`.",
         _NEW_SNAPSHOT,
     ),
     RebuildCode.EXTERNAL_ETCD: hint(
@@ -301,9 +300,4 @@ def _missing_files_hint(paths: Sequence[str]) -> str:
     mounts = mount_hint(paths)
     if mounts is not None:
         return hint(mounts, "Without Helm, set `control_plane_files.kubeadm: true` in etcd-dr.yaml.", _NEW_SNAPSHOT)
-    return hint(
-        _ENABLE_FILES,
-        "If that is set, check that each file exists on the node and is not a link to another directory.",
-        PERMISSION_HINT,
-        _NEW_SNAPSHOT,
-    )
+    return hint(f"{_ENABLE_FILES} If that is set, see `etcd-dr docs runbooks/snapshots`.", _NEW_SNAPSHOT)

@@ -40,9 +40,7 @@ _ASSUMED_EXTERNAL_INTERVAL = timedelta(days=1)
 _DEFAULT_MAX_DRILL_AGE = timedelta(days=90)
 _MAX_LISTED_IDS = 5
 _SAVE = ShellCommand("etcd-dr snapshot save")
-_SAVE_HINT = hint(
-    "Take a snapshot:", _SAVE, "To check the existing snapshots, run:", ShellCommand("etcd-dr snapshot list")
-)
+_SAVE_HINT = hint("Take a snapshot:", _SAVE)
 _DRILL_HINT = hint("Run a drill on a machine that has the private key:", ShellCommand("etcd-dr drill run"))
 _SIGN_HINT = hint(
     "Set trust.signing_key wherever snapshots are taken. If the existing snapshots are yours, sign them on a "
@@ -74,12 +72,7 @@ def evaluate_newest(newest: Snapshot, verified: Snapshot) -> Finding:
     )
     if newest.is_damaged:
         summary = f"the newest snapshot is damaged ({newest.damage}). {fallback}"
-        next_step = hint(
-            "Take a new snapshot, then inspect the damaged one:",
-            _SAVE,
-            ShellCommand(f"etcd-dr snapshot show {newest.id}"),
-        )
-        return Finding("snapshot.newest_damaged", Severity.CRITICAL, summary, next_step)
+        return Finding("snapshot.newest_damaged", Severity.CRITICAL, summary, _SAVE_HINT)
     return Finding(
         "snapshot.newest_unproven",
         Severity.INFO,
@@ -117,7 +110,7 @@ def evaluate_clock(catalog: Catalog, *, now: datetime) -> Finding | None:
             "snapshot.clock",
             Severity.WARNING,
             f"{description}, so the potential data loss cannot be determined ({likely_cause})",
-            hint(CHECK_CLOCKS_HINT, "Then take a new snapshot:", _SAVE),
+            hint("Correct the clock that is wrong, then take a new snapshot:", _SAVE),
         )
     return Finding(
         "snapshot.clock",
@@ -126,7 +119,6 @@ def evaluate_clock(catalog: Catalog, *, now: datetime) -> Finding | None:
         "the snapshot was wrong",
         hint(
             "etcd-dr uses the store's timestamp instead. Check the clock on that machine, then take a new snapshot:",
-            ShellCommand("timedatectl"),
             _SAVE,
         ),
     )
@@ -235,12 +227,7 @@ def evaluate_failed_drill(snapshot: Snapshot, verification: Verification) -> Fin
         "drill.failed",
         Severity.CRITICAL,
         f"the last drill failed to restore snapshot {snapshot.id}: {verification.detail}",
-        hint(
-            "Review the drill results, then take a new snapshot and run a drill on it:",
-            ShellCommand("etcd-dr drill list"),
-            _SAVE,
-            ShellCommand("etcd-dr drill run"),
-        ),
+        hint("Take a new snapshot:", _SAVE, _DRILL_HINT),
     )
 
 
@@ -248,7 +235,10 @@ def evaluate_drills(
     catalog: Catalog, *, now: datetime, max_age: timedelta | None, watching_since: datetime | None = None
 ) -> Finding:
     if catalog.failed_drill is not None:
-        return evaluate_failed_drill(*catalog.failed_drill)
+        failed, verification = catalog.failed_drill
+        finding = evaluate_failed_drill(failed, verification)
+        has_newer = catalog.newest_verified is not None and catalog.newest_verified.order > failed.order
+        return replace(finding, next_step=_DRILL_HINT) if has_newer else finding
     succeeded_at = catalog.last_good_drill_at
     recovered_at = catalog.recovered_at
     limit = max_age or _DEFAULT_MAX_DRILL_AGE

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, timedelta
 
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.snapshots.file_coverage import machine_config_host
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT, Timeline
@@ -55,9 +56,7 @@ def _check_alarms(newest: Manifest) -> Iterator[Finding]:
             f"{singular_or_plural(len(kinds), 'alarm', 'alarms')}. If "
             "you restore this snapshot manually, the cluster will reject writes",
             hint(
-                "`etcd-dr restore` clears alarms automatically. After a manual restore, fix the cause, then "
-                "clear the alarms:",
-                ShellCommand("etcdctl alarm disarm"),
+                "`etcd-dr restore` clears the alarms in the restored data.",
                 "After the running cluster's alarms are cleared, take a new snapshot:",
                 ShellCommand("etcd-dr snapshot save"),
             ),
@@ -75,6 +74,8 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
 
     The comparison ignores node names, because nodes can be replaced.
     """
+    if newest.summary.source_kind == "talos" and _has_only_machine_configs(recent[0].manifest):
+        return  # The operator's role cannot read them. Retention keeps the newest copies for a rebuild.
     if _companion_names(recent[0].manifest) <= _companion_names(newest.manifest):
         return
     before = _companions_by_path(recent[0].manifest)
@@ -93,18 +94,22 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
     # If the remaining files are sufficient for a rebuild, the other keys are those that kubeadm issues for each node.
     is_sufficient = newest.expects is not None and newest.expects.rebuild == ()
     has_lost_keys = any(name.endswith(".key") for name in names) and not is_sufficient
+    next_step = "Check that the files still exist on the nodes and are listed under `control_plane_files`."
+    if not last.is_pinned:
+        next_step = hint(
+            f"{next_step} In the meantime, pin that snapshot:", ShellCommand(f"etcd-dr snapshot pin {last.id}")
+        )
     yield Finding(
         "companions.fewer",
         Severity.WARNING if has_lost_keys and not last.is_pinned else Severity.INFO,
         f"some control-plane files are no longer backed up: {', '.join(names[:_MAX_NAMES])}{more}. The last snapshot "
         f"that contains them is {last.id}",
-        hint(
-            "Check that the files still exist on the nodes and are listed under `control_plane_files` in "
-            "etcd-dr.yaml. In "
-            "the meantime, pin that snapshot:",
-            ShellCommand(f"etcd-dr snapshot pin {last.id}"),
-        ),
+        next_step,
     )
+
+
+def _has_only_machine_configs(manifest: Manifest) -> bool:
+    return all(map(machine_config_host, _companion_names(manifest)))
 
 
 def _companion_names(manifest: Manifest) -> set[str]:
@@ -134,8 +139,7 @@ def _check_fault_tolerance(recent: Sequence[Snapshot], newest: Snapshot) -> Iter
             f"the cluster has only {format_count(voters, 'voting member')} (it had {baseline_voters} on "
             f"{recent[0].taken_at.astimezone(UTC):%Y-%m-%d}). It will lose quorum if one member fails",
             hint(
-                "If this was not intended, add the missing members again. Check the members and the recovery methods:",
-                ShellCommand("etcd-dr members"),
+                "If this was not intended, add the missing members again. To see the steps, run:",
                 ShellCommand("etcd-dr recover assess"),
             ),
         )
@@ -153,7 +157,6 @@ def _check_authentication(before: Manifest, newest: Manifest) -> Iterator[Findin
             f"etcd authentication is disabled, but it was enabled when snapshot {before.id} was taken",
             hint(
                 "If this was not intended, review the users, then enable authentication:",
-                ShellCommand("etcdctl user list"),
                 ShellCommand("etcdctl auth enable"),
             ),
         )
@@ -175,9 +178,7 @@ def _check_encryption(recent: Sequence[Snapshot]) -> Iterator[Finding]:
             "although earlier snapshots are encrypted. Anyone with read access to the store can read all Secrets "
             "in an unencrypted snapshot",
             hint(
-                "Check the encryption settings:",
-                ShellCommand("etcd-dr config check"),
-                "After you have taken an encrypted snapshot, delete the unencrypted snapshot:",
+                "Enable encryption, and take a new snapshot. Only then delete the unencrypted snapshot:",
                 ShellCommand(f"etcd-dr snapshot delete {unencrypted[-1].id}"),
             ),
         )

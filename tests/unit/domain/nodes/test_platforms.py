@@ -97,7 +97,7 @@ def test_talos_hints_omit_manual_promotion_and_downgrade_with_talosctl() -> None
     talos = get_platform("talos")
 
     assert "promote beef" not in talos.promote_hint("beef")
-    assert "remove-member beef" in talos.promote_hint("beef")
+    assert "runbooks/members" in talos.promote_hint("beef")
     assert talos.downgrade("enable 3.5") == "talosctl -n NODE etcd downgrade enable 3.5"
     assert talos.downgrade("cancel") == "talosctl -n NODE etcd downgrade cancel"
     assert not any(tool in talos.change_version_hint("3.5") for tool in TOOLS_MISSING_ON_TALOS)

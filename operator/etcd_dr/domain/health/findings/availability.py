@@ -47,20 +47,16 @@ def quorum_lost(check: ClusterCheck) -> Iterator[RuleMatch]:
         unreachable = sorted(
             row.label for row in check.view.listed if not row.member.is_learner and row.observation is None
         )
-        inspect_command = check.commands.process_status_commands()
         next_step = hint(
             "Bring each unreachable member back online. That loses nothing, as long as its data directory is intact.",
             _RESTORE_HINT,
-            "To find out why a member stopped, run this on its node:",
-            ShellCommand(inspect_command),
         )
         if may_be_electing(check.view):
             next_step = hint(
                 "Do not restore. Enough voting members are running. The cause is a leader election, a slow disk, or "
                 "a network failure between the members. Check again in a moment:",
                 ShellCommand("etcd-dr status health"),
-                "If the problem persists, search the members' logs for 'lost leader' and 'took too long':",
-                ShellCommand(inspect_command),
+                "If the problem persists, see `etcd-dr docs runbooks/quorum`.",
             )
         evidence = _quorum_evidence(check.quorum) | {"silent_voters": comma_separated(unreachable)}
         yield RuleMatch(
@@ -109,7 +105,6 @@ def quorum_unknown(check: ClusterCheck) -> Iterator[RuleMatch]:
             "First make sure that the members are down, and not only unreachable from this machine. Bringing them back "
             "online with their data loses nothing.",
             _RESTORE_HINT,
-            next_step,
         )
     yield RuleMatch(
         f"cannot determine from this machine whether the cluster has quorum: {check.quorum.reason}",
@@ -140,16 +135,9 @@ def no_tolerance(check: ClusterCheck) -> Iterator[RuleMatch]:
     )
     if quorum.voters == 1:
         summary = "the cluster has only one voting member, so it cannot tolerate a failure"
-        next_step = hint(
-            "Take snapshots frequently:",
-            ShellCommand("etcd-dr snapshot save"),
-            "If the data is important, add two more members.",
-            add_member_hint,
-        )
+        next_step = hint("If the cluster must survive a failure, add two more members.", add_member_hint)
     elif quorum.agreeing == quorum.voters:
-        next_step = hint(
-            "Take a snapshot now:", ShellCommand("etcd-dr snapshot save"), "Then add another member.", add_member_hint
-        )
+        next_step = hint("Take a snapshot, then add another member.", add_member_hint)
     severity = Severity.INFO if quorum.voters == 1 else None
     yield RuleMatch(summary, next_step, evidence=_quorum_evidence(quorum), severity=severity)
 
@@ -304,10 +292,7 @@ def leader_changes(check: ClusterCheck) -> Iterator[RuleMatch]:
         yield RuleMatch(
             f"the leader changed {format_count(round(changes), 'time')} within an hour",
             hint(
-                "Check for slow disks and missed heartbeats first. Look for `disk.*` and `peer.*` findings in the "
-                "full report:",
-                ShellCommand("etcd-dr status health -o json"),
-                "Then check the leader's log:",
+                "The usual causes are slow disks and missed heartbeats. Check the leader's log:",
                 ShellCommand(check.commands.process_status_commands()),
             ),
             evidence={"changes": changes, "window_seconds": _HOUR_SECONDS},
@@ -373,9 +358,7 @@ def unexpected_id(check: ClusterCheck) -> Iterator[RuleMatch]:
                 "If this cluster was restored, take a snapshot. etcd-dr then compares the data with the store and "
                 "resumes backups:",
                 ShellCommand("etcd-dr snapshot save"),
-                "If this is a different cluster, configure a different cluster name for it. If neither case "
-                "applies, the endpoints are wrong. Check which members they point to:",
-                ShellCommand("etcd-dr members"),
+                "If this is a different cluster, correct the endpoints or the cluster name instead.",
             ),
             evidence={
                 "cluster_id": format_etcd_id(cluster_id),
@@ -410,9 +393,10 @@ def foreign_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
             if cluster_id == check.view.cluster_id
             else "the endpoint belongs to a different cluster",
             hint(
-                "Remove the endpoint from the configuration, or replace the member. To replace it, remove it from "
-                "the cluster, move its data directory aside, and add it again. To show its member list, run:",
+                "Do not write through this endpoint, and do not delete its data. To find out which cluster it belongs "
+                "to, list its members:",
                 ShellCommand(check.commands.etcdctl(endpoint.endpoint, "member", "list", "-w", "table")),
+                "For the fix, see `etcd-dr docs runbooks/members`.",
             ),
             member=endpoint.endpoint,
             evidence={

@@ -21,8 +21,7 @@ from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation
 from etcd_dr.domain.nodes.certificate_chains import is_trusted
 from etcd_dr.domain.nodes.kubeadm_certificates import KUBECONFIGS, KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
-from etcd_dr.domain.nodes.platforms import get_platform, show_certificate_command
-from etcd_dr.domain.nodes.pod_clients import print_key_command
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.domain.text import format_count, format_duration
 from etcd_dr.domain.timestamps import format_rfc3339_exact
@@ -117,7 +116,13 @@ def validity(check: ClusterCheck) -> Iterator[RuleMatch]:
         remaining = certificate.remaining(check.now)
         warning, critical = _expiry_thresholds(check, certificate)
         severity = Severity.CRITICAL
+        next_step = check.commands.renew_certificate_hint(certificate.role)
         if certificate.not_before > check.now:
+            next_step = hint(
+                "Compare the clocks of this machine and of the certificate's issuer. If the issuer's clock was wrong, "
+                "reissue the certificate. To show a machine's clock, run:",
+                ShellCommand("timedatectl"),
+            )
             code = "certificate.not_yet_valid"
             problem = "is not valid yet"
         elif remaining <= timedelta(0):
@@ -132,17 +137,10 @@ def validity(check: ClusterCheck) -> Iterator[RuleMatch]:
             continue
 
         source = certificate.source
-        command = show_certificate_command(source) if "://" in source else check.commands.show_certificate_file(source)
-        if print_command := print_key_command(source):
-            command = f"{print_command} | openssl x509 -noout -subject -dates"
         yield RuleMatch(
             f"the {'CA' if certificate.role == 'ca' else certificate.role} certificate {problem}"
             + ("" if observed.is_in_use else ", but none of the checked certificates was issued by this CA"),
-            hint(
-                check.commands.renew_certificate_hint(certificate.role),
-                "To inspect the certificate, run:",
-                ShellCommand(command),
-            ),
+            next_step,
             member=observed.member or source,
             evidence={
                 "role": certificate.role.value,

@@ -91,9 +91,11 @@ def measure_latency(
     return Latency(read(metrics))
 
 
+_SLOW_DISK_HINT = "Give etcd a dedicated disk. To measure the disk, see `etcd-dr docs runbooks/members`."
 _FIND_GROWTH_HINT = hint(
-    "To find out which keys are growing, take a snapshot and count its keys by prefix:",
-    ShellCommand("etcd-dr snapshot save"),
+    "Find out which keys use the space in the newest snapshot:",
+    ShellCommand("etcd-dr snapshot show"),
+    "To free the space, see `etcd-dr docs runbooks/space`.",
 )
 _NETWORK_FILESYSTEMS = ("nfs", "nfs4", "cifs", "smb2", "fuseblk", "fuse", "ceph", "glusterfs")
 _MEMORY_FILESYSTEMS = ("tmpfs", "ramfs")
@@ -107,63 +109,26 @@ _LIVE_DATA_SHARE = 0.8
 
 
 def nospace_hint(check: ClusterCheck) -> str:
-    """Return a hint with the commands that clear a NOSPACE alarm, followed by any caveats.
-
-    A member whose database still exceeds its quota raises the alarm again on the next write. The commands therefore
-    compact first, then defragment each member (the leader last), and only then disarm the alarm.
-
-    kube-apiserver cannot compact during the alarm, because its compaction starts with a write (k8s.io/apiserver,
-    storage/etcd3/compact.go). Compacting to the newest revision is safe for watchers, because nothing has been written
-    since the alarm was raised.
-    """
+    """Return the command that clears a NOSPACE alarm, followed by the reasons why the alarm may return."""
     commands = check.commands
-    statuses = check.view.statuses
-    members = sorted(statuses, key=lambda pair: pair[1].is_leader)
-    first = next((endpoint for endpoint, status in members if not status.is_learner), members[0][0]).endpoint
-    revision = max(status.revision for _, status in statuses)
-    raise_quota = (
-        "increase --quota-backend-bytes on every member (etcd recommends at most 8 GiB). Set the flag in "
-        f"{commands.settings_location}"
-    )
-    full_member = next(
-        (check.view.label_of(endpoint) for endpoint, status in members if _is_full_of_live_data(endpoint, status)), ""
+    full_members = comma_separated(
+        check.view.label_of(endpoint)
+        for endpoint, status in check.view.statuses
+        if _is_full_of_live_data(endpoint, status)
     )
     unreachable = comma_separated(row.label for row in check.view.listed if row.observation is None and row.has_started)
-
-    live_data_caveat = ""
-    if full_member:
-        live_data_caveat = (
-            f"The history is already compacted, but live data still uses most of the quota on {full_member}. To "
-            f"prevent another alarm, delete unneeded data, or {raise_quota}."
+    caveat = "If the alarm returns, see `etcd-dr docs runbooks/space`."
+    if full_members:
+        caveat = (
+            f"The history is already compacted, but live data still uses most of the quota on {full_members}. To "
+            "prevent another alarm, increase --quota-backend-bytes on every member (etcd recommends at most 8 GiB). "
+            f"Set the flag in {commands.settings_location}."
         )
-    caveats = []
-    if commands.supports_compaction:
-        caveats.append(
-            "Compact manually, because kube-apiserver cannot compact while the alarm is active. Compaction "
-            "removes only overwritten and deleted data."
-        )
-    else:
-        caveats.append(
-            "After you disarm the alarm, kube-apiserver compacts the history within five minutes. Wait for "
-            "the compaction, then defragment again. To include these steps in `etcd-dr restore`, add "
-            "the etcd certificates to the configuration."
-        )
-    if unreachable:
-        caveats.append(f"Defragment each unreachable member ({unreachable}) as soon as it responds.")
-    if not full_member:
-        caveats.append(f"If the alarm returns, the data itself is too large. Delete some data, or {raise_quota}.")
-
-    defragment = [commands.defragment(endpoint.endpoint) for endpoint, _ in members]
-    compact = [commands.compact(first, revision)] if commands.supports_compaction else []
-    steps = ["etcd-dr snapshot save", *compact, *defragment, commands.etcdctl(first, "alarm", "disarm")]
     return hint(
-        "Compact the history, defragment the members and disarm the alarm. No keys are lost. To have etcd-dr do this, "
-        "run this command and choose the repair method:",
+        "Free space and disarm the alarm. No keys are lost. Run this command, and choose the repair method:",
         ShellCommand("etcd-dr restore"),
-        live_data_caveat,
-        "To do it manually, run these commands in order:",
-        *map(ShellCommand, steps),
-        *caveats,
+        f"Defragment each unreachable member ({unreachable}) as soon as it responds." if unreachable else None,
+        caveat,
     )
 
 
@@ -196,24 +161,11 @@ def near_quota(check: ClusterCheck, endpoint: EndpointObservation, status: Membe
         return
     in_use = status.db_in_use_bytes
     defrag = _defragment_command(check, endpoint)
-    next_step = hint(
-        _FIND_GROWTH_HINT,
-        "Delete unneeded data and compact, or increase --quota-backend-bytes. Then defragment:",
-        ShellCommand(defrag),
-    )
+    next_step = _FIND_GROWTH_HINT
     if "NOSPACE" in {alarm.kind for alarm in active_alarms(check.view)}:
         next_step = "Follow the steps for the NOSPACE alarm (`alarm.nospace`). They free space on every member."
     elif in_use is not None and in_use < check.thresholds.fragmented_ratio * status.db_size_bytes:
         next_step = hint("Most of the database file is free space. Defragment to reclaim it:", ShellCommand(defrag))
-    elif check.commands.supports_compaction and not check.commands.has_kubelet:
-        next_step = hint(
-            _FIND_GROWTH_HINT,
-            "Delete unneeded data, or increase --quota-backend-bytes. If this cluster backs Kubernetes, "
-            "kube-apiserver compacts the history every five minutes. To reclaim space immediately, compact and "
-            "defragment:",
-            ShellCommand(check.commands.compact(endpoint.endpoint, status.revision)),
-            ShellCommand(defrag),
-        )
     yield RuleMatch(
         f"the database uses {ratio:.0%} of its quota; at 100%, the cluster rejects writes",
         next_step,
@@ -246,12 +198,7 @@ def growing(check: ClusterCheck, endpoint: EndpointObservation, status: MemberSt
         yield RuleMatch(
             f"at the current growth rate, the database will reach its quota in "
             f"{max(0.0, seconds_until_full) / 3600:.1f} hours",
-            hint(
-                "Find the client that is writing the data before etcd starts to reject writes.",
-                _FIND_GROWTH_HINT,
-                "To check the database size, run:",
-                ShellCommand(check.commands.etcdctl(endpoint.endpoint, "endpoint", "status", "-w", "table")),
-            ),
+            _FIND_GROWTH_HINT,
             evidence={"grown_bytes": grown_bytes, "within_seconds": round(seconds), "quota_bytes": int(quota)},
         )
 
@@ -366,14 +313,7 @@ def _evaluate_latency(
             summary += ", and is still that high"
     yield RuleMatch(
         summary,
-        hint(
-            MEASURE_AGAIN_HINT if measurement.is_since_start and not is_critical else "",
-            "Give etcd a dedicated disk. Check what else writes to the disk, and measure its sync latency:",
-            ShellCommand("iostat -x 5 3"),
-            ShellCommand(
-                "fio --rw=write --ioengine=sync --fdatasync=1 --size=22m --bs=2300 --directory=DIR --name=etcd"
-            ),
-        ),
+        MEASURE_AGAIN_HINT if measurement.is_since_start and not is_critical else _SLOW_DISK_HINT,
         evidence={
             "p99_at_most_seconds": p99,
             "samples": count,

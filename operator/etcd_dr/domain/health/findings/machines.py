@@ -34,7 +34,6 @@ def clock_skew(check: ClusterCheck) -> Iterator[RuleMatch]:
     If the members' clocks are in sync with each other, attribute the skew to the local clock.
     """
     thresholds = check.thresholds
-    commands = hint(ShellCommand("timedatectl"), ShellCommand("chronyc tracking"))
     readings = [
         (check.view.label_of(endpoint), clock)
         for endpoint in check.observation.endpoints
@@ -65,9 +64,9 @@ def clock_skew(check: ClusterCheck) -> Iterator[RuleMatch]:
         )
         summary = f"the member's clock is {seconds:.1f} s {'ahead of' if is_ahead else 'behind'} this machine's clock"
         next_step = hint(
-            "Compare both clocks with a time server, and correct the clock that is wrong. Run these commands on "
-            "both machines:",
-            commands,
+            "Compare both clocks with a time server, and correct the clock that is wrong. To check this machine's "
+            "clock, run:",
+            ShellCommand("timedatectl"),
         )
         if is_local_clock_wrong:
             summary = (
@@ -76,7 +75,7 @@ def clock_skew(check: ClusterCheck) -> Iterator[RuleMatch]:
             next_step = hint(
                 "Correct this machine's clock, because etcd-dr uses it to calculate snapshot ages and certificate "
                 "expiry. Check the time synchronization:",
-                commands,
+                ShellCommand("timedatectl"),
             )
             evidence["members"] = comma_separated(label for label, _ in readings)
         yield RuleMatch(summary, next_step, None if is_local_clock_wrong else label, evidence, severity=severity)

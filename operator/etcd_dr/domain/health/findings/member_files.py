@@ -68,8 +68,6 @@ def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Pl
             f"The downgrade finishes automatically a few seconds after the last member runs {target}. Check its "
             "progress:",
             ShellCommand("etcd-dr upgrade status"),
-            "To stay on the newer version, cancel the downgrade:",
-            ShellCommand(commands.downgrade("cancel")),
         ),
         evidence={"target": target},
         severity=Severity.WARNING,

@@ -130,11 +130,7 @@ def _start_or_remove_hint(check: ClusterCheck, member: Member) -> str:
             "simultaneously block each other."
         )
     if check.quorum.verdict.has_quorum:
-        return hint(
-            start,
-            "Alternatively, remove the member:",
-            ShellCommand(check.commands.remove_member(format_etcd_id(member.id))),
-        )
+        return hint(start, "If the member was added by mistake, see `etcd-dr docs runbooks/members`.")
     potential_voters = [
         row for row in check.view.listed if not row.member.is_learner and (row.observation or not row.has_started)
     ]
@@ -234,13 +230,7 @@ def never_votes(check: ClusterCheck) -> Iterator[RuleMatch]:
             member_id = format_etcd_id(dispute.member.id)
             remedy = hint("Restore quorum first. List the recovery methods:", ShellCommand("etcd-dr restore"))
             if check.quorum.verdict.has_quorum:
-                manual_steps = hint(ShellCommand(check.commands.remove_member(member_id)), check.commands.rejoin_hint())
-                remedy = hint(
-                    "Plan a recovery to replace the member:",
-                    ShellCommand("etcd-dr restore"),
-                    "To replace it manually instead, remove it by ID and then add it again:",
-                    manual_steps,
-                )
+                remedy = hint("Plan a recovery to replace the member:", ShellCommand("etcd-dr restore"))
             yield RuleMatch(
                 f"the member is listed as a voting member but never votes: {_WITNESS_DESCRIPTIONS[dispute.evidence]}",
                 hint("The member can no longer be promoted and does not count toward quorum.", remedy),

@@ -102,8 +102,6 @@ def unreadable_or_missing(report: StatefulSetReport | None, failure: str) -> Ite
                 "If the pods start with new PVCs, etcd bootstraps an empty cluster. Before you start any pods, "
                 "check which data still exists. This command changes nothing until you confirm:",
                 ShellCommand("etcd-dr restore"),
-                "To list the PVCs, run:",
-                ShellCommand(report.kubectl("get", "statefulsets,pvc")),
             ),
             evidence={"claims": comma_separated(report.claims) or None},
             code="statefulset.missing",
@@ -340,10 +338,8 @@ def _diagnose_pod(report: StatefulSetReport, name: str, *, now: datetime) -> Rul
         return node_problem
     if gates := [gate["name"] for gate in pod["spec"].get("schedulingGates") or ()]:
         recovery_hint = hint(
-            "Do not remove the gate manually, because the pod's PVC may be empty. Check the status of the recovery, "
-            "or assess the cluster:",
+            "Do not remove the gate manually, because the pod's PVC may be empty. Check the status of the recovery:",
             ShellCommand("etcd-dr recover status"),
-            ShellCommand("etcd-dr recover assess"),
         )
         next_step = (
             recovery_hint
@@ -371,8 +367,7 @@ def _diagnose_pod(report: StatefulSetReport, name: str, *, now: datetime) -> Rul
             hint(
                 "Check the container log for the cause:",
                 ShellCommand(report.kubectl("logs", name, "-c", crashing["name"], *previous, "--tail=50")),
-                "Then list the recovery methods for the member:",
-                ShellCommand("etcd-dr restore"),
+                "If the member's data is damaged, see `etcd-dr docs recover-etcd-in-pods`.",
             ),
             name,
             {"restarts": crashing.get("restartCount")},
@@ -452,8 +447,7 @@ def _diagnose_lost_node(report: StatefulSetReport, pod: Document, *, now: dateti
         hint(
             "etcd may still be running on the node and writing to its volume. Check the node and bring it back online:",
             ShellCommand(f"kubectl describe node {node}"),
-            "Force-delete the pod only after you confirm that the machine is powered off:",
-            ShellCommand(report.kubectl("delete", "pod", name, "--force")),
+            "Do not force-delete the pod unless the machine is powered off. See `etcd-dr docs recover-etcd-in-pods`.",
         ),
         name,
         {"node": node},

@@ -28,6 +28,11 @@ from etcd_dr.hints import ShellCommand, hint
 
 _PEER_MIN_SAMPLES = 20
 
+_RECOVER_MEMBER_HINT = hint(
+    "Bring the member back online. This command offers to start or replace it, and changes nothing until you confirm:",
+    ShellCommand("etcd-dr restore"),
+)
+
 
 @rule.cluster(
     FindingCode(
@@ -127,8 +132,13 @@ def _describe_unreachable(
             code=code,
         )
     next_step = _unreachable_hint(failure, endpoint.endpoint, check.commands)
-    if member_id is not None and not failure.is_refusal:
-        next_step = hint(next_step, check.commands.replace_machine_hint(label))
+    if member_id is not None and not failure.is_refusal and not peers:
+        if failure.code != MemberTimeout.code and check.commands.supports_doctor:
+            next_step = _RECOVER_MEMBER_HINT
+        if check.commands.accepts_new_nodes:
+            next_step = hint(
+                next_step, "If the machine is permanently lost, see `etcd-dr docs restore-to-new-machines`."
+            )
     if (
         member_id is not None
         and failure.code == MemberTimeout.code
@@ -191,14 +201,7 @@ def _unreachable_hint(failure: Failure, endpoint: str, commands: Platform) -> st
             f"Check etcd on {host}:",
             ShellCommand(inspect_command),
         )
-    doctor_hint = (
-        hint("To inspect the nodes from this machine, run:", ShellCommand("etcd-dr doctor"))
-        if commands.supports_doctor and inspect_command != "etcd-dr doctor"
-        else ""
-    )
-    return hint(
-        f"On {host}, check whether etcd is running and why it stopped:", ShellCommand(inspect_command), doctor_hint
-    )
+    return hint(f"On {host}, check whether etcd is running and why it stopped:", ShellCommand(inspect_command))
 
 
 @rule.cluster(
@@ -392,11 +395,8 @@ def peer_disconnected(check: ClusterCheck, endpoint: EndpointObservation, _: Mem
         yield RuleMatch(
             f"the member has no peer connection to {label}, although both members are reachable from this machine",
             hint(
-                f"The other members connect to {label} at {urls}. If that address has changed, a recovery can update "
-                "it:",
-                ShellCommand("etcd-dr recover assess"),
-                "Otherwise, check that the address is reachable from this member's node, and check the peer "
-                "certificates of both members. Start with this member's log:",
+                f"Check that this member's node can reach {label} at {urls}, and that both peer certificates are "
+                "valid. If the address has changed, see `etcd-dr docs runbooks/members`. This member's log has the error:",
                 ShellCommand(check.commands.process_status_commands(endpoint.endpoint)),
             ),
             evidence={"peer": label, "peer_urls": urls if listed else None, "disconnects": metrics.peer_disconnects},
@@ -434,10 +434,9 @@ def peer_slow(check: ClusterCheck) -> Iterator[RuleMatch]:
             f"the p99 round-trip time to {peers} was up to {slowest.p99:g} s, measured since etcd started"
             if slowest.is_since_start
             else f"the p99 round-trip time to {peers} is up to {slowest.p99:g} s",
-            hint(
-                MEASURE_AGAIN_HINT if slowest.is_since_start else "",
-                "Check the network between the nodes by running `ping` and `mtr` against the peer addresses.",
-            ),
+            MEASURE_AGAIN_HINT
+            if slowest.is_since_start
+            else "Check the network between the nodes by running `ping` and `mtr` against the peer addresses.",
             member=worst,
             evidence={"peer": peers, "p99_at_most_seconds": slowest.p99, "samples": slowest.samples},
             about=peers,

@@ -40,6 +40,9 @@ from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
 
 _LIST_SNAPSHOTS_HINT = hint("List the snapshots and their verification results:", ShellCommand("etcd-dr snapshot list"))
+_COMPARE_HINT = hint(
+    "Take a new snapshot, which is compared with the members that respond:", ShellCommand("etcd-dr snapshot save")
+)
 _MASS_DELETION_PERCENT = 50.0
 _MAX_DRY_RUN_AGE = timedelta(days=90)
 _MAX_AGE_OF_UNKNOWN_SCHEDULE = timedelta(hours=36)
@@ -79,7 +82,7 @@ def store_freshness(facts: ReadinessFacts) -> Iterator[RuleMatch]:
         summary = (
             f"the store was last read {format_duration(facts.now - read_at)} ago, so its current contents are unknown"
         )
-        yield RuleMatch(summary, hint(_LIST_SNAPSHOTS_HINT, "Also check the operator's log."), code="store.reading_old")
+        yield RuleMatch(summary, "Check the operator's log.", code="store.reading_old")
 
 
 @rule.restore_source(
@@ -302,7 +305,7 @@ def failed_runs(facts: ReadinessFacts) -> Iterator[RuleMatch]:
         runs = "scheduled snapshot" if facts.failures == 1 else f"{facts.failures} scheduled snapshots"
         yield RuleMatch(
             f"the last {runs} failed, so the next snapshot may also fail",
-            hint("Take a snapshot manually to see the error:", ShellCommand("etcd-dr snapshot save")),
+            hint("Fix the error in the operator's log, then take a snapshot:", ShellCommand("etcd-dr snapshot save")),
         )
 
 
@@ -524,7 +527,7 @@ def unavailable_keys(facts: ReadinessFacts) -> Iterator[RuleMatch]:
         )
         summary = f"{needed.summary}; {retention}" if retention is not None else needed.summary
         if needed.is_available is False and source is not None and str(source.id) in ids:
-            yield RuleMatch(summary, needed.next_step, code="key.not_at_hand")
+            yield RuleMatch(summary, _missing_key_hint(facts), code="key.not_at_hand")
         else:
             yield RuleMatch(summary, needed.next_step, code="key.of_older")
     if missing_recipients := unavailable_next_recipients(catalog.snapshots, keys):
@@ -537,6 +540,14 @@ def unavailable_keys(facts: ReadinessFacts) -> Iterator[RuleMatch]:
             ),
             code="key.next_not_at_hand",
         )
+
+
+def _missing_key_hint(facts: ReadinessFacts) -> str:
+    advice = "Keep that private key, and also specify it with --identity FILE."
+    keys = facts.available_keys
+    if facts.running is not None and keys.recipients & keys.next_recipients:
+        return hint(f"{advice} For a backup that the current key decrypts, run:", ShellCommand("etcd-dr snapshot save"))
+    return f"{advice} If it is lost, see `etcd-dr docs recover-from-a-lost-key`."
 
 
 @rule.restore_source(
@@ -606,9 +617,7 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
         yield RuleMatch(
             summary,
             hint(
-                "Show which files are missing and why:",
-                ShellCommand(f"etcd-dr snapshot show {source.id}"),
-                "Make the files readable or remove them from `control_plane_files`, then take a new snapshot:",
+                escape_unprintable(f"Fix the cause ({companions.missing[0].reason}), then take a new snapshot:"),
                 ShellCommand("etcd-dr snapshot save"),
             ),
             code="companions.missing",
@@ -620,16 +629,21 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
             hint("Take a new snapshot that includes them:", ShellCommand("etcd-dr snapshot save")),
             code="companions.missing",
         )
-    elif companions is None and server is None:
+    elif companions is None and server is None and _lacks_node_files(facts, source):
         yield RuleMatch(
             "the nodes' certificates and manifests are not stored with the snapshots, so a recovery on new machines "
             "needs another copy of them",
             ""
             if facts.settings.is_external
-            else "To store them with each snapshot, configure `control_plane_files` in etcd-dr.yaml. "
-            "On kubeadm with Helm, set `kubeadm: true`.",
+            else "Store them with each snapshot. See `etcd-dr docs back-up-companion-files`.",
             code="companions.not_kept",
         )
+
+
+def _lacks_node_files(facts: ReadinessFacts, source: Snapshot) -> bool:
+    """Return whether `control_plane_files` would help. On Talos, the rebuild check covers the machine configurations."""
+    is_standalone = source.expects is not None and source.expects.is_kubernetes is False
+    return not is_standalone and source.summary.source_kind != "talos" and facts.settings.platform != "pods"
 
 
 @rule.readiness(
@@ -730,7 +744,7 @@ def damaged_pins(facts: ReadinessFacts) -> Iterator[RuleMatch]:
         "snapshot.not_compared",
         "info",
         "The snapshot passed the integrity check, but it was not compared with the live members.",
-        "Run `etcd-dr snapshot verify --level consistent`.",
+        "Take a new snapshot. No action is needed for imported snapshots, or for snapshots from the Talos API.",
     ),
     FindingCode(
         "snapshot.only_one",
@@ -741,12 +755,11 @@ def damaged_pins(facts: ReadinessFacts) -> Iterator[RuleMatch]:
 )
 def verification_level(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
     if source.level is not None and source.level.rank < VerificationLevel.CONSISTENT.rank:
+        # The Talos API has no HashKV call, and another tool takes the imported snapshots.
+        can_compare = source.summary.source_kind not in ("talos", "import")
         yield RuleMatch(
             "the snapshot passed the integrity check, but its contents were not compared with the live members",
-            hint(
-                "Compare the snapshot with the live members before the snapshot's revision is compacted:",
-                ShellCommand("etcd-dr snapshot verify --level consistent"),
-            ),
+            _COMPARE_HINT if can_compare else "",
             code="snapshot.not_compared",
         )
     catalog = facts.catalog

@@ -160,12 +160,7 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     if newest is not None and newest.is_damaged:
         yield RuleMatch(
             f"the newest snapshot is damaged: {newest.damage}",
-            hint(
-                "Take another snapshot:",
-                ShellCommand("etcd-dr snapshot save"),
-                "Then inspect the damaged snapshot:",
-                ShellCommand(f"etcd-dr snapshot show {newest.id}"),
-            ),
+            hint("Take another snapshot:", ShellCommand("etcd-dr snapshot save")),
             evidence={"store": facts.store, "snapshot_id": str(newest.id), "newest_proven": _newest_verified_id(facts)},
         )
 
@@ -526,7 +521,6 @@ def keys_uncounted(check: ClusterCheck) -> Iterator[RuleMatch]:
             hint(
                 "Grant the role read permission on all keys:",
                 ShellCommand("etcdctl role grant-permission ROLE read '' --prefix"),
-                "Alternatively, disable mass-deletion detection with `mass_deletion.enabled: false`.",
             ),
             evidence={"error_code": failure.code},
         )
@@ -624,12 +618,9 @@ def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
 def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     rpo = facts.objectives.rpo if facts.objectives else None
     if rpo and rpo.schedule_is_too_slow and rpo.max_scheduled_loss is not None and rpo.objective is not None:
-        advice = "Set a more frequent schedule in schedule.cron or increase objectives.rpo."
+        advice = "Set a more frequent schedule in schedule.cron."
         if facts.can_enable_change_log:
-            advice = (
-                f"Enable continuous recording with `{RECORD_CHANGES}` in etcd-dr.yaml. Alternatively, set a more "
-                "frequent schedule in schedule.cron or increase objectives.rpo."
-            )
+            advice = f"Enable continuous recording with `{RECORD_CHANGES}` in etcd-dr.yaml."
         yield RuleMatch(
             f"the snapshot schedule allows up to {format_duration(rpo.max_scheduled_loss)} "
             "of data "
@@ -661,8 +652,6 @@ def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
         hint(
             "Show the RPO history and the longest gap:",
             ShellCommand("etcd-dr status objectives"),
-            "Then check the snapshots for the cause:",
-            ShellCommand("etcd-dr snapshot list"),
         ),
         evidence={
             "missed_seconds": round(history.missed.total_seconds()),

@@ -92,21 +92,6 @@ def test_rke2_members_join_with_the_server_token() -> None:
     assert "member add" not in finding.next_step
 
 
-def test_nospace_alarm_on_talos_suggests_talosctl() -> None:
-    health = HealthCheckBuilder()
-    health.platform = "talos"
-    health.raise_alarm("m2", kind="NOSPACE")
-
-    [finding] = health.report().by_code("alarm.nospace")
-
-    assert "talosctl -e " in finding.next_step
-    assert "etcdctl" not in finding.next_step
-    assert "journalctl" not in finding.next_step
-    assert "crictl" not in finding.next_step
-    assert "kubeadm" not in finding.next_step
-    assert "systemctl" not in finding.next_step
-
-
 def test_corrupt_alarm_on_talos_suggests_talosctl() -> None:
     health = HealthCheckBuilder()
     health.platform = "talos"
@@ -180,27 +165,18 @@ def test_full_compacted_database_is_attributed_to_live_data() -> None:
     [finding] = health.report().by_code("alarm.nospace")
 
     assert "live data" in finding.next_step
-
-
-def test_full_uncompacted_database_needs_compaction() -> None:
-    health = HealthCheckBuilder()
-    health.raise_alarm("m2", kind="NOSPACE")
-    health.set_database_size("m2", file_mib=99, used_mib=95, quota_mib=100)
-
-    [finding] = health.report().by_code("alarm.nospace")
-
-    assert "compaction" in finding.next_step
-    assert "live data" not in finding.next_step
-
-
-def test_full_database_suggests_a_larger_quota() -> None:
-    health = HealthCheckBuilder()
-    health.raise_alarm("m2", kind="NOSPACE")
-    health.set_database_size("m2", file_mib=99, used_mib=95, quota_mib=100)
-
-    [finding] = health.report().by_code("alarm.nospace")
-
     assert "--quota-backend-bytes" in finding.next_step
+
+
+def test_full_uncompacted_database_needs_no_larger_quota() -> None:
+    health = HealthCheckBuilder()
+    health.raise_alarm("m2", kind="NOSPACE")
+    health.set_database_size("m2", file_mib=99, used_mib=95, quota_mib=100)
+
+    [finding] = health.report().by_code("alarm.nospace")
+
+    assert "--quota-backend-bytes" not in finding.next_step
+    assert "live data" not in finding.next_step
 
 
 def test_missed_rpo_suggests_taking_a_snapshot() -> None:

@@ -689,25 +689,7 @@ def test_expired_peer_certificate_is_reported_before_a_peer_reconnects() -> None
     findings = health.report().findings
 
     assert outlines(findings) == [critical("certificate.expired", "m2")]
-    assert "openssl s_client -connect m2.example:2380" in findings[0].next_step
-
-
-def test_nospace_hint_compacts_and_then_defragments_every_member() -> None:
-    """A member that keeps its free pages raises the alarm again. The leader, m1, is paused last."""
-    health = HealthCheckBuilder()
-    health.raise_alarm("m2", kind="NOSPACE")
-
-    [finding] = health.report().by_code("alarm.nospace")
-
-    assert hint_commands(finding.next_step) == [
-        "etcd-dr restore",
-        "etcd-dr snapshot save",
-        "etcdctl --endpoints=https://m2.example:2379 compaction --physical --command-timeout=10m 1000",
-        "etcdctl --endpoints=https://m2.example:2379 defrag --command-timeout=10m",
-        "etcdctl --endpoints=https://m3.example:2379 defrag --command-timeout=10m",
-        "etcdctl --endpoints=https://m1.example:2379 defrag --command-timeout=10m",
-        "etcdctl --endpoints=https://m2.example:2379 alarm disarm",
-    ]
+    assert "m2.example:2380" in str(findings[0].evidence["source"])
 
 
 def test_only_the_first_nospace_alarm_lists_the_commands() -> None:

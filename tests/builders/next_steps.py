@@ -1,0 +1,54 @@
+"""The rule for the findings of `status` and the status page: one next step, for this platform and this state.
+
+A finding suggests at most one command. Alternatives and rare cases belong in docs/runbooks. The two tables list the
+exceptions with their numbers of commands.
+"""
+
+from __future__ import annotations
+
+import re
+
+from etcd_dr.domain.findings import Finding
+from etcd_dr.hints import hint_commands
+
+TWO_EXPLANATIONS = {
+    "cluster.began_anew": 2,
+    "cluster.mismatch": 2,
+    "data.mass_deletion": 5,
+    "data.older_than_snapshot": 2,
+    "signature.missing": 2,
+    "statefulset.held": 2,
+    "store.marker_damaged": 3,
+}
+"""Only the user knows which explanation applies, and the step for the wrong one could cost data."""
+
+PROCEDURES = {
+    "drill.failed": 2,
+    "etcd.downgrade_open": 2,
+    "members.removed_in_database": 4,
+    "rebuild.file_missing": 2,
+    "rebuild.identity_missing": 2,
+    "secrets.closed": 3,
+    "statefulset.began_anew": 2,
+    "statefulset.claim_deleted": 3,
+    "statefulset.disaster_recovery": 2,
+    "statefulset.no_volume": 2,
+}
+"""The only fix needs several commands, all of which must run."""
+
+_ALTERNATIVE = re.compile(r"Alternatively|manually instead|To do it manually|On (kubeadm|Talos|systemd)\b")
+_PLATFORMS_BY_PROGRAM = {
+    "crictl": {"static-pod"},
+    "kubeadm": {"static-pod"},
+    "talosctl": {"talos"},
+    "journalctl": {"systemd", "k3s", "rke2"},
+}
+
+
+def assert_one_next_step(finding: Finding, *, platform: str | None = None) -> None:
+    commands = hint_commands(finding.next_step)
+    context = f"{finding.code} on platform {platform!r}: {finding.next_step!r}"
+    assert len(commands) <= (TWO_EXPLANATIONS | PROCEDURES).get(finding.code, 1), f"several steps in {context}"
+    assert not _ALTERNATIVE.search(finding.next_step), f"an alternative in {context}"
+    for command in commands if platform is not None else ():
+        assert platform in _PLATFORMS_BY_PROGRAM.get(command.split()[0], {platform}), f"a foreign command in {context}"
