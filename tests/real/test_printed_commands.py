@@ -15,10 +15,14 @@ from pathlib import Path
 import pytest
 
 from builders.command_line import CommandLine
+from etcd_dr.cli.operator_hints import DEPLOYMENT_VARIABLE
 from etcd_dr.errors import ConfigError, UsageError
 from etcd_dr.hints import hint_commands
+from fakes.polling import eventually
+from real.etcd_command_line import etcdctl_environment
 from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster
+from real.status_advice import StatusReader
 
 pytestmark = pytest.mark.suite("monitoring")
 
@@ -48,7 +52,7 @@ def read_commands(operator: OperatorUnderTest) -> set[str]:
     commands = set(map(html.unescape, re.findall(r'<code class="command">(.*?)</code>', get("clusters/prod"))))
     for next_step in re.findall(r'"next_step":("(?:[^"\\]|\\.)*")', get("api/v1/clusters/prod")):
         commands.update(hint_commands(json.loads(next_step)))
-    return {command for command in commands if command.startswith("etcd-dr ")}
+    return {command for command in commands if "etcd-dr " in command}
 
 
 def test_printed_commands_find_the_store_the_cluster_and_the_key(
@@ -82,3 +86,33 @@ def test_printed_commands_find_the_store_the_cluster_and_the_key(
     assert all("the key decrypts the snapshot" in output for output in restores)
     for command, result in results.items():
         assert result.returncode not in (ConfigError.exit_status, UsageError.exit_status), (command, result.stderr)
+
+
+def test_page_of_an_emptied_cluster_accepts_the_loss_without_kubectl(
+    fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
+) -> None:
+    cluster = fresh_cluster(size=1)
+    with cluster.gateway() as gateway:
+        for number in range(20):
+            gateway.put_with_retries(b"/registry/%d" % number, b"")
+    (tmp_path / "node").mkdir()
+    node = CommandLine(tmp_path / "node", etcdctl_environment(cluster))
+    config = operator_settings(cluster, tmp_path) | {
+        "encryption": {"recipients": [node("config", "keygen", "--to", tmp_path / "etcd-dr.key").out.strip()]},
+        "status_page": {"enabled": True, "listen": "127.0.0.1:0"},
+    }
+
+    with OperatorUnderTest(tmp_path, config, through=["env", f"{DEPLOYMENT_VARIABLE}=kube-system/etcd-dr"]) as operator:
+
+        def accepting_commands() -> list[str]:
+            return [command for command in read_commands(operator) if "--accept-new-cluster-id" in command]
+
+        operator.wait_for_metrics('restorable_points{cluster="prod",store="main"} 1.0')
+        cluster.member("m1").wipe()
+        cluster.start()
+        [accept] = eventually(accepting_commands, interval_seconds=0.5)
+        assert [command for command in read_commands(operator) if "kubectl" in command] == []
+
+        StatusReader(node).paste(accept)
+
+        eventually(accepting_commands, lambda commands: not commands, interval_seconds=0.5)

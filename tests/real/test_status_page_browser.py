@@ -23,7 +23,7 @@ from fakes.catalog import catalog_of, snapshot
 from fakes.objectives import with_passed_drill
 from fakes.observations import healthy, with_unreachable, without_quorum
 from fakes.page_client import TOKEN, PageClient, serve_status_page
-from fakes.page_situations import quorum_lost
+from fakes.page_situations import SITUATIONS, quorum_lost
 from fakes.status_board import NOW, example_catalog, recent_health_report
 from real.peers.chromium import Chromium, Tab, find_chromium
 from skips import skip_for_missing_program
@@ -318,3 +318,15 @@ def test_report_with_many_failures_fits_a_phone_and_two_printed_pages(browser: C
     assert phone.evaluate("document.documentElement.scrollWidth") == 390
     assert phone.console_errors == []
     assert base64.b64decode(pdf).count(b"/Type /Page\n") == 2
+
+
+@pytest.mark.parametrize("situation", ["healthy", "quorum lost"])
+def test_command_instructions_do_not_touch_the_figures(browser: Chromium, situation: str) -> None:
+    with serve_status_page(StatusBoard([SITUATIONS[situation]()])) as client:
+        tab = browser.open(address(client, "/clusters/prod"))
+        note, figures = (
+            tab.evaluate(f"document.querySelector('{selector}').getBoundingClientRect().toJSON()")
+            for selector in ("#command-instructions", ".figures")
+        )
+
+    assert max(note["top"] - figures["bottom"], figures["top"] - note["bottom"]) >= 8

@@ -176,6 +176,9 @@ def test_probes_the_members_while_it_reads_the_store(cli: CommandLine, monkeypat
 
 
 def test_verbose_also_applies_before_a_subcommand(cli: CommandLine) -> None:
+    (Path(cli.store) / "v1" / "prod" / "cluster.json").unlink(missing_ok=True)
+    (Path(cli.store) / "v1" / "prod" / "cluster.json").write_text("invalid")  # The fix has several steps.
+
     assert "--verbose" in cli("status", "health").out
     assert "--verbose" not in cli("status", "--verbose", "health").out
     assert cli("status", "--verbose", "objectives").status == 0

@@ -97,7 +97,7 @@ def test_unstarted_member_is_reported_and_counts_as_a_voter() -> None:
 
     [finding] = report.by_code("member.never_started")
     assert finding.member == "abc"
-    assert "etcdctl member remove abc" in finding.next_step
+    assert "--initial-cluster-state=existing" in finding.next_step
     assert report.quorum.voters == 4
     assert report.quorum.needed == 3
     assert report.quorum.tolerance == 0

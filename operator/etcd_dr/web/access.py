@@ -172,7 +172,9 @@ def _token_error(file: Path, message: str, next_step: str = "") -> ConfigError:
         message,
         subject=f"status_page.token_file {file}",
         next_step=next_step
-        or hint("Generate a new token:", ShellCommand(f"openssl rand -hex 32 > {shlex.quote(str(file))}")),
+        or hint(
+            "Generate a token, and save it as the only line of the token file:", ShellCommand("openssl rand -hex 32")
+        ),
     )
 
 

@@ -71,7 +71,7 @@ def test_hint_for_an_unknown_quorum_is_printed_once() -> None:
 
     text = render_to_string(Screen(FakeStream(), columns=80), report_page(health.report(), verbose=True))
 
-    assert text.count("Inspect the nodes") == 1
+    assert text.count("etcd-dr restore") == 1
 
 
 def test_data_loss_is_the_headline_and_the_first_finding() -> None:
@@ -138,7 +138,7 @@ def test_doctor_says_nothing_twice(code: str) -> None:
     assert repeated_statements(text) == []
 
 
-def test_consequences_and_alternatives_require_verbose() -> None:
+def test_consequences_require_verbose() -> None:
     health = HealthCheckBuilder()
     health.platform = "static-pod"
     health.make_unreachable("m2", "m3")
@@ -148,7 +148,7 @@ def test_consequences_and_alternatives_require_verbose() -> None:
     verbose = render(health, verbose=True)
 
     assert all(part in short for part in ("affects: m2, m3", "etcd-dr restore", "--verbose"))
-    assert all(part in verbose and part not in short for part in ("leader.none", "member.unreachable", "crictl"))
+    assert all(part in verbose and part not in short for part in ("leader.none", "member.unreachable"))
     assert "--verbose" not in verbose
 
 

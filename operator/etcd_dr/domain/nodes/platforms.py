@@ -92,7 +92,7 @@ class Platform:
     """A hint for renewing all certificates of a stopped member. Templates in `FAULTS` use this name."""
     start_etcd: ClassVar[str] = "systemctl start --no-block etcd || systemctl restart --no-block kubelet"
     """The command that starts a stopped member. kubeadm has no etcd unit, so the fallback restarts the kubelet."""
-    stop_etcd: ClassVar[str] = "systemctl stop etcd || mv /etc/kubernetes/manifests/etcd.yaml /root/"
+    stop_etcd: ClassVar[str] = "systemctl stop etcd || mv --backup=numbered /etc/kubernetes/manifests/etcd.yaml /root/"
     """The command that stops etcd and keeps it stopped."""
     restart_etcd: ClassVar[str] = (
         "systemctl restart --no-block etcd || timeout 60 crictl stop --timeout 20 $(crictl ps -q --name '^etcd$')"
@@ -252,7 +252,7 @@ class StaticPodPlatform(Platform):
     start_and_log = "cat /etc/kubernetes/manifests/etcd.yaml\ncrictl logs $(crictl ps -aq --name etcd | head -1)"
     process_and_log = "tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log"
     start_etcd = "ls /etc/kubernetes/manifests/etcd.yaml && systemctl restart --no-block kubelet"
-    stop_etcd = "mv /etc/kubernetes/manifests/etcd.yaml /root/"
+    stop_etcd = "mv --backup=numbered /etc/kubernetes/manifests/etcd.yaml /root/"
     restart_etcd = "timeout 60 crictl stop --timeout 20 $(crictl ps -q --name '^etcd$')"
     # The kubelet restarts the stopped container.
     restart_api_server = "crictl ps -q --name '^kube-apiserver$' | xargs -r timeout 60 crictl stop"
@@ -308,7 +308,7 @@ class StaticPodPlatform(Platform):
             return hint(f"{_RENEWAL_HINTS[role]} On the node, run:", ShellCommand(_KUBEADM_RENEWAL_COMMANDS[role]))
         if role == "client":
             return hint(
-                "kubeadm's certificates usually expire together. Renew them on each control-plane node:",
+                "All certificates usually expire together. Renew them on each control-plane node:",
                 ShellCommand("kubeadm certs renew all"),
                 "Then restart the control-plane pods as described in `etcd-dr docs runbooks/certificates`. If the "
                 "client certificate is a copy, copy it again.",

@@ -218,7 +218,7 @@ def test_member_that_is_down_explains_the_missing_fault_tolerance() -> None:
 
     assert outline((problem,)) == [("member.unreachable", ["quorum.no_tolerance"])]
     assert problem.urgency is Urgency.FAULT
-    assert hint_commands(problem.cause.next_step)[-1] == "etcd-dr restore --new-node m3=ADDRESS"
+    assert "restore-to-new-machines" in problem.advice
 
 
 def test_learner_that_is_down_does_not_explain_a_cluster_that_is_too_small() -> None:

@@ -103,7 +103,7 @@ def test_corrects_stored_members_from_the_raft_configuration() -> None:
 @pytest.mark.parametrize(
     ("version", "phrases"),
     [
-        ("3.5.16", ("3.5.26", "while all members run 3.5", "member remove")),
+        ("3.5.16", ("3.5.26", "etcd-dr snapshot save", "runbooks/members")),
         (
             "3.6.8",
             (

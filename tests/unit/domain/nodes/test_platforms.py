@@ -29,9 +29,9 @@ def test_outage_hints_never_mix_journalctl_and_crictl(platform: str, down: tuple
 @pytest.mark.parametrize(
     ("platform", "expected"),
     [
-        ("talos", "talosctl -e 10.0.0.2 -n 10.0.0.2 service etcd"),
+        ("talos", "talosctl -e 10.0.0.2 -n 10.0.0.2 logs etcd"),
         ("static-pod", "/var/log/pods/kube-system_etcd-"),
-        ("systemd", "systemctl status etcd"),
+        ("systemd", "journalctl -u etcd"),
         ("", "etcd-dr doctor"),
         ("local", "etcd-dr doctor"),
     ],
@@ -126,8 +126,7 @@ def test_advice_is_a_complete_hint_with_valid_commands(name: str) -> None:
     assert syntax_check.stderr == ""
 
 
-@pytest.mark.parametrize("platform", ["static-pod", ""])
-def test_advice_for_a_client_certificate_renews_whichever_kubeadm_certificate_is_in_use(platform: str) -> None:
-    advice = get_platform(platform).renew_certificate_hint("client")
+def test_advice_for_a_client_certificate_renews_whichever_kubeadm_certificate_is_in_use() -> None:
+    advice = get_platform("static-pod").renew_certificate_hint("client")
 
     assert hint_commands(advice) == ["kubeadm certs renew all"]

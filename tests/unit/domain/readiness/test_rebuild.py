@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 import yaml
 
+from builders.next_steps import assert_one_next_step
 from builders.readiness import readiness_facts
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import Target
@@ -18,6 +19,7 @@ from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.readiness.rebuild import RebuildAnswer, evaluate_rebuild
 from etcd_dr.domain.readiness.verdict import ReadinessSettings
 from etcd_dr.domain.snapshots.manifest import MissingCompanion, SourceFacts
+from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotLocation
 from etcd_dr.errors import Failure
 from etcd_dr.hints import hint_commands
@@ -160,3 +162,16 @@ def test_the_answer_does_not_change_the_readiness_verdict() -> None:
 
     assert (complete.rebuild.answer, incomplete.rebuild.answer) == ("yes", "no")
     assert complete.reasons == incomplete.reasons
+
+
+@pytest.mark.parametrize("code", RebuildCode)
+@pytest.mark.parametrize("path", ["/etc/kubernetes/audit.yaml", "/srv/audit.yaml"])
+@pytest.mark.parametrize("kind", ["etcd", "talos"])
+def test_every_reason_has_one_next_step(code: RebuildCode, path: str, kind: str) -> None:
+    expects = TALOS.replace(rebuild=(RebuildProblem(code=code, summary="a problem", paths=(path,)),))
+
+    reasons = evaluate_rebuild(backup(expects, kind=kind, stored=(f"a{CONFIG}",)), remote_stores=frozenset()).reasons
+
+    assert code in {reason.code for reason in reasons}
+    for reason in reasons:
+        assert_one_next_step(reason)

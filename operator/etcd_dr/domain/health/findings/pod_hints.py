@@ -223,7 +223,7 @@ def _hint_commands(report: StatefulSetReport, node: NodeReport, finding: Finding
         "rescue": kubectl(
             *debug, "-c", "rescue", "--", "sh", "-c", f"mkdir -p {directories}; {_COPY_OPEN_DATABASE}; sleep 1d"
         ),
-        "fetch": kubectl("cp", "-c", "rescue", f"{pod}:/tmp/etcd.db", f"{pod}.db"),
+        "fetch": kubectl("cp", "-c", "rescue", f"{pod}:/tmp/etcd.db", "NEW-FILE"),
         "make_room": get_platform("pods").clear_nospace_commands(),
         "node": kubectl("get", "pod", pod, "-o", "wide"),
         "ls": describe,

@@ -447,7 +447,8 @@ def _diagnose_lost_node(report: StatefulSetReport, pod: Document, *, now: dateti
         hint(
             "etcd may still be running on the node and writing to its volume. Check the node and bring it back online:",
             ShellCommand(f"kubectl describe node {node}"),
-            "Do not force-delete the pod unless the machine is powered off. See `etcd-dr docs recover-etcd-in-pods`.",
+            "Force-delete the pod only after you confirm that the machine is powered off. See "
+            "`etcd-dr docs recover-etcd-in-pods`.",
         ),
         name,
         {"node": node},

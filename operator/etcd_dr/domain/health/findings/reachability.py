@@ -132,8 +132,9 @@ def _describe_unreachable(
             code=code,
         )
     next_step = _unreachable_hint(failure, endpoint.endpoint, check.commands)
-    if member_id is not None and not failure.is_refusal and not peers:
-        if failure.code != MemberTimeout.code and check.commands.supports_doctor:
+    if member_id is not None and not failure.is_refusal:
+        is_down = failure.code != MemberTimeout.code and not peers
+        if is_down and check.quorum.verdict.has_quorum and check.commands.supports_doctor:
             next_step = _RECOVER_MEMBER_HINT
         if check.commands.accepts_new_nodes:
             next_step = hint(
@@ -195,9 +196,8 @@ def _unreachable_hint(failure: Failure, endpoint: str, commands: Platform) -> st
         return failure.next_step or rejection_hints[failure.code]
     if failure.code == MemberTimeout.code:
         return hint(
-            "etcd may be waiting for its peers. After a start, etcd does not respond until it has connected to a "
-            "majority of the members. Other possible causes are a hung process, a stalled disk, or a firewall that "
-            "drops packets.",
+            "etcd may still be starting. It responds only after it has loaded its database and reached a majority of "
+            "the members, which can take minutes. For other causes, see `etcd-dr docs runbooks/members`.",
             f"Check etcd on {host}:",
             ShellCommand(inspect_command),
         )

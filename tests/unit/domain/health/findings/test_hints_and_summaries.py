@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+import pytest
+
 from builders.health_check import HealthCheckBuilder
 from builders.snapshot_facts import HOUR
 from etcd_dr.domain.readiness.objectives import Objectives
+from etcd_dr.hints import hint_commands
 
 
 def test_refused_connection_suggests_checking_the_process() -> None:
@@ -18,13 +21,26 @@ def test_refused_connection_suggests_checking_the_process() -> None:
     assert "check whether etcd is running" in finding.next_step
 
 
-def test_timeout_suggests_a_hung_process() -> None:
+def test_timeout_allows_for_a_slow_start() -> None:
     health = HealthCheckBuilder()
     health.make_unreachable("m3", error_code="etcd.timeout")
 
     [finding] = health.report().by_code("member.unreachable")
 
-    assert "a hung process" in finding.next_step
+    assert "still be starting" in finding.next_step
+
+
+@pytest.mark.parametrize(("is_connected", "program"), [(False, "etcd-dr restore"), (True, "journalctl")])
+def test_recovery_is_suggested_only_if_the_peers_have_also_lost_the_member(is_connected: bool, program: str) -> None:
+    health = HealthCheckBuilder()
+    health.platform = "systemd"
+    health.make_unreachable("m3")
+    for name in ("m1", "m2"):
+        health.set_metrics(name, active_peers={0x103: is_connected})
+
+    [finding] = health.report().by_code("member.unreachable")
+
+    assert hint_commands(finding.next_step)[0].startswith(program)
 
 
 def test_tls_error_suggests_openssl() -> None:

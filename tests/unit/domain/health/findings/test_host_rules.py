@@ -276,7 +276,7 @@ def test_misplaced_manifest_is_moved_back() -> None:
 
     next_step = finding_for(observation, "pod.etcd_missing").next_step
 
-    assert "mv /root/etcd.yaml /etc/kubernetes/manifests/etcd.yaml" in next_step
+    assert "mv -n /root/etcd.yaml /etc/kubernetes/manifests/etcd.yaml" in next_step
 
 
 def test_manifest_hint_warns_against_starting_without_data() -> None:
