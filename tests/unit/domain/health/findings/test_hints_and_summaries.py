@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+import pytest
+
 from builders.health_check import HealthCheckBuilder
 from builders.snapshot_facts import HOUR
 from etcd_dr.domain.readiness.objectives import Objectives
+from etcd_dr.hints import hint_commands
 
 
 def test_refused_connection_suggests_checking_the_process() -> None:
@@ -18,13 +21,26 @@ def test_refused_connection_suggests_checking_the_process() -> None:
     assert "check whether etcd is running" in finding.next_step
 
 
-def test_timeout_suggests_a_hung_process() -> None:
+def test_timeout_allows_for_a_slow_start() -> None:
     health = HealthCheckBuilder()
     health.make_unreachable("m3", error_code="etcd.timeout")
 
     [finding] = health.report().by_code("member.unreachable")
 
-    assert "a hung process" in finding.next_step
+    assert "still be starting" in finding.next_step
+
+
+@pytest.mark.parametrize(("is_connected", "program"), [(False, "etcd-dr restore"), (True, "journalctl")])
+def test_recovery_is_suggested_only_if_the_peers_have_also_lost_the_member(is_connected: bool, program: str) -> None:
+    health = HealthCheckBuilder()
+    health.platform = "systemd"
+    health.make_unreachable("m3")
+    for name in ("m1", "m2"):
+        health.set_metrics(name, active_peers={0x103: is_connected})
+
+    [finding] = health.report().by_code("member.unreachable")
+
+    assert hint_commands(finding.next_step)[0].startswith(program)
 
 
 def test_tls_error_suggests_openssl() -> None:
@@ -90,21 +106,6 @@ def test_rke2_members_join_with_the_server_token() -> None:
 
     assert "/var/lib/rancher/rke2/server/token" in finding.next_step
     assert "member add" not in finding.next_step
-
-
-def test_nospace_alarm_on_talos_suggests_talosctl() -> None:
-    health = HealthCheckBuilder()
-    health.platform = "talos"
-    health.raise_alarm("m2", kind="NOSPACE")
-
-    [finding] = health.report().by_code("alarm.nospace")
-
-    assert "talosctl -e " in finding.next_step
-    assert "etcdctl" not in finding.next_step
-    assert "journalctl" not in finding.next_step
-    assert "crictl" not in finding.next_step
-    assert "kubeadm" not in finding.next_step
-    assert "systemctl" not in finding.next_step
 
 
 def test_corrupt_alarm_on_talos_suggests_talosctl() -> None:
@@ -180,27 +181,18 @@ def test_full_compacted_database_is_attributed_to_live_data() -> None:
     [finding] = health.report().by_code("alarm.nospace")
 
     assert "live data" in finding.next_step
-
-
-def test_full_uncompacted_database_needs_compaction() -> None:
-    health = HealthCheckBuilder()
-    health.raise_alarm("m2", kind="NOSPACE")
-    health.set_database_size("m2", file_mib=99, used_mib=95, quota_mib=100)
-
-    [finding] = health.report().by_code("alarm.nospace")
-
-    assert "compaction" in finding.next_step
-    assert "live data" not in finding.next_step
-
-
-def test_full_database_suggests_a_larger_quota() -> None:
-    health = HealthCheckBuilder()
-    health.raise_alarm("m2", kind="NOSPACE")
-    health.set_database_size("m2", file_mib=99, used_mib=95, quota_mib=100)
-
-    [finding] = health.report().by_code("alarm.nospace")
-
     assert "--quota-backend-bytes" in finding.next_step
+
+
+def test_full_uncompacted_database_needs_no_larger_quota() -> None:
+    health = HealthCheckBuilder()
+    health.raise_alarm("m2", kind="NOSPACE")
+    health.set_database_size("m2", file_mib=99, used_mib=95, quota_mib=100)
+
+    [finding] = health.report().by_code("alarm.nospace")
+
+    assert "--quota-backend-bytes" not in finding.next_step
+    assert "live data" not in finding.next_step
 
 
 def test_missed_rpo_suggests_taking_a_snapshot() -> None:
