@@ -62,6 +62,12 @@ def open_admin_api(server: KubeApiserver) -> Iterator[KubernetesApi]:
         api.close()
 
 
+def compact_history(server: KubeApiserver, revision: int = 0) -> None:
+    """Compact etcd up to a revision, or discard its entire history."""
+    with server.etcd.gateway() as gateway:
+        gateway.call("/v3/kv/compaction", {"revision": revision or gateway.put(b"compaction", b""), "physical": True})
+
+
 def run_restore(
     server: KubeApiserver,
     selector: ObjectSelector,

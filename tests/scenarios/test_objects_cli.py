@@ -66,7 +66,7 @@ def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
         pytest.param(
             "diff cm/web --kubeconfig kubeconfig --endpoints http://127.0.0.1:1",
             UsageError,
-            "--revision",
+            "--store",
             id="diff of the live state with itself",
         ),
         pytest.param(

@@ -122,14 +122,13 @@ def _choose_other_source(invocation: Invocation, options: KeysDiffOptions) -> st
             return source.from_
         raise UsageError(
             "nothing to compare with, because no etcd cluster is configured",
-            next_step=hint("Specify the running cluster with --endpoints URLS.", _COMPARE_OFFLINE),
+            next_step=_COMPARE_OFFLINE if source.from_ else "Specify the running cluster with --endpoints URLS.",
         )
     reads_running_cluster = source.from_ == _RUNNING_CLUSTER or (source.from_ is None and target.store is None)
     if reads_running_cluster and not is_earlier_state:
         raise UsageError(
             "no earlier state was specified to compare the running cluster with",
-            next_step="Specify --before-deletion, --at-revision N or --from FILE. To compare with the latest verified "
-            "snapshot, specify --store URL.",
+            next_step="To compare with the state before the most recent deletion, add --before-deletion.",
         )
     return _RUNNING_CLUSTER
 

@@ -6,6 +6,7 @@ import click
 
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
+from etcd_dr.cli.keys.file_names import unused_file_name
 from etcd_dr.cli.keys.formatting import describe_version, keys_command, source_document, with_query
 from etcd_dr.cli.keys.options import parse_key
 from etcd_dr.cli.keys.parameters import KeySourceOptions, escaped_option, key_argument, source_options
@@ -92,8 +93,13 @@ def _write_exact_value(invocation: Invocation, past: PastRange, version: KeyVers
             "the value contains binary data or control characters, which are unsafe to write to a terminal",
             subject=format_line(version.key),
             next_step=hint(
-                "To see the escaped value, omit --print-value-only. To save the exact bytes, redirect the output:",
-                keys_command("get", past.key_range, with_query(source, past.pinned), "--print-value-only > value.bin"),
+                "To save the exact bytes, redirect the output:",
+                keys_command(
+                    "get",
+                    past.key_range,
+                    with_query(source, past.pinned),
+                    f"--print-value-only > {unused_file_name('value', '.bin')}",
+                ),
             ),
         )
     invocation.note(f"Read from {past.headline}.")

@@ -56,7 +56,7 @@ def list_keys(invocation: Invocation, options: KeysListOptions) -> None:
         raise UsageError(
             "this option requires --deleted",
             subject="--since",
-            next_step="Add --deleted. To list all changes since a point in time, use `keys diff` with --at TIME.",
+            next_step="Add --deleted.",
         )
 
     past = read_past(invocation, key_range, options.source)

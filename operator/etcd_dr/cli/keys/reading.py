@@ -20,7 +20,7 @@ from etcd_dr.workflows.keys.past import PastRange
 
 _READ_WITHOUT_SNAPSHOT = (
     "By default, this command reads the latest verified snapshot. To read from the running cluster instead, add "
-    "--from now, --before-deletion or --at-revision N."
+    "--from now."
 )
 
 

@@ -146,7 +146,7 @@ def _require_past_source(invocation: Invocation, options: KeysRestoreOptions) ->
         return
     raise UsageError(
         f"cannot determine which state to restore: {reason}",
-        next_step=hint(_before_deletion_hint(options), "For another state, specify --at-revision N or --from FILE."),
+        next_step=_before_deletion_hint(options),
     )
 
 
@@ -185,7 +185,7 @@ def _open_source(
             elif isinstance(error, KeyNotFound):
                 error.next_step = prefix_hint(writer.invocation, key_range, source) or error.next_step
             elif isinstance(error, SnapshotNotFound) and selects_by_time:
-                error.next_step = hint(_before_deletion_hint(options), error.next_step)
+                error.next_step = _before_deletion_hint(options)
             raise
         yield past
 

@@ -116,7 +116,7 @@ class KeySources(DatabaseResolver):
             "etcd does not record when keys change, and no store with snapshots or a change log is configured",
             subject=flag,
             next_step=hint(
-                f"{alternative}, or specify a store with --store PLACE. List the revisions in etcd's own history:",
+                f"{alternative}. List the revisions in etcd's own history:",
                 ShellCommand(command),
             ),
         )

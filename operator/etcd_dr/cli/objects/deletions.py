@@ -78,7 +78,6 @@ def list_logged_deletions(
                 next_step=hint(
                     "List the recent deletions:",
                     ShellCommand("etcd-dr objects list --deleted"),
-                    "To record all future deletions, enable continuous recording. See `etcd-dr docs record-changes`.",
                 ),
             )
         log_end = max(span.until for span in log.spans)

@@ -93,11 +93,7 @@ def parse_selection(options: ObjectSelectionOptions) -> ObjectSelector:
         raise UsageError(
             "invalid object name, expected KIND/NAME",
             subject=str(error),
-            next_step=hint(
-                "Specify an object such as deployment/web. To select all objects of a kind, use --kind "
-                "deployments. To select all objects in a namespace, use -n NAMESPACE.",
-                PLAIN_KEYS_HINT if str(error).startswith("/") else None,
-            ),
+            next_step=_invalid_name_hint(str(error)),
         ) from error
     labels = []
     for word in ",".join(options.selector).split(","):
@@ -112,6 +108,12 @@ def parse_selection(options: ObjectSelectionOptions) -> ObjectSelector:
             labels.append((key, value.removeprefix("=")))
     namespaces = () if options.everywhere else _split_commas(options.namespace)
     return ObjectSelector(namespaces=namespaces, kinds=_split_commas(options.kind), names=names, labels=tuple(labels))
+
+
+def _invalid_name_hint(argument: str) -> str:
+    if argument.startswith("/"):
+        return PLAIN_KEYS_HINT
+    return "Specify an object such as deployment/web, or a kind such as --kind deployments."
 
 
 def _split_commas(words: Sequence[str]) -> tuple[str, ...]:
@@ -159,8 +161,7 @@ def open_server(
         raise UsageError(
             "--context is an alias for --talos-context, which selects a talosconfig context, not a kubeconfig context",
             subject=f"--context {invocation.options.talos_context}",
-            next_step="To select a kubeconfig context, use --kube-context NAME. To select a Talos context, also "
-            "specify --talosconfig FILE.",
+            next_step="To select a kubeconfig context, use --kube-context NAME.",
         )
     file = _kubeconfig(invocation, credentials)
     try:
@@ -172,12 +173,12 @@ def open_server(
             cancellation=cancellation,
         )
     except ConfigError as error:
-        error.next_step = hint(
-            "Check whether kubectl can use the kubeconfig:",
-            ShellCommand(f"kubectl --kubeconfig {shlex.quote(str(file))} config get-contexts"),
-            "To use another file, specify --kubeconfig FILE (on kubeadm, /etc/kubernetes/admin.conf).",
-            PLAIN_KEYS_HINT,
-        )
+        error.next_step = hint("Specify the cluster's kubeconfig with --kubeconfig FILE.", PLAIN_KEYS_HINT)
+        if os.access(file, os.R_OK):
+            error.next_step = hint(
+                "Check whether kubectl can use the kubeconfig:",
+                ShellCommand(f"kubectl --kubeconfig {shlex.quote(str(file))} config get-contexts"),
+            )
         raise
     try:
         yield server

@@ -16,7 +16,7 @@ _LASTING_RESOURCES = frozenset(
         *("namespaces", "customresourcedefinitions", "limitranges", "resourcequotas"),
         *("configmaps", "secrets", "persistentvolumeclaims"),
         *("serviceaccounts", "roles", "rolebindings", "clusterroles", "clusterrolebindings"),
-        *("services", "ingresses", "networkpolicies"),
+        *("services", "ingresses", "networkpolicies", "apiservices"),
         *("deployments", "replicasets", "statefulsets", "daemonsets", "cronjobs"),
         *("horizontalpodautoscalers", "poddisruptionbudgets"),
         *("priorityclasses", "storageclasses", "ingressclasses", "runtimeclasses"),

@@ -29,7 +29,7 @@ SLOW_SERVER_HINT = hint(
     "Check which admission webhooks the API server calls:",
     ShellCommand("kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations"),
 )
-_WEBHOOK = re.compile(r'failed calling webhook "([^"]+)"')
+_WEBHOOK = re.compile(r'failed calling webhook "([^"]+)"(?:[^"]*"https://([a-z0-9-]+)\.([a-z0-9-]+)\.svc[:/])?')
 _RETAIN_PATCH = """-p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'"""
 _BUILTIN_FINALIZER_HINTS = {
     "kubernetes.io/pvc-protection": hint(
@@ -102,15 +102,17 @@ def add_kubectl_options(options: str, text: str) -> str:
     )
 
 
-def webhook_failure_hint(message: str) -> str:
+class FailedWebhook(NamedTuple):
+    """A webhook that the API server cannot call. `service` and `namespace` are empty if it is outside the cluster."""
+
+    name: str
+    service: str
+    namespace: str
+
+
+def parse_webhook_failure(message: str) -> FailedWebhook | None:
     match = _WEBHOOK.search(message)
-    if not match:
-        return ""
-    return hint(
-        f"The webhook {match[1]} is not responding. Restore the service that provides it. If the service is "
-        "permanently gone, delete the webhook configuration. To find the configuration, run:",
-        ShellCommand("kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations -o yaml"),
-    )
+    return FailedWebhook(*match.groups("")) if match else None
 
 
 def diagnose_stuck_deletion(live: Mapping[str, Any], resource: ApiResource) -> ObjectBlocker:
@@ -152,9 +154,10 @@ def _diagnose_namespace(conditions: Mapping[str, str], name: str) -> ObjectBlock
             )
             hints.append(
                 hint(
-                    "Restore the service that provides the API. If the service is permanently gone, delete the "
+                    "If the server of this API ran in the deleted namespace or is permanently gone, delete the "
                     "APIService:",
                     ShellCommand(f"kubectl delete apiservice {' '.join(services)}"),
+                    f"If you still need the API, also restore {' '.join(f'apiservice/{service}' for service in services)}.",
                 )
             )
         else:
@@ -184,8 +187,6 @@ def _namespace_hints(kinds: list[str], finalizers: list[str], namespace: str) ->
                 "Pods are removed only after their node confirms that they have stopped. Check which nodes the pods "
                 "are on:",
                 ShellCommand(f"kubectl get pods -n {namespace} -o wide"),
-                "If a node is powered off and will not return, delete it:",
-                ShellCommand("kubectl delete node NODE"),
             )
         )
     other_kinds = ",".join(kind for kind in kinds if kind != "pods")

@@ -28,7 +28,8 @@ from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.stored import DELETION_TIMESTAMP, METADATA, SPEC, may_be_terminating, read_object
 
 _RENEW_TIME = ObjectField(4, "renewTime")
-EPHEMERAL_RESOURCES = frozenset({"events", "leases", "endpointslices", "tokenreviews"})
+UNTRACKED_RESOURCES = frozenset({"events", "tokenreviews"})
+EPHEMERAL_RESOURCES = UNTRACKED_RESOURCES | {"leases", "endpointslices"}
 ROUTINELY_DELETED_RESOURCES = EPHEMERAL_RESOURCES | {"pods", "replicasets", "controllerrevisions", "jobs", "endpoints"}
 CRD_RESOURCE = "customresourcedefinitions"
 _KEY_CACHE_SIZE = 20_000
@@ -94,7 +95,7 @@ def find_recent_deletions(changes: Iterable[KeyVersion], *, keys: ClusterKeys = 
         if (parsed_key := parse_key(key)) is None:
             continue
         samples += _time_samples(change, parsed_key)
-        if parsed_key.built_in_resource not in EPHEMERAL_RESOURCES and key not in finished_keys:
+        if parsed_key.built_in_resource not in UNTRACKED_RESOURCES and key not in finished_keys:
             previous = candidates.get(key) or ObjectDeletion(key, 0, 0)
             candidates[key] = deletion = _merge_older_version(previous, change)
             if deletion is previous and deletion.start_revision:

@@ -10,6 +10,7 @@ from enum import StrEnum
 
 from etcd_dr.domain.objects.blockers import add_kubectl_options
 from etcd_dr.domain.objects.body import ObjectField
+from etcd_dr.domain.objects.helm import HelmRelease
 from etcd_dr.domain.objects.preparation import VOLUME_NAME
 from etcd_dr.domain.objects.readable import FieldChange
 from etcd_dr.domain.objects.rules import RestoreApproval, creation_stage, is_adopted, stateful_set_pvc_names
@@ -17,6 +18,7 @@ from etcd_dr.domain.objects.stored import SPEC, ObjectIdentity, StoredObject
 from etcd_dr.errors import Busy, ProofFailed
 
 _PRIORITY_CLASS = ObjectField(24, "priorityClassName")
+_SERVICE_NAMESPACE = (ObjectField(1, "service"), ObjectField(1, "namespace"))
 
 
 def strip_request_prefix(text: str) -> str:
@@ -72,6 +74,10 @@ class PlannedObject:
     is_recreated: bool = False
     """Whether the live object has a different UID, which means that the original and its contents were deleted."""
     gets_empty_volume: bool = False
+
+    @property
+    def creates_object(self) -> bool:
+        return self.action is ObjectAction.CREATE or bool(self.replaced_uid)
 
     @property
     def needs_volume(self) -> bool:
@@ -136,8 +142,10 @@ def prerequisites_of(obj: StoredObject) -> tuple[ObjectIdentity, ...]:
     identity with an empty name.
     """
     priority = obj.body.text(SPEC, _PRIORITY_CLASS) if obj.builtin_kind == "Pod" else ""
+    # An APIService without its Service would block the deletion of the Service's old namespace.
+    namespace = obj.body.text(SPEC, *_SERVICE_NAMESPACE) if obj.builtin_kind == "APIService" else obj.namespace
     return (
-        ObjectIdentity("", "Namespace", "", obj.namespace),
+        ObjectIdentity("", "Namespace", "", namespace),
         ObjectIdentity("scheduling.k8s.io", "PriorityClass", "", priority),
         ObjectIdentity("apiextensions.k8s.io", "CustomResourceDefinition", "", f"{obj.resource}.{obj.group}"),
         *(ObjectIdentity("", "PersistentVolumeClaim", obj.namespace, name) for name in stateful_set_pvc_names(obj)),
@@ -210,6 +218,8 @@ class ObjectRestoreReport:
 
     The value is empty if no such search is suggested.
     """
+    missing_from_releases: Mapping[HelmRelease, Sequence[StoredObject]] = field(default_factory=dict)
+    """The objects of each restored release that are neither in the plan nor in the cluster."""
 
     def with_kubectl_options(self, options: str) -> ObjectRestoreReport:
 
@@ -246,6 +256,7 @@ class ObjectRestoreReport:
         has_failed = not outcomes.isdisjoint(
             (ObjectOutcome.FAILED, ObjectOutcome.DELETED_AGAIN, ObjectOutcome.CHANGED_SINCE)
         )
-        if self.blocked or self._rejected or self.missing_contents or self.not_found or needs_attention or has_failed:
+        is_incomplete = self.missing_contents or self.missing_from_releases or self.not_found
+        if self.blocked or self._rejected or is_incomplete or needs_attention or has_failed:
             return ProofFailed.exit_status
         return Busy.exit_status if ObjectOutcome.PENDING in outcomes else 0

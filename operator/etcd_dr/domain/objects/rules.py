@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from enum import StrEnum
 
+from etcd_dr.domain.object_keys import is_built_in_group
 from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.stored import FINALIZERS, METADATA, NAME, SPEC, STATUS, ObjectIdentity, StoredObject
 
@@ -22,29 +23,40 @@ PHASE = ObjectField(1, "phase")
 SECRET_TYPE = ObjectField(3, "type")
 SELECTOR = ObjectField(2, "selector")
 
-_CONTROLLERS = frozenset(
-    {
-        *(("apps", kind) for kind in ("Deployment", "ReplicaSet", "StatefulSet", "DaemonSet")),
-        *(("extensions", kind) for kind in ("Deployment", "ReplicaSet", "DaemonSet")),
-        *(("batch", kind) for kind in ("Job", "CronJob")),
-        *(("", kind) for kind in ("ReplicationController", "Service", "Endpoints", "Node", "Pod")),
-    }
-)
-"""Built-in kinds whose controllers recreate the objects that they own.
+_GENERATED_KINDS = {
+    "CronJob": ("Job",),
+    "DaemonSet": ("Pod", "ControllerRevision"),
+    "Endpoints": ("EndpointSlice",),
+    "Job": ("Pod",),
+    "Node": ("Pod",),
+    "Pod": ("PersistentVolumeClaim", "ResourceClaim"),
+    "ReplicaSet": ("Pod",),
+    "ReplicationController": ("Pod",),
+    "Service": ("EndpointSlice",),
+    "StatefulSet": ("Pod", "ControllerRevision"),
+}
+"""The kinds of objects that the controller of each built-in kind recreates.
 
 Custom resources are not listed, because the objects that they own can contain generated passwords that an operator
 could not recreate.
 """
+_TRANSIENT_OWNERS = ("Job", "Node", "Pod")
+"""Owners that are usually not restored. A dependent, such as a pod's leader lock, would then never be deleted."""
 _NEVER_RESTORED = {
     "events": "events are not restored",
-    "leases": "recreated by the lease holder",
-    "ipaddresses": "created automatically with its Service",
-    "nodes": "registered automatically by the kubelet",
-    "csinodes": "recreated by the kubelet",
+    "nodes": "the kubelet registers a deleted Node only when it restarts, without manually added labels and taints",
+    "csinodes": "recreated when the kubelet restarts",
     "volumeattachments": "recreated when a pod needs the volume",
-    "apiservices": "recreated by the API server or by the component that provides the API",
-    "endpointslices": "recreated by its controller",
 }
+_MANIFEST_MARKS = frozenset(
+    {
+        "argocd.argoproj.io/tracking-id",
+        "kubectl.kubernetes.io/last-applied-configuration",
+        "kustomize.toolkit.fluxcd.io/name",
+        "meta.helm.sh/release-name",
+    }
+)
+"""Annotations and labels which show that an object was installed from a manifest."""
 _AUTOMATIC_CONFIG_MAPS = ("kube-root-ca.crt", "openshift-service-ca.crt")
 _MAX_PODS = 1000
 _CREATION_ORDER = (
@@ -60,7 +72,7 @@ _CREATION_ORDER = (
     ("replicasets",),
     (),
     ("pods",),
-    ("resourcequotas",),
+    ("resourcequotas", "apiservices"),
     ("validatingwebhookconfigurations", "mutatingwebhookconfigurations"),
 )
 """The stages in which resource types are created. The empty stage covers all unlisted types.
@@ -87,13 +99,30 @@ def reason_to_skip(obj: StoredObject, *, has_selector: Callable[[str, str], bool
 
     `has_selector` takes a Service's namespace and name, and returns whether that Service has a pod selector.
     """
-    if obj.builtin_resource in _NEVER_RESTORED and not (obj.builtin_resource == "endpointslices" and not obj.owners):
+    if obj.builtin_resource in _NEVER_RESTORED:
         return _NEVER_RESTORED[obj.builtin_resource]
     controller = obj.controller
     kind = obj.builtin_kind
-    if controller is not None and (controller.group, controller.kind) in _CONTROLLERS and not is_adopted(obj):
-        return f"recreated by its {controller.kind}"
+    if controller is not None and is_built_in_group(controller.group) and not is_adopted(obj):
+        if kind in _GENERATED_KINDS.get(controller.kind, ()):
+            return f"recreated by its {controller.kind}"
+        if controller.kind in _TRANSIENT_OWNERS:
+            return f"valid only for the lifetime of its {controller.kind}"
     cases = (
+        (
+            kind == "APIService" and "kube-aggregator.kubernetes.io/automanaged" in obj.labels,
+            "managed by the API server",
+        ),
+        (
+            kind == "IPAddress" and obj.labels.get("ipaddress.kubernetes.io/managed-by") == "ipallocator.k8s.io",
+            "created automatically with its Service",
+        ),
+        # The holder of a Lease from a manifest may have no permission to create it.
+        (
+            kind == "Lease" and _MANIFEST_MARKS.isdisjoint((*obj.annotations, *obj.labels)),
+            "recreated by the lease holder",
+        ),
+        (kind == "EndpointSlice" and controller is not None, "recreated by its controller"),
         (kind == "Pod" and _MIRROR in obj.annotations, "static pod, recreated by the kubelet"),
         (kind == "Pod" and obj.body.text(STATUS, PHASE) in ("Succeeded", "Failed"), "the pod had already finished"),
         (

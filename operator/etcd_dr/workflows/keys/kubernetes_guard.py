@@ -109,8 +109,6 @@ def check_rollback_undo(plan: KeyRestorePlan, revision: int, client: KeyClient, 
             next_step=hint(
                 "To return the entire cluster to its state before the rollback, stop its API servers and run:",
                 ShellCommand(f"etcd-dr keys restore {selection} --roll-back-kubernetes"),
-                "If that revision is no longer available, repeat the undo with --overwrite. The cluster will then "
-                "contain objects from both states.",
             ),
         )
 
@@ -136,9 +134,7 @@ def _require_one_cluster(destination: KeyRange, clusters: Collection[bytes]) -> 
         raise KubernetesKeysProtected(
             "--roll-back-kubernetes requires the exact prefix of one Kubernetes cluster, including the trailing slash",
             subject=str(destination),
-            next_step=hint(
-                f"To roll back an entire cluster, use {_format_prefix_choices(clusters)}.", _objects_hint(clusters)
-            ),
+            next_step=f"To roll back an entire cluster, use {_format_prefix_choices(clusters)}.",
         )
     if nested := set(clusters) - {destination.prefix}:
         raise KubernetesKeysProtected(
@@ -158,14 +154,10 @@ def _protected_error(
         reason = f"include Kubernetes objects, such as {escape_bytes(example_key)}"
     if is_undo:
         next_step = "Stop the cluster's API servers, then run the command again with --roll-back-kubernetes."
+    elif clusters and not any(destination.prefix.startswith(cluster) for cluster in clusters):
+        next_step = "To restore another application's keys, select only its prefix with --prefix."
     else:
-        next_step = hint(
-            _objects_hint(clusters),
-            f"To roll back an entire Kubernetes cluster, stop its API servers and use --roll-back-kubernetes with "
-            f"{_format_prefix_choices(clusters)}. This discards all later changes to that cluster.",
-        )
-        if not any(destination.prefix.startswith(cluster) for cluster in clusters):
-            next_step = hint("To restore another application's keys, select only its prefix with --prefix.", next_step)
+        next_step = _objects_hint(clusters)
     return KubernetesKeysProtected(
         f"cannot restore these keys directly, because they {reason}", subject=str(destination), next_step=next_step
     )

@@ -151,7 +151,7 @@ def open_restore_plan(  # noqa: PLR0917 - every argument has a different type
     if mode.prune and not past.is_complete:
         raise UsageError(
             f"cannot prune {destination}: the source is incomplete, so it does not show which keys are new",
-            next_step="Restore without --prune, or specify a snapshot with --from.",
+            next_step="Restore without --prune.",
         )
     status = client.status(destination)
     prefix_length = len(past.key_range.prefix)

@@ -28,7 +28,7 @@ from etcd_dr.errors import (
     RevisionUnavailable,
     SnapshotNotFound,
 )
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.workflows.history.cluster import MAX_LISTED_SOURCES, MAX_SEARCHED_SNAPSHOTS, ClusterHistory, CompactedState
@@ -369,14 +369,9 @@ class RangeSearch:
         return self.stack.enter_context(self.sources.open_primary())
 
     def _older_source_hint(self) -> str:
-        wal = "A member's write-ahead log may still contain compacted changes. To search it, specify --from DATA_DIR."
-        if self.sources.open_store is None:
-            return hint("To search a backup, specify --store PLACE or --from FILE.", wal)
-        return hint(
-            wal,
-            "To read a snapshot instead, specify only --from SNAPSHOT. List the snapshots:",
-            ShellCommand("etcd-dr snapshot list"),
-        )
+        if self.sources.open_store is None and not self.sources.is_explicit:
+            return "To search the backups, specify --store PLACE."
+        return "A member's write-ahead log may still contain compacted changes. To search it, specify --from DATA_DIR."
 
 
 def _retry_after_compaction(read: Callable[[], _Result]) -> _Result:

@@ -95,8 +95,6 @@ def _check_owner(archive: Archive, cluster_id: int) -> None:
             next_step=hint(
                 "Check the endpoints. If this is the same cluster with a new ID, take a snapshot to register the ID:",
                 ShellCommand(f"etcd-dr snapshot save --cluster {archive.cluster}"),
-                "To copy keys from another cluster, fetch its snapshot to a file. Then specify --from FILE and the "
-                "store of the destination cluster.",
             ),
         )
 

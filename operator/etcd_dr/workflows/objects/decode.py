@@ -27,7 +27,7 @@ from etcd_dr.errors import (
     ResourceMissing,
     SnapshotDamaged,
 )
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.ports.kubernetes import KubernetesObject, ObjectServer
 from etcd_dr.workflows.objects.dry_run import MAX_CONFLICT_ATTEMPTS, dry_run_replace
 
@@ -55,11 +55,12 @@ def show_object(stored: StoredObject, server: ObjectServer | None, *, token: str
         return _decode(stored, server, token=token)
     except MalformedProtobuf as error:
         name = str(stored.identity)
+        namespace = format_flags({"-n": stored.namespace or None})
         raise SnapshotDamaged(
             f"the stored object is damaged: {error}",
             subject=name,
             next_step=hint(
-                "List the other versions of the object:", ShellCommand(f"etcd-dr objects history {name} -n NAMESPACE")
+                "List the other versions of the object:", ShellCommand(f"etcd-dr objects history {name}{namespace}")
             ),
         ) from error
 

@@ -6,18 +6,19 @@ Also reports omitted objects that the user might expect the plan to include.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple
 
 from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.deletions import CRD_RESOURCE, ROUTINELY_DELETED_RESOURCES
+from etcd_dr.domain.objects.helm import HelmRelease
 from etcd_dr.domain.objects.plan import ObjectAction, PlannedObject, strip_request_prefix
 from etcd_dr.domain.objects.selector import ObjectSelector, matches_kind
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import ApiDenied, RevisionUnavailable, SnapshotNotFound, UsageError
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.ports.kubernetes import ObjectServer
 from etcd_dr.workflows.history.cluster import (
     MAX_SEARCHED_SNAPSHOTS,
@@ -31,6 +32,7 @@ from etcd_dr.workflows.objects.find import (
     find_deleted,
     find_live,
 )
+from etcd_dr.workflows.objects.helm_releases import ReleasePlanner
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, live_system_uid, plan_restore
 from etcd_dr.workflows.objects.search import ObjectSearch, ObjectSource, ObjectSources
 
@@ -182,6 +184,10 @@ class RestoreDraft:
     missing_contents: dict[str, tuple[StoredObject, ...]]
     source_uid: str = ""
     """The UID of the source's `kube-system` namespace, or empty if it is unknown."""
+    missing_from_releases: dict[HelmRelease, tuple[StoredObject, ...]] = field(default_factory=dict)
+    unselected_releases: tuple[HelmRelease, ...] = ()
+    is_source_expiring: bool = False
+    """Whether the source is the history of the running cluster, which the next compactions discard."""
 
     @property
     def has_missing_objects(self) -> bool:
@@ -227,18 +233,23 @@ def draft_restore(
                 server=server,
                 options=request.options,
             )
-            draft = replace(draft, source_uid=lookup.uid)
+            draft = replace(draft, source_uid=lookup.uid, is_source_expiring=lookup.is_live)
     else:
         with sources.open_database() as database:
             objects = request.choice.database(database.versions)
-            find = partial(find_before_deletion if request.before_deletion else find_live, objects)
-            draft = _build_draft(
-                database.headline, find(request.selection), find, server=server, options=request.options
-            )
+            if request.before_deletion:
+                draft = _draft_undo_from_snapshot(database.headline, objects, request, server)
+            else:
+                find = partial(find_live, objects)
+                draft = _build_draft(
+                    database.headline, find(request.selection), find, server=server, options=request.options
+                )
             draft = replace(draft, source_uid=objects.uid)
     if not draft.plan:
         if request.before_deletion:
-            raise _nothing_to_restore(f"no matching objects found in {draft.source}")
+            raise SnapshotNotFound(
+                f"no matching objects found in {draft.source}", next_step="To search all sources, omit --from and --at."
+            )
         raise SnapshotNotFound(
             f"no matching objects found in {draft.source}",
             next_step="If the objects were deleted, run the same command with --before-deletion.",
@@ -251,7 +262,33 @@ def _build_draft(
     source: str, matches: MatchedObjects, find: FindObjects, *, server: ObjectServer, options: ObjectRestoreOptions
 ) -> RestoreDraft:
     plan = plan_restore(matches, server=server, options=options)
-    return RestoreDraft(source, matches, plan, find_missing_contents(plan, matches, server=server, find=find))
+    releases = ReleasePlanner(plan, matches, server=server, options=options)
+    releases.adjust()
+    return RestoreDraft(
+        source,
+        releases.matches,
+        tuple(releases.plan.values()),
+        find_missing_contents(plan, matches, server=server, find=find),
+        missing_from_releases=releases.missing_objects,
+        unselected_releases=tuple(releases.unselected),
+    )
+
+
+def _draft_undo_from_snapshot(
+    source: str, objects: ObjectDatabase, request: ObjectRestoreRequest, server: ObjectServer
+) -> RestoreDraft:
+    """Plan to restore the snapshot's objects or, if none is missing, to undo the deletions in its history."""
+
+    def build(find: FindObjects) -> RestoreDraft:
+        return _build_draft(source, find(request.selection), find, server=server, options=request.options)
+
+    draft = build(partial(find_before_deletion, objects))
+    # Repeating a finished restore must not undo further deletions.
+    was_restored = any(planned.is_recreated for planned in draft.plan)
+    if was_restored or draft.has_missing_objects or draft.write_count or request.selection.names:
+        return draft
+    deleted = build(partial(find_deleted, objects))
+    return draft if deleted.is_routine else deleted
 
 
 def _draft_undo(
@@ -272,7 +309,12 @@ def _draft_undo(
         return fallback
     if not searched:
         raise search.history.no_source_error()
-    raise _nothing_to_restore(f"no matching recent deletions found in {' or '.join(searched)}")
+    next_step = hint(
+        "Check the spelling against the list of deleted objects:", ShellCommand("etcd-dr objects list --deleted")
+    )
+    if search.history.open_store is None:
+        next_step = "Check the spelling. To search for earlier deletions, specify the store with --store PLACE."
+    raise SnapshotNotFound(f"no matching recent deletions found in {' or '.join(searched)}", next_step=next_step)
 
 
 def _draft_undo_from(
@@ -290,9 +332,9 @@ def _draft_undo_from(
     deletions_only = not source.from_argument or request.selection.matches_all
     try:
         objects = search.objects_in(source)
-        find: FindObjects = partial(find_deleted, objects)
         if isinstance(objects, ObjectDatabase) and not deletions_only:
-            find = partial(find_before_deletion, objects)
+            return replace(_draft_undo_from_snapshot(source.name, objects, request, server), source_uid=objects.uid)
+        find = partial(find_deleted, objects)
         matches = find(request.selection)
     except RevisionUnavailable as error:
         warn(f"{source.name}: {error.message}")
@@ -300,7 +342,7 @@ def _draft_undo_from(
     if not source.from_argument:
         _check_cluster(source, objects, server)
     draft = _build_draft(source.name, matches, find, server=server, options=request.options)
-    return replace(draft, source_uid=objects.uid)
+    return replace(draft, source_uid=objects.uid, is_source_expiring=search.is_live(source))
 
 
 def _skip_routine_deletions(
@@ -337,10 +379,11 @@ def _check_permissions(plan: Sequence[PlannedObject], server: ObjectServer) -> N
         planned for planned in plan if planned.action is ObjectAction.REFUSED and "forbidden" in planned.reason
     ]
     if forbidden and all(planned in forbidden or planned.action is ObjectAction.SKIP for planned in plan):
+        namespace = format_flags({"-n": forbidden[0].stored.namespace or None})
         raise ApiDenied(
             f"{strip_request_prefix(forbidden[0].reason)} ({format_count(len(forbidden), 'object')} affected)",
             subject=server.cluster,
-            next_step=hint("Check your permissions:", ShellCommand("kubectl auth can-i --list -n NAMESPACE")),
+            next_step=hint("Check your permissions:", ShellCommand(f"kubectl auth can-i --list{namespace}")),
         )
 
 
@@ -350,18 +393,5 @@ def _check_cluster(source: ObjectSource, objects: ObjectHistory, server: ObjectS
     if objects.uid and live and objects.uid != live:
         raise UsageError(
             f"the source ({source.name}) belongs to a different cluster than {server.cluster}",
-            next_step="Select the correct cluster with --kubeconfig FILE or --kube-context NAME. To restore objects "
-            "into a different cluster, specify `--from now`.",
+            next_step="Select the correct cluster with --kubeconfig FILE or --kube-context NAME.",
         )
-
-
-def _nothing_to_restore(message: str) -> SnapshotNotFound:
-    return SnapshotNotFound(
-        message,
-        next_step=hint(
-            "Check the spelling against the list of deleted objects:",
-            ShellCommand("etcd-dr objects list --deleted"),
-            "Or list the objects in an older snapshot:",
-            ShellCommand("etcd-dr objects list -n NAMESPACE --at TIME"),
-        ),
-    )

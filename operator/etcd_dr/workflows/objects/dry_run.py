@@ -176,7 +176,9 @@ class _ObjectComparison:
         requested_kinds = (*self.selection.kinds, *(kind for kind, _ in self.selection.names))
         is_controlled = stored.builtin_kind in ("Pod", "ReplicaSet") and stored.controller is not None
         is_generated = (
-            is_controlled or stored.builtin_kind == "Endpoints" or reason_to_skip(stored, has_selector=lambda *_: True)
+            is_controlled
+            or stored.builtin_kind in ("Endpoints", "Lease")
+            or reason_to_skip(stored, has_selector=lambda *_: True)
         )
         return bool(is_generated) and not any(matches_kind(kind, stored) for kind in requested_kinds)
 

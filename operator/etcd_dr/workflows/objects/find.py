@@ -31,6 +31,7 @@ from etcd_dr.domain.object_keys import (
 from etcd_dr.domain.objects.deletions import (
     CRD_RESOURCE,
     EPHEMERAL_RESOURCES,
+    UNTRACKED_RESOURCES,
     ObjectDeletion,
     RevisionTimes,
     estimate_revision_times,
@@ -38,6 +39,8 @@ from etcd_dr.domain.objects.deletions import (
     find_recent_deletions,
     index_parent_deletions,
 )
+from etcd_dr.domain.objects.helm import RECORD_PREFIX, ReleaseRecord
+from etcd_dr.domain.objects.rules import reason_to_skip
 from etcd_dr.domain.objects.selector import ObjectSelector
 from etcd_dr.domain.objects.stored import ObjectIdentity, StoredObject, is_cluster_marker, read_object
 from etcd_dr.errors import UsageError
@@ -258,6 +261,8 @@ class MatchedObjects:
     """The details of each object's deletion, keyed by its index in `objects`."""
     owned: frozenset[ObjectIdentity] = frozenset()
     """The objects that are included only because their owner was requested. They are restored only if missing."""
+    before_uninstall: tuple[ReleaseRecord, ...] = ()
+    """The earlier versions of the Helm records that `helm uninstall` modified, whether or not they are selected."""
 
 
 def find_live(database: ObjectDatabase, selection: ObjectSelector) -> MatchedObjects:
@@ -279,7 +284,16 @@ def find_deleted(history: ObjectHistory, selection: ObjectSelector) -> MatchedOb
     An object is included even if it has since been recreated. Raises RevisionUnavailable if etcd is compacted during
     the read.
     """
-    recent = find_recent_deletions(history.source.changes(), keys=history.keys).deletions
+    helm_writes: dict[bytes, int] = {}
+    helm_prefix = RECORD_PREFIX.encode()
+
+    def note_helm_writes() -> Iterator[KeyVersion]:
+        for change in history.source.changes():
+            if helm_prefix in change.key and change.value is not None:
+                helm_writes.setdefault(change.key, change.revision)
+            yield change
+
+    recent = find_recent_deletions(note_helm_writes(), keys=history.keys).deletions
     recent = {**recent, **_pending_deletions(history, recent)}
     # Dependents of a requested object can have any name, so they cannot be filtered by key.
     revisions = {
@@ -292,6 +306,8 @@ def find_deleted(history: ObjectHistory, selection: ObjectSelector) -> MatchedOb
     others: dict[bytes, StoredObject] = {}
     deletions: dict[int, ObjectDeletion] = {}
     for key, stored in history.at(revisions):
+        if _is_unrequested_ephemeral(stored, selection):
+            continue
         # If the deletion started before the available history, only the terminating state is known. An object that has
         # been terminating for that long is assumed to be deleted on purpose, unless it is requested by name.
         is_recent = not stored.is_terminating or recent[key].end_revision or selection.names
@@ -307,8 +323,35 @@ def find_deleted(history: ObjectHistory, selection: ObjectSelector) -> MatchedOb
         deletions[len(objects)] = replace(recent[key], deleted_with=recent[key].deleted_with or owner)
         objects.append(others[key])
     return MatchedObjects(
-        tuple(objects), tuple(prerequisites), deletions, frozenset(others[key].identity for key in owned)
+        tuple(objects),
+        tuple(prerequisites),
+        deletions,
+        frozenset(others[key].identity for key in owned),
+        tuple(_records_before_uninstall(history, helm_writes)),
     )
+
+
+def _is_unrequested_ephemeral(stored: StoredObject, selection: ObjectSelector) -> bool:
+    if stored.builtin_resource not in EPHEMERAL_RESOURCES:
+        return False
+    if (selection.names or selection.kinds) and selection.without_contents().matches(stored):
+        return False
+    return bool(stored.encrypted or reason_to_skip(stored, has_selector=lambda *_: True))
+
+
+def _records_before_uninstall(history: ObjectHistory, last_writes: Mapping[bytes, int]) -> Iterator[ReleaseRecord]:
+    revisions = last_writes
+    while revisions:
+        earlier = {}
+        for key, stored in history.at(revisions):
+            if (record := ReleaseRecord.of(stored)) is None:
+                continue
+            if record.is_uninstalled:
+                if stored.revision > history.source.compact_revision:
+                    earlier[key] = stored.revision - 1
+            elif stored.revision < last_writes[key]:
+                yield record
+        revisions = earlier
 
 
 def find_at(history: ObjectHistory, selection: ObjectSelector, revision: int) -> MatchedObjects:
@@ -372,7 +415,7 @@ def _pending_deletions(
         parsed_key = history.parse_key(key)
         if (
             parsed_key is None
-            or parsed_key.built_in_resource in EPHEMERAL_RESOURCES
+            or parsed_key.built_in_resource in UNTRACKED_RESOURCES
             or (key in deletions and not deletions[key].is_recreated)
         ):
             continue
@@ -474,4 +517,9 @@ def find_before_deletion(database: ObjectDatabase, selection: ObjectSelector) ->
         ]
         objects += dependents
         owned |= {stored.identity for stored in dependents}
-    return MatchedObjects(tuple(objects), (*live.prerequisites, *deleted.prerequisites), owned=frozenset(owned))
+    return MatchedObjects(
+        tuple(objects),
+        (*live.prerequisites, *deleted.prerequisites),
+        owned=frozenset(owned),
+        before_uninstall=deleted.before_uninstall,
+    )

@@ -16,6 +16,7 @@ from etcd_dr.domain.objects.blockers import ObjectBlocker, explain_recreated_pvc
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
 from etcd_dr.domain.objects.deletions import CRD_RESOURCE
 from etcd_dr.domain.objects.finished_tasks import completion_evidence
+from etcd_dr.domain.objects.load_balancers import describe_address_loss
 from etcd_dr.domain.objects.plan import ObjectAction, PlannedObject
 from etcd_dr.domain.objects.preparation import (
     VOLUME_NAME,
@@ -51,7 +52,7 @@ from etcd_dr.workflows.objects.dry_run import changes_if_recreated, dry_run_repl
 from etcd_dr.workflows.objects.find import MatchedObjects
 from etcd_dr.workflows.objects.service_addresses import ServiceAddresses
 
-_UNCOMPARED_KINDS = ("Pod", "ReplicaSet")
+_UNCOMPARED_KINDS = ("Lease", "Pod", "ReplicaSet")
 """Existing objects of these kinds are left unchanged, because their controller or node manages their state."""
 _REPLACEABLE_KINDS = (
     "ClusterRoleBinding",
@@ -173,6 +174,8 @@ class _ObjectPlanner:
                 planned = PlannedObject(stored, ObjectAction.REFUSED, error.message)
             if stored.builtin_kind == "Service" and RestoreApproval.NEW_ADDRESSES in self.options.allowed:
                 planned = replace(planned, allows_new_addresses=True)
+            if planned.creates_object and (loss := describe_address_loss(stored)):
+                planned = replace(planned, reason="; ".join(filter(None, (planned.reason, loss))))
             planned = replace(
                 planned, is_overwrite_requested=stored.identity in selected and self._should_revert(stored)
             )

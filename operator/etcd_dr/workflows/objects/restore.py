@@ -19,13 +19,12 @@ GitOps tool to restore objects at the same time, and an interrupted restore can 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
 
-from etcd_dr.domain.objects.blockers import SLOW_SERVER_HINT, ObjectBlocker
+from etcd_dr.domain.objects.blockers import SLOW_SERVER_HINT, FailedWebhook, ObjectBlocker, parse_webhook_failure
 from etcd_dr.domain.objects.plan import (
     ObjectAction,
     ObjectOutcome,
@@ -35,11 +34,9 @@ from etcd_dr.domain.objects.plan import (
     prerequisites_of,
     split_into_waves,
 )
-from etcd_dr.domain.objects.resources import ApiResource
 from etcd_dr.domain.objects.stored import ObjectIdentity
-from etcd_dr.domain.stale_state import WEBHOOK_KINDS
 from etcd_dr.domain.text import escape_unprintable, format_count, format_duration
-from etcd_dr.errors import ApiUnreachable, Cancelled, KubernetesError
+from etcd_dr.errors import ApiUnreachable, Cancelled
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.kubernetes import ObjectServer
@@ -49,38 +46,13 @@ from etcd_dr.workflows.objects.draft import RestoreDraft
 from etcd_dr.workflows.objects.find import MatchedObjects
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, plan_restore
 from etcd_dr.workflows.objects.recheck import watch_for_deletions
+from etcd_dr.workflows.objects.webhooks import webhook_failure_hint, webhooks_for
 from etcd_dr.workflows.objects.write import NamespaceTracker, ObjectRestorer, ObjectWriter, RestoreBlocked
 
 _ROUND_SECONDS = 2.0
 _NO_PROGRESS_TIMEOUT_SECONDS = 90.0
 _MAX_TIMEOUTS = 3
 _MAX_REPLANS = 3
-
-
-def _webhooks_for(resource: ApiResource, server: ObjectServer) -> tuple[str, ...]:
-    """Return the admission webhooks whose rules apply when an object of the given resource type is created.
-
-    Each webhook is named in the form CONFIGURATION/WEBHOOK. Webhook selectors are not evaluated, and configurations
-    that the user cannot read are skipped.
-    """
-    criteria = (("operations", "CREATE"), ("apiGroups", resource.group), ("resources", resource.plural))
-
-    def matches_rule(rule: Mapping[str, Any]) -> bool:
-        return all({"*", "*/*", value} & set(rule.get(name) or ()) for name, value in criteria)
-
-    names: list[str] = []
-    for kind in WEBHOOK_KINDS:
-        with suppress(KubernetesError):
-            configurations = server.resources().for_kind("admissionregistration.k8s.io", kind)
-            if configurations is None:
-                continue
-            for configuration in list(server.list(configurations)):
-                names += [
-                    f"{configuration['metadata']['name']}/{webhook['name']}"
-                    for webhook in configuration.get("webhooks") or ()
-                    if any(map(matches_rule, webhook.get("rules") or ()))
-                ]
-    return tuple(names)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +85,10 @@ def restore_objects(plan: Sequence[PlannedObject], *, ports: ObjectRestorePorts)
     return tuple(run.results[planned.identity] for planned in run.plan)
 
 
+def _namespace_of(planned: PlannedObject) -> str:
+    return planned.stored.name if planned.stored.builtin_kind == "Namespace" else planned.stored.namespace
+
+
 class _ObjectRestoreRun:
     """The state of one restore. Only the calling thread updates this state, while worker threads send the requests."""
 
@@ -140,7 +116,7 @@ class _ObjectRestoreRun:
             if all(planned.identity in self.calls.running for planned in waiting):
                 self._wait_for_call()
                 continue
-            if clock.monotonic() >= self._deadline:
+            if clock.monotonic() >= self._deadline or self._is_deadlocked(waiting):
                 if not self.calls.running:
                     break
                 self._wait_for_call()  # Running calls may still succeed. Start no new attempts, or the loop would never finish.
@@ -148,12 +124,33 @@ class _ObjectRestoreRun:
             self.ports.pause(_ROUND_SECONDS)
             self.namespaces.clear_blocked()
             self._run_round(waiting)
+        self._record_pending(waiting)
+        self._report_slow_requests()
+
+    def _failed_webhook(self, planned: PlannedObject) -> FailedWebhook | None:
+        return parse_webhook_failure(self._blockers.get(planned.identity, ObjectBlocker()).cause)
+
+    def _is_deadlocked(self, waiting: Sequence[PlannedObject]) -> bool:
+        """Return whether all objects wait for namespaces whose own webhooks prevent their creation."""
+        namespaces = set()
+        for planned in waiting:
+            # The conditions of a terminating namespace can quote a failure that has been fixed.
+            if planned.stored.builtin_kind == "Namespace" and not planned.is_awaiting_deletion:
+                failed = self._failed_webhook(planned)
+                if failed is not None and failed.namespace == planned.stored.name:
+                    namespaces.add(failed.namespace)
+        return all(_namespace_of(planned) in namespaces for planned in waiting)
+
+    def _record_pending(self, waiting: Sequence[PlannedObject]) -> None:
+        namespaces = set(map(_namespace_of, waiting))
+        failures = set(filter(None, map(self._failed_webhook, waiting)))
+        hints = {failed: webhook_failure_hint(failed, namespaces, self.ports.server) for failed in failures}
         for planned in waiting:
             blocker = self._blockers.get(planned.identity, ObjectBlocker())
+            failed = self._failed_webhook(planned)
             self.results[planned.identity] = ObjectRestoreResult(
-                planned, ObjectOutcome.PENDING, blocker.cause, next_step=blocker.next_step
+                planned, ObjectOutcome.PENDING, blocker.cause, next_step=hints[failed] if failed else blocker.next_step
             )
-        self._report_slow_requests()
 
     def drain_calls(self) -> None:
         """Wait for in-flight requests so that progress is reported accurately. Slow requests are not awaited."""
@@ -254,7 +251,7 @@ class _ObjectRestoreRun:
         server = self.ports.server
         first = self._slow[0]
         resource = server.resources().for_object(self._planned[first].stored)
-        webhooks = _webhooks_for(resource, server) if resource is not None else ()
+        webhooks = webhooks_for(resource, server) if resource is not None else ()
         more = f" and {format_count(len(self._slow) - 1, 'other object')}" if len(self._slow) > 1 else ""
         message = (
             f"Admission webhooks that may have caused the delay: {', '.join(webhooks)}"

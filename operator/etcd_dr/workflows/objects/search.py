@@ -63,6 +63,7 @@ class ObjectLookup:
     revision: int
     matches: MatchedObjects
     uid: str = ""
+    is_live: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +91,10 @@ class ObjectSearch:
             return self.choice.database(source.versions)
         return self.choice.history(source.versions)
 
+    def is_live(self, source: ObjectSource) -> bool:
+        """Return whether the source is the running cluster."""
+        return source is self.history.primary and not self.history.is_explicit
+
     def clusters_in(self, source: ObjectSource) -> Sequence[ObjectHistory]:
         """Return the selected Kubernetes cluster, or all clusters in the source if none is selected."""
         if isinstance(source, DatabaseSource):
@@ -108,7 +113,9 @@ class ObjectSearch:
                 objects = self.objects_in(source)
                 matches = find_at(objects, selection, readable_revision)
             headline = escape_unprintable(f"{source.name}, as of revision {revision}")
-            return ObjectLookup(headline, source.name, source.taken_at, revision, matches, objects.uid)
+            return ObjectLookup(
+                headline, source.name, source.taken_at, revision, matches, objects.uid, self.is_live(source)
+            )
 
         def read_compacted(candidate: ObjectSource | StoredSource) -> CompactedState[ObjectLookup] | None:
             if not selection.names:

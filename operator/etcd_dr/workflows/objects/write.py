@@ -24,7 +24,6 @@ from etcd_dr.domain.objects.blockers import (
     SLOW_SERVER_HINT,
     ObjectBlocker,
     diagnose_stuck_deletion,
-    webhook_failure_hint,
 )
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
 from etcd_dr.domain.objects.deletions import CRD_RESOURCE
@@ -167,7 +166,9 @@ class ObjectWriter:
             self._wait_until_served(stored)
         elif stored.builtin_kind == "PersistentVolumeClaim":
             unbound = self.bind(stored, created)
-        if resource.has_status and stored.body.is_json and stored.body.content.get("status"):
+        # The old status of these kinds would advertise a backend that may no longer exist.
+        restores_status = resource.has_status and stored.builtin_kind not in ("APIService", "Service")
+        if restores_status and stored.body.is_json and stored.body.content.get("status"):
             with_status = ObjectBody({**created, "status": stored.body.content["status"]})
             body = stored.with_body(with_status).encoded(api_version=resource.api_version)
             with suppress(*_REJECTION_ERRORS):
@@ -533,7 +534,7 @@ class ObjectRestorer:
         if isinstance(error, ApiUnreachable):
             if error.is_gone:
                 raise error
-            raise RestoreBlocked(message, webhook_failure_hint(message)) from error
+            raise RestoreBlocked(message) from error
         if "being terminated" in message or isinstance(error, ResourceMissing):
             raise RestoreBlocked(message) from error
         if isinstance(error, ResourceConflict):

@@ -12,7 +12,7 @@ from etcd_dr.domain.objects.blockers import (
     ObjectBlocker,
     diagnose_stuck_deletion,
     explain_recreated_pvc,
-    webhook_failure_hint,
+    parse_webhook_failure,
 )
 from etcd_dr.domain.objects.deletions import ObjectDeletion, RecentDeletions, find_recent_deletions
 from etcd_dr.domain.objects.inventory import (
@@ -173,15 +173,14 @@ def test_does_not_attribute_a_deletion_to_an_earlier_namespace_of_the_same_name(
     assert_deletion(history.deletion_of(CONFIG_MAP), last_good=created, end=deleted)
 
 
-def test_ignores_events_and_leases_but_not_a_custom_kind_called_event(history: WriteHistory) -> None:
+def test_ignores_events_but_not_a_custom_kind_called_event(history: WriteHistory) -> None:
     history.create(CONFIG_MAP)
     history.update(CONFIG_MAP)
     history.delete("Event")
-    history.delete("Lease")
     history.delete("Event", apiVersion="example.com/v1")
 
     key = b"/registry/example.com/events/shop/a"
-    assert history.find_deletions().deletions == {key: ObjectDeletion(key, 5, 4, end_revision=5)}
+    assert history.find_deletions().deletions == {key: ObjectDeletion(key, 4, 3, end_revision=4)}
 
 
 def test_deletion_time_comes_from_the_next_lease_renewal(history: WriteHistory) -> None:
@@ -422,8 +421,8 @@ def test_gives_a_hint_for_an_unreachable_webhook_but_not_for_a_denial() -> None:
     """The pods of an unreachable webhook may never return. A denial is not a reason to delete a webhook."""
     missing = 'Internal error occurred: failed calling webhook "policy.example.com": service "gone" not found'
 
-    assert "policy.example.com" in webhook_failure_hint(missing)
-    assert webhook_failure_hint('admission webhook "policy.example.com" denied the request') == ""
+    assert parse_webhook_failure(missing).name == "policy.example.com"
+    assert parse_webhook_failure('admission webhook "policy.example.com" denied the request') is None
 
 
 def test_suggested_patch_removes_only_one_finalizer() -> None:

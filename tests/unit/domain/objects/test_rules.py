@@ -43,7 +43,24 @@ TOKEN = {"type": "kubernetes.io/service-account-token", "annotations": {"kuberne
         pytest.param(stored_object("ConfigMap/kube-root-ca.crt"), True, id="the root CA ConfigMap"),
         pytest.param(stored_object("Secret/web-token-abcde", **TOKEN), True, id="a generated service account token"),
         pytest.param(stored_object("Endpoints/selects"), True, id="the endpoints of a Service with a selector"),
-        *[pytest.param(stored_object(kind), True, id=kind) for kind in ("Lease", "Node", "APIService")],
+        *[pytest.param(stored_object(kind), True, id=kind) for kind in ("Lease", "Node")],
+        pytest.param(
+            stored_object("APIService", labels={"kube-aggregator.kubernetes.io/automanaged": "true"}),
+            True,
+            id="the APIService of a CRD",
+        ),
+        pytest.param(owned_object("ConfigMap", "Pod"), True, id="the leader lock of a pod"),
+        pytest.param(
+            stored_object("IPAddress", labels={"ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"}),
+            True,
+            id="the IPAddress of a Service",
+        ),
+        pytest.param(stored_object("IPAddress"), False, id="a manually reserved IPAddress"),
+        pytest.param(stored_object("APIService"), False, id="the APIService of an add-on"),
+        pytest.param(
+            stored_object("Lease", annotations={"meta.helm.sh/release-name": "web"}), False, id="a Lease from a chart"
+        ),
+        pytest.param(owned_object("Secret", "Deployment"), False, id="a Secret of a Deployment"),
         pytest.param(stored_object("Pod"), False, id="a bare pod"),
         pytest.param(owned_object("ReplicaSet", "Deployment"), False, id="a ReplicaSet with rollout history"),
         pytest.param(owned_object("PersistentVolumeClaim", "StatefulSet"), False, id="a PVC of a StatefulSet"),

@@ -70,7 +70,7 @@ def open_data_directory(
                     f"{problem}, and there is no readable WAL",
                     subject=name,
                     next_step=hint(
-                        "Use another member's data directory, or choose a snapshot:",
+                        "Choose a snapshot for --from:",
                         ShellCommand("etcd-dr snapshot list"),
                     ),
                 )
