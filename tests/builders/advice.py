@@ -108,7 +108,7 @@ def _strings(value: object) -> Iterator[str]:
     if isinstance(value, str):
         yield value
     elif isinstance(value, dict):
-        yield from _strings(list(value.values()))
+        yield from _strings([item for key, item in value.items() if key != "plan"])
     elif isinstance(value, list):
         for item in value:
             yield from _strings(item)

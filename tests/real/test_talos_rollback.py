@@ -76,7 +76,7 @@ def test_advice_for_a_blank_machine_resolves_the_version_difference(talos_simula
     site = Site(talos_simulator(nodes=1), tmp_path)
     write_kubernetes_data(site.simulator)
     key = b"/registry/pods/kube-system/kube-apiserver-cp1"
-    site.simulator.put(key, cluster_objects({"cp1": "1.28.2"})[key])
+    site.simulator.put(key, cluster_objects({"cp1": "1.31.2"})[key])
     site.back_up()
     site.lose_everything()
     machine = new_node(site.simulator.add_blank_machine(), "talos-1")
@@ -85,7 +85,7 @@ def test_advice_for_a_blank_machine_resolves_the_version_difference(talos_simula
     [download] = hint_commands(advice)
     site.cli(*shlex.split(download)[1:])
     config = Path(re.findall(r"--machine-config ([^`]+)", advice)[0])
-    config.write_text(re.sub(r"(/kube[\w-]+):v[\d.]+", r"\1:v1.28.2", config.read_text()))
+    config.write_text(re.sub(r"(/kube[\w-]+):v[\d.]+", r"\1:v1.31.2", config.read_text()))
     result = site.restore(machine, "--machine-config", config)
 
     assert result.status == 0, result.err

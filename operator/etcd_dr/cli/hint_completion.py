@@ -22,6 +22,8 @@ from etcd_dr.errors import EtcdDrError, NothingPossible
 from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts
 from etcd_dr.redaction import REDACTED, redact_keys
 
+_DECRYPTING_COMMANDS = {"drill run", "snapshot verify", "snapshot download"}
+"""The commands that cannot do their job without the key. `restore` prompts for the key if it needs one."""
 _ENCRYPTION_FLAGS = {"--recipient", "--recipients-file", "--no-encryption"}
 _ETCDCTL_PATTERN = re.compile(r"(?<!\S)(?<! -- )etcdctl --endpoints=(?P<url>\S+)")
 """Matches an etcdctl command, unless it follows `kubectl exec POD --`."""
@@ -45,6 +47,8 @@ class HintCompleter:
     flags_by_command: Mapping[str, Sequence[str]] = field(default_factory=dict)
     has_configuration: bool = True
     """Whether a file or the environment may supply settings. If not, a required option gets a placeholder."""
+    lacks_identity: bool = False
+    """Whether the backups are known to be encrypted, and no identity is specified or configured."""
 
     def complete(self, text: str) -> str:
         parts = [
@@ -71,11 +75,13 @@ class HintCompleter:
         return {key: self._complete_value(key, value) for key, value in fields.items()}
 
     def _complete_value(self, key: str, value: object) -> object:
+        if key in ("labels", "plan"):  # Labels are the user's text, and a plan has a digest.
+            return value
         if isinstance(value, dict):
             return self.complete_document(value)
         if isinstance(value, list):
             return [self._complete_value(key, item) for item in value]
-        if not isinstance(value, str):
+        if not isinstance(value, str) or "etcd-dr " not in value:
             return value
         if key == "command":
             return self.complete_command(value)
@@ -97,6 +103,8 @@ class HintCompleter:
         missing = [option for option in self._options_for(name) if option.split()[0] not in excluded]
         if not self.has_configuration:
             missing += _placeholders(name, {*args, *(option.split()[0] for option in missing)})
+        if self.lacks_identity and name in _DECRYPTING_COMMANDS and "--identity" not in args:
+            missing.append("--identity KEYFILE")
         return " ".join([f"etcd-dr {name}", *missing]) + rest
 
     def _options_for(self, command: str) -> Iterator[str]:

@@ -20,7 +20,7 @@ import click
 
 from etcd_dr.cli.command import ProgramCall
 from etcd_dr.cli.global_options import GlobalOptions
-from etcd_dr.cli.hint_completion import HintCompleter
+from etcd_dr.cli.hint_completion import HintCompleter, has_configuration
 from etcd_dr.cli.output import (
     Document,
     LongDocument,
@@ -37,7 +37,7 @@ from etcd_dr.cli.process import STOP_WORDS, Process, read_user_input
 from etcd_dr.cli.progress import NoProgress, StoreFallbackPrinter, StoreRetryPrinter, create_progress
 from etcd_dr.config.variables import RESERVED_VARIABLES
 from etcd_dr.domain.text import escape_unprintable
-from etcd_dr.errors import Cancelled, UsageError
+from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.hints import hint
 from etcd_dr.linux import memfd_create
 
@@ -53,6 +53,8 @@ R = TypeVar("R")
 
 CONFIG_VARIABLE = "ETCD_DR_CONFIG"
 _PLANNING_COMMANDS = ("restore", "recover assess", "recover plan", "recover run")
+_VERBATIM_RESULTS = ("keys ", "objects ", "recover plan", "config show", "operator request")
+"""The commands whose JSON result has the user's data, a plan with a digest, or commands for another machine."""
 
 
 @dataclass(slots=True)
@@ -67,6 +69,7 @@ class _InvocationCache:
     printed_notes: set[str] = field(default_factory=set)
     selection_warnings: list[str] = field(default_factory=list)
     new_node_flags: Sequence[str] = ()
+    lacks_identity: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +84,7 @@ class Invocation:
         default_factory=dict, repr=False, compare=False
     )
     """The state of each store by cluster and store name, because a command can open its stores more than once."""
+    command_name: str = ""
     _cache: _InvocationCache = field(default_factory=_InvocationCache, repr=False, compare=False)
 
     def with_cluster(self, name: str) -> Invocation:
@@ -109,7 +113,13 @@ class Invocation:
             etcdctl_flags=self._etcdctl_flags(),
             has_endpoints_variable="ETCDCTL_ENDPOINTS" in self.environment,
             flags_by_command=dict.fromkeys(_PLANNING_COMMANDS, self._cache.new_node_flags),
+            has_configuration=has_configuration(self.process),
+            lacks_identity=self._cache.lacks_identity,
         )
+
+    def add_identity_to_hints(self) -> None:
+        """Record that the backups are encrypted, so that the commands that read them get a key or a placeholder."""
+        self._cache.lacks_identity = not self.configured_target(queries_members=False).encryption.identity_files
 
     def add_to_hints(self, ssh_nodes: Sequence[str]) -> None:
         self.options.ssh_node = list(ssh_nodes)
@@ -164,11 +174,9 @@ class Invocation:
     def _print_document(self, result: Document | LongDocument) -> None:
         screen = self.screen
         if not isinstance(result, LongDocument):
-            screen.write(
-                document_text(self.output, self._with_selection_warnings(result), ascii_only=screen.ascii_only)
-            )
+            screen.write(document_text(self.output, self._result_fields(result), ascii_only=screen.ascii_only))
             return
-        document = self._with_selection_warnings(result.document)
+        document = self._result_fields(result.document)
         items = map(document_fields, result.items)
         for chunk in document_chunks(
             self.output, document, result.key, items, ascii_only=screen.ascii_only, batch_size=result.batch_size
@@ -179,9 +187,12 @@ class Invocation:
         """Add warnings that the user has already seen to a JSON or YAML result."""
         self._cache.selection_warnings.extend(warnings)
 
-    def _with_selection_warnings(self, document: Document) -> Document:
+    def _result_fields(self, document: Document) -> Document:
+        fields = document_fields(document)
+        if not self.command_name.startswith(_VERBATIM_RESULTS):
+            fields = self.hints.complete_document(fields)
         warnings = self._cache.selection_warnings
-        return {**document_fields(document), "selection_warnings": warnings} if warnings else document
+        return {**fields, "selection_warnings": warnings} if warnings else fields
 
     def note(self, text: str) -> None:
         """Print progress or advice to standard error, unless --quiet is set.
@@ -486,8 +497,12 @@ def pass_invocation(handler: Callable[Concatenate[Invocation, P], R]) -> Callabl
     @wraps(handler)
     def call_with_invocation(*args: P.args, **values: P.kwargs) -> R:
         call: ProgramCall = click.get_current_context().obj
-        invocation = Invocation(call.options, call.process)
+        invocation = Invocation(call.options, call.process, command_name=call.command.name if call.command else "")
         with invocation.cleanup:
-            return handler(invocation, *args, **values)
+            try:
+                return handler(invocation, *args, **values)
+            except EtcdDrError as error:
+                invocation.hints.complete_error(error)
+                raise
 
     return call_with_invocation

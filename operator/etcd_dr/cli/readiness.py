@@ -80,8 +80,9 @@ def objectives(invocation: Invocation, *, drills: int) -> int:
     report = reading.objectives()
     recent_drills = reading.catalog.drills[:drills]
 
-    document = invocation.hints.complete_document(ObjectivesDocument.of(report, recent_drills).to_dict())
-    invocation.print_result(document, _objectives_page(invocation, report, recent_drills))
+    invocation.print_result(
+        ObjectivesDocument.of(report, recent_drills), _objectives_page(invocation, report, recent_drills)
+    )
     return report.status.exit_status
 
 
@@ -182,8 +183,9 @@ def readiness(invocation: Invocation) -> int:
         reading, differences, nodes, running=running, is_configured=is_configured(invocation, access.cluster)
     )
 
-    document = invocation.hints.complete_document(ReadinessDocument.of(readiness).to_dict())
-    invocation.print_result(document, _readiness_page(invocation, readiness))
+    if source is not None and source.is_encrypted:
+        invocation.add_identity_to_hints()
+    invocation.print_result(ReadinessDocument.of(readiness), _readiness_page(invocation, readiness))
     return readiness.verdict.exit_status
 
 

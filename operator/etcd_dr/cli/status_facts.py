@@ -174,6 +174,8 @@ def _check_readiness(
     source = state.catalog.newest_verified
     if source is None:
         return evaluate_store_readiness(state, is_configured=has_settings)
+    if source.is_encrypted:
+        selected.invocation.add_identity_to_hints()
 
     with DaemonThreadPool() as pool:
         nodes = pool.submit(_check_nodes, selected, context)

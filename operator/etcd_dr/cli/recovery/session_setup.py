@@ -241,6 +241,7 @@ def _add_flags_to_hints(state_dir_flags: Sequence[str], resume_flags: Sequence[s
     except EtcdDrError as error:
         all_flags = [*state_dir_flags, *resume_flags]
         flags_by_command = {"recover resume": all_flags, "recover abort": all_flags, "recover status": state_dir_flags}
+        flags_by_command["recover run"] = [*state_dir_flags, *({"--no-store-writes"} & set(resume_flags))]
         error.next_step = HintCompleter(flags_by_command=flags_by_command).complete(error.next_step)
         raise
 
