@@ -58,7 +58,7 @@ def choose_recommended_method(child: TerminalSession) -> str:
     [
         ("run", "standard input is not a terminal"),
         ("run --yes", "requires --plan"),
-        ("run --snapshot ab12 --allow-data-loss", "recover plan --snapshot ab12 --allow-data-loss -o json > plan.json"),
+        ("run --snapshot ab12 --allow-data-loss", "recover plan --snapshot ab12 --allow-data-loss -o json > NEW-FILE"),
         ("run --plan missing.json --yes", "cannot read the plan file"),
         ("run --method start --snapshot latest", "cannot be combined with a snapshot"),
         ("run --assume-lost m1 --assume-intact m1", "both lost and intact"),

@@ -127,7 +127,7 @@ def test_starts_a_member_after_the_printed_command_moves_its_data_back(make_driv
     data_dir = driver.data_dir("m1")
     (data_dir / "member").rename(data_dir / "before")
     message = assert_planning_fails(driver)
-    command = f"mv -- {data_dir}/before {data_dir}/member"
+    command = f"mv -n -- {data_dir}/before {data_dir}/member"
     assert "move the data back" in message
     assert command in message
     subprocess.run(command.split(), check=True)

@@ -31,6 +31,8 @@ def test_rolls_back_a_running_cluster_and_keeps_a_snapshot_of_the_discarded_data
     result = site.restore("latest", "--allow-data-loss", *access)
 
     assert result.status == 0, result.err
+    [report] = site.state.rglob("report.md")
+    assert f"etcd-dr snapshot download --store {site.store} --identity {site.key} " in report.read_text()
     site.assert_serves(b"/kept", members=3)
     assert {site.simulator.get(b"/kept", machine=machine) for machine in site.simulator.machines} == {SAVED_VALUE}
     _, safety, _ = site("snapshot", "list", "-o", "json").document["snapshots"]

@@ -12,6 +12,10 @@ from builders.command_line import CommandLine
 from builders.file_writes import overwritten_files
 from etcd_dr.cli.command_table import RUNNABLE_COMMANDS
 from etcd_dr.cli.hint_completion import HintCompleter
+from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
+from etcd_dr.domain.recovery.node_checks import describe_unmet_needs
+from fakes.etcd import snapshot_file
+from fakes.etcd_database import EtcdDatabase
 
 OPTIONS = {"cluster": "prod", "store": "/b", "ssh_node": "cp1", "identity": "key", "recipient": "age1x"}
 
@@ -97,3 +101,27 @@ def test_every_command_is_completed_with_the_options_that_it_needs(options: dict
         lines = [completer.complete_command(f"etcd-dr {name}{required}") for required in ("", " 1", " --to 1")]
         assert [] in [advice_problems(line, run) for line in lines], lines[0]
         assert completer.complete_command(lines[0]) == lines[0]
+
+
+@pytest.mark.parametrize("command", [["status"], ["status", "readiness"]])
+def test_drill_of_an_encrypted_store_gets_a_placeholder_for_the_key(tmp_path: Path, command: list[str]) -> None:
+    cli = CommandLine(tmp_path, {"ETCD_DR_STORE": str(tmp_path / "store")})
+    cli("config", "keygen", "--to", tmp_path / "key")
+    recipient = cli("config", "keygen", "--show-public-key", tmp_path / "key").out.strip()
+    (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.with_keys(3).to_bytes()))
+    cli("snapshot", "import", tmp_path / "etcd.db", "--recipient", recipient)
+
+    assert "etcd-dr drill run --identity KEYFILE" in cli(*command, "-o", "json").out
+    assert "KEYFILE" not in cli(*command, "-o", "json", "--identity", tmp_path / "key").out
+
+
+def test_labels_and_plans_in_a_result_are_not_completed() -> None:
+    fields = {"labels": {"command": "etcd-dr restore"}, "plan": {"because": ["Run:\n  etcd-dr restore"]}}
+
+    assert HintCompleter(OPTIONS).complete_document(fields) == fields
+
+
+def test_directory_with_a_space_is_one_argument() -> None:
+    [check] = describe_unmet_needs(NodeReport(name="cp1"), UnmetNeeds(directories=("/mnt/etcd data",)))
+
+    assert "findmnt -T '/mnt/etcd data'" in check.next_step

@@ -96,8 +96,8 @@ COMMAND_MENTION = re.compile(
     r"(?:(?P<code>`|\$ )|: |, |\(|^)(?:kubectl )?etcd-dr (?P<words>[^`\n;|()\"\\]+)", re.MULTILINE
 )
 COMMAND_LINE = re.compile(rf"etcd-dr (?:{'|'.join(subcommands_of(''))})(?![\w:])")
-NOT_COMMAND_LINES = {"etcd-dr recover \0 \0", r"etcd-dr recover (resume|abort) [\w-]+"}
-"""A command with a variable subcommand, and a pattern."""
+NOT_COMMAND_LINE = re.compile(r"etcd-dr \w+ (\(|\0 \0$)")
+"""Matches a regular expression, and a command with a variable subcommand."""
 DOCS_COMMAND = re.compile(r"etcd-dr docs (?![A-Z]+\b)([\w/-]+)(?=[\"`,.);{]| \|)")
 OPTION = re.compile(r"--[a-z][a-z-]*")
 METRIC = re.compile(r"\betcd_dr_[a-z_]+[a-z]\b")
@@ -208,7 +208,7 @@ def test_parser_accepts_every_suggested_command() -> None:
         for path in SOURCES
         if "etcd-dr " in path.read_text()
         for text in string_literals(path)
-        if COMMAND_LINE.match(text) and text not in NOT_COMMAND_LINES
+        if COMMAND_LINE.match(text) and not NOT_COMMAND_LINE.match(text)
     }
     assert len(errors) > 100
     assert {location: error for location, error in errors.items() if error} == {}

@@ -174,7 +174,7 @@ def test_suggests_moving_data_back_instead_of_restoring_an_older_snapshot(planni
     assert not result.assessment.access_problem
     assert result.recommended is None
     error = result.expect_planning_error()
-    assert f"mv -- {MOVED_DATA_PATH} /var/lib/etcd/member" in error.next_step
+    assert f"mv -n -- {MOVED_DATA_PATH} /var/lib/etcd/member" in error.next_step
 
 
 def test_restores_on_request_despite_moved_data(planning: PlanningHarness) -> None:
@@ -223,7 +223,7 @@ def test_empty_cluster_next_to_moved_data_is_a_data_conflict(planning: PlanningH
     assert not result.assessment.access_problem
     assert result.recommended is None
     error = result.expect_planning_error()
-    assert f"mv -- {MOVED_DATA_PATH} /var/lib/etcd/member" in error.next_step
+    assert f"mv -n -- {MOVED_DATA_PATH} /var/lib/etcd/member" in error.next_step
 
 
 def test_suggests_resuming_the_interrupted_recovery_that_moved_the_data(planning: PlanningHarness) -> None:

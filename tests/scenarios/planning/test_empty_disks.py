@@ -187,7 +187,7 @@ def test_does_not_recommend_starting_a_survivor_with_two_emptied_members(plannin
     assert result.recommended is None
 
     error = result.expect_planning_error()
-    assert "To keep the data on cp3, use --method rebuild --member cp3" in error.next_step
+    assert "To keep the data on cp3, run:\n  etcd-dr recover run --method rebuild --member cp3" in error.next_step
     assert suggested_commands(error) == [
         "etcd-dr recover plan --method rebuild --member cp3",
         "etcd-dr recover plan --method start",

@@ -341,7 +341,7 @@ def test_does_not_recommend_a_restore_if_volumes_cannot_be_listed(
     assert result.recommended is None
     error = result.expect_planning_error()
     assert_contains_in_order(
-        error.next_step, f"--snapshot {snapshot_id}", "kubectl get persistentvolumes", "kubectl create clusterrole"
+        error.next_step, f"--snapshot {snapshot_id}", "kubectl get persistentvolumes", "pod-support/permissions"
     )
 
 

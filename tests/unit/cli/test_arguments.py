@@ -89,7 +89,7 @@ EXPECTED_HINTS = {
     "snapshot save -o x.db": "etcd-dr snapshot save FILE",
     "snapshot prune --host x": "--cluster NAME",
     "report --target x": "--to DIRECTORY",
-    "recover plan -o plan.json": "-o json > FILE",
+    "recover plan -o plan.json": "-o json > NEW-FILE",
     "keygen -t ed25519": "--signing",
     "snapshots --password-file x --endpoints http://a:1": "--identity FILE",
 }

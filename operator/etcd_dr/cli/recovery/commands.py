@@ -67,7 +67,7 @@ from etcd_dr.domain.recovery.journal import (
     parse_plan_file,
     plan_document,
 )
-from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice
+from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice, unattended_recovery_hint
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.source_choice import format_restore_point_flags
 from etcd_dr.domain.recovery.steps import CheckMachines
@@ -217,7 +217,7 @@ def plan(invocation: Invocation, *, plan_flags: RecoveryPlanOptions, verbose: bo
       etcd-dr recover plan
 
       # Save a plan that rebuilds the cluster from the member cp1
-      etcd-dr recover plan --method rebuild --member cp1 -o json > plan.json
+      etcd-dr recover plan --method rebuild --member cp1 -o json > NEW-FILE
     """
     choice = parse_plan_choice(plan_flags, now=datetime.now(UTC))
     with open_session(invocation, nodes=NodeSearch.OPTIONAL, new_nodes=plan_flags.new_node) as session:
@@ -239,11 +239,7 @@ def plan(invocation: Invocation, *, plan_flags: RecoveryPlanOptions, verbose: bo
         )
         if verbose:
             methods += ["", candidate_page(overview.candidates, paste=invocation.hints, already_shown=already_shown)]
-            next_step = hint(
-                "Nothing was changed. To run this recovery without prompts, save the plan and run it:",
-                ShellCommand(f"etcd-dr recover plan{flags} -o json > plan.json"),
-                ShellCommand("etcd-dr recover run --plan plan.json --yes"),
-            )
+            next_step = f"Nothing was changed. {unattended_recovery_hint(flags)}"
         page = assessment_page(overview.assessment, overview.lock, methods=methods, verbose=verbose)
         if invocation.output is not OutputFormat.TABLE:
             # A plan file cannot have additional keys. It has these warnings among the reasons of the chosen method.
@@ -305,10 +301,11 @@ def run_recovery(
             next_step="Remove those options, or pass them to `etcd-dr recover plan` when you create the plan.",
         )
     if recovery_plan is None and yes:
-        raise UsageError("--yes requires --plan", next_step=_create_plan_hint(choice))
+        raise UsageError("--yes requires --plan", next_step=unattended_recovery_hint(choice.flags))
     if not yes and not invocation.stdin.isatty():
         raise UsageError(
-            "a recovery must be confirmed, but standard input is not a terminal", next_step=_create_plan_hint(choice)
+            "a recovery must be confirmed, but standard input is not a terminal",
+            next_step=unattended_recovery_hint(choice.flags),
         )
     with open_session(
         invocation,
@@ -337,15 +334,6 @@ def run_recovery(
             print_outcome(invocation, session, result, is_loss_shown=not yes, verbose=verbose)
         else:
             invocation.note("No recovery is needed.")
-
-
-def _create_plan_hint(choice: RecoveryChoice) -> str:
-    return hint(
-        "Create a plan and review it:",
-        ShellCommand(f"etcd-dr recover plan{choice.flags} -o json > plan.json"),
-        "Then run the plan:",
-        ShellCommand("etcd-dr recover run --plan plan.json --yes"),
-    )
 
 
 def _resume_flags(force_unlock: bool, trust_unsigned: Sequence[str] | None) -> list[str]:
@@ -587,5 +575,5 @@ def _read_plan(path: Path) -> Plan:
         raise FileUnreadable(
             f"cannot read the plan file: {(error.strerror or str(error)).lower()}",
             subject=str(path),
-            next_step=hint("To create a plan file, run:", ShellCommand("etcd-dr recover plan -o json > plan.json")),
+            next_step=hint("To create a plan file, run:", ShellCommand("etcd-dr recover plan -o json > NEW-FILE")),
         ) from error

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from enum import Enum, auto
+from functools import partial
 from pathlib import Path
 
 from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
@@ -16,7 +17,7 @@ from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
 from etcd_dr.cli.progress import create_progress
-from etcd_dr.cli.recovery.planned_nodes import with_planned_nodes
+from etcd_dr.cli.recovery.planned_nodes import complete_report_command, with_planned_nodes
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.plan import Plan
@@ -126,6 +127,7 @@ def open_session(
             no_store_writes=no_store_writes or store is None,
             author=whoami(),
             complete_commands=invocation.hints.complete,
+            complete_report_command=partial(complete_report_command, invocation),
             warn=invocation.warn,
             unselected_stores=unselected,
         )

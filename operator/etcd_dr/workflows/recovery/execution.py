@@ -145,6 +145,7 @@ class RecoveryPorts:
             resumed from another machine.
         unselected_stores: The cluster's other stores, if the user selected one. No data is restored from them.
         warn: Prints a warning for the user.
+        complete_report_command: Adds options to a command in the report of a plan that has finished.
     """
 
     tools: RecoveryStepDependencies
@@ -165,6 +166,7 @@ class RecoveryPorts:
     limits: RecoveryLimits = field(default_factory=RecoveryLimits)
     unselected_stores: tuple[Archive, ...] = ()
     warn: Callable[[str], None] = lambda _: None
+    complete_report_command: Callable[[Plan, str], str] = lambda _, command: command
 
     @property
     def context(self) -> Context:

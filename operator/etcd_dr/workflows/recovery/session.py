@@ -257,6 +257,7 @@ class RecoverySession:
         control_plane: The nodes, or None if they are not configured or are controlled through Talos.
         author: The name that is recorded in new plans.
         complete_commands: Adds options to the etcd-dr commands in a text, so that the user can paste them.
+        complete_report_command: Adds options to a command in the report of a plan that has finished.
         warn: Prints a warning for the user.
         node_error: The error from node discovery, if it failed.
         unselected_stores: The cluster's other stores, if the user selected one with `--store`.
@@ -272,6 +273,7 @@ class RecoverySession:
     no_store_writes: bool = False
     author: str = ""
     complete_commands: Callable[[str], str] = str
+    complete_report_command: Callable[[Plan, str], str] = lambda _, command: command
     warn: Callable[[str], None] = lambda _: None
     node_error: EtcdDrError | None = None
     unselected_stores: tuple[Archive, ...] = ()
@@ -682,7 +684,13 @@ class RecoverySession:
         `trust_unsigned` lists full recovery IDs. Records of these recoveries are accepted without a trusted signature.
         """
         dependencies = self.dependencies.for_execution(self, trust_unsigned=trust_unsigned)
-        return replace(dependencies, confirm_manual_step=confirm_manual_step, on_wait=on_wait, warn=self.warn)
+        return replace(
+            dependencies,
+            confirm_manual_step=confirm_manual_step,
+            on_wait=on_wait,
+            warn=self.warn,
+            complete_report_command=self.complete_report_command,
+        )
 
     def toolset(self) -> BackupCheckDependencies:
         return self.dependencies.toolset(self)
