@@ -640,8 +640,8 @@ def _wrong_store_warnings(assessment: Assessment) -> tuple[str, ...]:
         hint(
             m.evidence[-1],
             "The store does not match the data on the members and may belong to a different cluster. Check the "
-            "store location and the cluster name in the configuration. If both are correct, specify --method "
-            "restore to restore from the store.",
+            "store location and the cluster name in the configuration. If both are correct, run:",
+            ShellCommand("etcd-dr recover run --method restore"),
         )
         for m in assessment.foreign_members
     )
