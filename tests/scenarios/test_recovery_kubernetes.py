@@ -160,7 +160,7 @@ def test_advice_for_lost_machines_is_to_delete_and_replace_them(planning: Planni
 
     advice = "\n".join(plan.afterwards)
     assert plan.method is RecoveryMethod.REBUILD
-    assert "cp2, cp3 (declared permanently lost)" in advice
+    assert "lost machine (cp2, cp3)" in advice
     assert advice.index("Never start etcd with its old data") < advice.index("delete node") < advice.index("--new-node")
     assert "reachable again" not in advice
     assert "restore point" not in advice

@@ -17,11 +17,9 @@ import re
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
-from shlex import quote
 
 from etcd_dr.domain.layout import FORMAT_VERSION
 from etcd_dr.errors import StoreUnreachable
-from etcd_dr.hints import ShellCommand, hint
 
 SERVICE_STATE_DIRECTORY = Path("/var/lib/etcd-dr-operator")
 """The state directory of the systemd unit, which cannot write to a home directory."""
@@ -94,10 +92,9 @@ class MountGuard:
         return StoreUnreachable(
             message,
             subject=f"file://{self._root}",
-            next_step=hint(
-                "Mount the store's file system again. If you replaced it on purpose, confirm the new directory instead:",
-                ShellCommand(f"touch {quote(str(self._root / _CONFIRMATION_NAME))}"),
-            ),
+            # The confirmation is left to the manual. Pasted into an empty mount point, it would start a new store there.
+            next_step="Mount the store's file system again. If you replaced it on purpose, see "
+            "`etcd-dr docs if-the-share-is-unmounted`.",
         )
 
 

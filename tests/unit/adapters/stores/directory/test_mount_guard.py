@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -72,8 +71,9 @@ def test_later_process_rejects_the_mount_point_until_it_is_confirmed(root: Path,
     with pytest.raises(StoreUnreachable) as raised:
         open_and_write(root, is_operator=is_operator)
 
-    subprocess.run(["sh", "-c", *hint_commands(raised.value.next_step)], check=True)
+    (root / ".etcd-dr-store").touch()
 
+    assert hint_commands(raised.value.next_step) == []
     assert [entry.key for entry in open_and_write(root).list("")] == [KEY]
 
 
