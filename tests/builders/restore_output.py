@@ -16,6 +16,7 @@ import pytest
 
 from builders.planning_result import PlanningResult
 from builders.repetition import repeated_statements
+from builders.terminal import screen_text
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
@@ -39,19 +40,12 @@ Reassess = Callable[[RecoveryChoice], PlanningResult]
 """Assesses the cluster with the member states that the user has declared."""
 MAX_LINES = 50
 MAX_NEXT_STEP_LINES = 10
-_TERMINAL_CONTROL = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
-_WAIT_NOTICE = re.compile(r"^still waiting after .*\n", re.MULTILINE)
-_PROGRESS_BAR = re.compile(r"\x1b\[\?25l.*?\x1b\[1A\x1b\[2K", re.DOTALL)
-
-
-def visible_text(output: str) -> str:
-    """Return what remains on a terminal, which has no colors and no progress bars."""
-    return _TERMINAL_CONTROL.sub("", _PROGRESS_BAR.sub("", output)).replace("\r", "")
+_WAIT_NOTICE = re.compile(r"^still waiting.*\n", re.MULTILINE)
 
 
 def assert_concise(output: str, *, max_lines: int = MAX_LINES) -> None:
     """Assert that the output of a complete recovery is short and has no repetition. Lines must not be wrapped."""
-    text = _WAIT_NOTICE.sub("", visible_text(output))  # The number of these lines depends on the machine's speed.
+    text = _WAIT_NOTICE.sub("", screen_text(output))  # The number of these lines depends on the machine's speed.
     next_steps = text.partition("Remaining manual steps")[2]
     assert repeated_statements(text) == [], text
     assert len(text.splitlines()) <= max_lines, text

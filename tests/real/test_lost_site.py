@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from builders.restore_output import visible_text
 from etcd_dr.hints import hint_commands
 from real.kubeadm import hardening
 from real.kubeadm.cluster import IGNORED_PREFLIGHT_ERRORS
@@ -87,7 +86,7 @@ def test_rebuilds_a_lost_site_and_joins_a_worker_by_the_printed_commands(
 
     assert restore_commands_in_status(site, user) == []
     site.assert_same_cluster({"cp1": "cp1"})
-    screen = " ".join(visible_text(result.output).replace("\\\n", "").split())
+    screen = " ".join(result.output.replace("\\\n", "").split())
     assert "would block new workers" in screen.partition("plan digest")[0]
     assert [command for command in (*prepare_join, *restore_webhook) if command not in screen] == []
     hardening.assert_still_hardened(site, screen)

@@ -7,7 +7,6 @@ import shutil
 
 import pytest
 
-from builders.restore_output import visible_text
 from real.kubeadm import addons
 from real.kubeadm.applications import Applications
 from real.kubeadm.machines import wait_for
@@ -34,7 +33,7 @@ def test_restore_does_not_harm_what_has_changed(make_site, stock_program):
     restore = f"restore {snapshot} --allow-data-loss"
 
     # An abort returns to the newer state.
-    screen = " ".join(visible_text(kill(user, restore, at="verify-cluster")).split())
+    screen = " ".join(kill(user, restore, at="verify-cluster").split())
     for name in ("pv/orders", "cronjobs/billing", "statefulsets/db", "nodes/cp2", "nodes/worker2", "nodes/worker "):
         assert name in screen
     succeed(user, "recover abort --yes")

@@ -21,7 +21,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
@@ -38,7 +38,6 @@ STOP_GRACE_SECONDS = 1.5
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_WORDS = ("q", "quit", "stop", "n", "no")
 """Responses that cancel a prompt, unless they are among the prompt's choices."""
-_SHOW_CURSOR = "\x1b[?25h"
 _WAKE_SIGNAL = signal.SIGURG
 _FIRST_WAKE_RETRY_SECONDS = 0.05
 _WAKE_RETRY_SECONDS = 1.0
@@ -151,14 +150,6 @@ class StopHandler:
 
 def cancellation_error(signal_name: str) -> Cancelled:
     return Cancelled(f"the operation was canceled ({signal_name or signal.SIGINT.name})")
-
-
-def show_cursor(stream: TextIO) -> None:
-    """Show the terminal cursor, which a progress bar may have hidden."""
-    with suppress(OSError, ValueError):
-        if stream.isatty() and os.environ.get("TERM", "dumb") != "dumb":
-            stream.write(_SHOW_CURSOR)
-            stream.flush()
 
 
 @contextmanager

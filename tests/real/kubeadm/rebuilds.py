@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from builders.restore_output import visible_text
 from real.kubeadm.production import ProductionSite
 from real.kubeadm.sites import CREDENTIALS, RELEASE, STORE_FLAG
 from real.kubeadm.user import Transcript, User
@@ -52,7 +51,7 @@ def dry_run(user: User, flags: str = "") -> str:
     """Return the output of a dry run that has passed, possibly with warnings."""
     result = run(user, f"restore {flags} --dry-run")
     assert result.status in (0, 1), result.output
-    return " ".join(visible_text(result.output).split())
+    return " ".join(result.output.split())
 
 
 def run_until_killed(user: User, command: str, *, at: str = "", signal: str = "SIGKILL") -> Transcript:

@@ -6,11 +6,15 @@ import socket
 
 import pytest
 import urllib3
+from botocore.exceptions import ResponseStreamingError
 from kubernetes.client import Configuration
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.transport import KubernetesLogin
 from etcd_dr.adapters.network_errors import describe_network_error
+from etcd_dr.adapters.stores.azure import failures as azure_failures
+from etcd_dr.adapters.stores.gcs import failures as gcs_failures
+from etcd_dr.adapters.stores.s3 import failures as s3_failures
 from etcd_dr.errors import ApiUnreachable
 
 POOL = urllib3.HTTPSConnectionPool("127.0.0.1", 6443)
@@ -32,6 +36,16 @@ RESET = ConnectionResetError(104, "Connection reset by peer")
 )
 def test_describes_the_cause(error: Exception, description: str | None) -> None:
     assert describe_network_error(error) == description
+
+
+def test_stores_report_a_truncated_download_in_plain_words() -> None:
+    cause = urllib3.exceptions.IncompleteRead(2, 7)
+    error = urllib3.exceptions.ProtocolError(f"Connection broken: {cause!r}", cause)
+    expected = "the connection was closed before the response was complete"
+
+    assert azure_failures.describe_cause(error) == expected
+    assert expected in gcs_failures.translate_error(error, bucket="b", key="k", endpoint="http://127.0.0.1").message
+    assert s3_failures._classify_exception(ResponseStreamingError(error=error))[1]["reason"] == expected
 
 
 @pytest.mark.parametrize(

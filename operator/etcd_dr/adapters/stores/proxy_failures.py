@@ -7,12 +7,13 @@ a 403 from the proxy says nothing about the bucket's permissions.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from urllib3.exceptions import ProxyError
 
+from etcd_dr.adapters.network_errors import wrapped_errors
 from etcd_dr.errors import StoreError, StoreMisconfigured, StoreUnreachable
 from etcd_dr.hints import hint
 
@@ -78,7 +79,7 @@ def check_proxy_response(
 
 def check_proxy_error(error: BaseException, *, proxy: str, url: str) -> ProxyFailure | None:
     """Return the failure if an error means that the proxy is unreachable or refused to open a tunnel."""
-    causes = list(_causes(error))
+    causes = list(wrapped_errors(error))
     for cause in causes:
         if match := _TUNNEL_FAILURE.search(str(cause)):
             problem = f"the proxy refused the CONNECT request (HTTP {match[1]})"
@@ -91,16 +92,4 @@ def check_proxy_error(error: BaseException, *, proxy: str, url: str) -> ProxyFai
 
 def find_proxy_failure(error: BaseException) -> ProxyFailure | None:
     """Return the ProxyFailure that an SDK has wrapped in `error`, if any."""
-    return next((cause for cause in _causes(error) if isinstance(cause, ProxyFailure)), None)
-
-
-def _causes(error: BaseException | None) -> Iterator[BaseException]:
-    while error is not None:
-        yield error
-        candidates = (
-            getattr(error, "inner_exception", None),
-            getattr(error, "reason", None),
-            error.__cause__,
-            *error.args,
-        )
-        error = next((candidate for candidate in candidates if isinstance(candidate, BaseException)), None)
+    return next((cause for cause in wrapped_errors(error) if isinstance(cause, ProxyFailure)), None)

@@ -12,6 +12,7 @@ from azure.core.exceptions import AzureError, ClientAuthenticationError, Deseria
 from urllib3.exceptions import HTTPError
 
 from etcd_dr.adapters.connection_diagnosis import classify_tls_error
+from etcd_dr.adapters.network_errors import describe_network_error
 from etcd_dr.adapters.stores.azure.commands import REHYDRATE_COMMAND, REHYDRATE_TEXT, format_blob_options
 from etcd_dr.adapters.stores.azure.credentials import SECRET_VARIABLES, AccountAccess
 from etcd_dr.adapters.stores.errors import object_exists_error, object_replaced_error
@@ -180,7 +181,14 @@ def describe_cause(error: Exception) -> str:
         managed = [line for line in failures if line.startswith("ManagedIdentity")]
         return _summarize((rejections or managed or failures or [str(error)])[-1])
     *_, root = _causes(error)
-    return _summarize(str(getattr(root, "verify_message", None) or getattr(root, "strerror", None) or root))
+    return _summarize(
+        str(
+            getattr(root, "verify_message", None)
+            or getattr(root, "strerror", None)
+            or describe_network_error(root)
+            or root
+        )
+    )
 
 
 def _classify(error: Exception, *, status: int, code: str) -> _Explanation:

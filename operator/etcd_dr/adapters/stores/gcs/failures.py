@@ -14,6 +14,7 @@ from google.cloud.storage.exceptions import DataCorruption, InvalidResponse
 from requests import RequestException, Response
 from urllib3.exceptions import HTTPError, NewConnectionError
 
+from etcd_dr.adapters.network_errors import describe_network_error
 from etcd_dr.adapters.stores.errors import object_exists_error
 from etcd_dr.adapters.stores.proxy_failures import find_proxy_failure
 from etcd_dr.errors import (
@@ -171,7 +172,9 @@ def _classify_exception(causes: list[BaseException], endpoint: str) -> GcsFailur
 
 def _classify_network_error(causes: list[BaseException], endpoint: str) -> GcsFailure:
     root = causes[-1]
-    reason = _sanitize(getattr(root, "verify_message", None) or getattr(root, "strerror", None) or root)
+    reason = _sanitize(
+        getattr(root, "verify_message", None) or getattr(root, "strerror", None) or describe_network_error(root) or root
+    )
     for cause in causes:  # the request may have been for the token service
         if isinstance(cause, RequestException) and (origin := _ORIGIN.match(getattr(cause.request, "url", ""))):
             endpoint = origin[0]

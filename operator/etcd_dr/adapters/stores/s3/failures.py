@@ -23,10 +23,12 @@ from botocore.exceptions import (
     ConfigParseError,
     EndpointConnectionError,
     ProxyConnectionError,
+    ResponseStreamingError,
 )
 from botocore.parsers import ResponseParserError
 from urllib3.exceptions import HTTPError
 
+from etcd_dr.adapters.network_errors import describe_network_error
 from etcd_dr.adapters.stores.proxy_failures import find_proxy_failure
 from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.domain.timestamps import format_rfc3339_exact
@@ -524,6 +526,8 @@ def _classify_response(
 def _classify_exception(error: BaseException) -> tuple[S3ErrorMapping, dict[str, str], S3ErrorContext]:
     name = type(error).__name__
     reason = _shorten_to_one_line(error) or name
+    if isinstance(error, ResponseStreamingError | HTTPError):  # the default message quotes urllib3
+        reason = _shorten_to_one_line(describe_network_error(error) or reason)
     if isinstance(error, ProxyConnectionError):  # the default message omits the proxy's response
         reason = _shorten_to_one_line(f"{error}, {error.kwargs['error']}")
     if isinstance(error, EndpointConnectionError):  # the default message has the full URL but no cause
