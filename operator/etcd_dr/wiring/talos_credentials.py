@@ -22,7 +22,7 @@ from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, EtcdError, ManifestInvalid, NothingPossible, StoreError
-from etcd_dr.hints import hint
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import talos_nodes
 from etcd_dr.wiring.toolset import make_decoder
@@ -34,9 +34,10 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 if TYPE_CHECKING:
     from etcd_dr.adapters.talos.talosconfig import TalosContext
 
-_TALOSCONFIG_HINT = (
-    "Specify a valid talosconfig that has the os:admin role with --talosconfig FILE. If you have none, specify the "
-    "configuration of a control-plane node with --machine-config FILE."
+_TALOSCONFIG_HINT = hint(
+    "Specify a valid talosconfig that has the os:admin role:",
+    ShellCommand("etcd-dr restore --talosconfig FILE"),
+    "If you have none, specify the configuration of a control-plane node with --machine-config FILE.",
 )
 
 

@@ -72,7 +72,7 @@ def test_crash_looping_member_must_be_stopped_first(planning: PlanningHarness) -
     assert not result.other_problems
     assert result.recommended is None
     error = result.expect_planning_error()
-    assert "mv /etc/kubernetes/manifests/etcd.yaml" in error.next_step
+    assert "mv --backup=numbered /etc/kubernetes/manifests/etcd.yaml" in error.next_step
 
 
 def test_unresponsive_survivor_that_is_still_writing_must_be_stopped_first(planning: PlanningHarness) -> None:
@@ -94,7 +94,7 @@ def test_unresponsive_survivor_that_is_still_writing_must_be_stopped_first(plann
 
     assert any("cp3" in reason for reason in result.candidate(RecoveryMethod.RESTORE).reasons)
     rebuild = result.candidate(RecoveryMethod.REBUILD)
-    assert "mv /etc/kubernetes/manifests/etcd.yaml" in rebuild.manual_steps[0]
+    assert "mv --backup=numbered /etc/kubernetes/manifests/etcd.yaml" in rebuild.manual_steps[0]
     error = result.expect_planning_error()
     assert "\nManual step: Stop etcd on cp3:\n  mv " in error.next_step
 

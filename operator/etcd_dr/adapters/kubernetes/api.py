@@ -63,8 +63,6 @@ _PERMISSIONS_HINT = hint(
 _UNAVAILABLE_HINT = hint(
     "Check whether the API server is ready:",
     ShellCommand("kubectl get --raw /readyz"),
-    "Taking a snapshot does not require the API server. To take a snapshot, run:",
-    ShellCommand("etcd-dr snapshot save"),
 )
 _SLOW_REQUEST_HINT = hint(
     "Check for slow admission webhooks:",

@@ -241,10 +241,11 @@ def _check_node(talos: TalosReport, step: steps.TalosPreflight, execution: Recov
         raise NodeFault(
             f"the node has machine type {talos.machine_type.value}, but a recovery requires controlplane",
             subject=name,
-            next_step=hint(
-                "If this node is a worker, remove it from the list of nodes to recover.",
-                "On a node of type init, Talos would ignore the snapshot and bootstrap an empty cluster. For such a "
-                "node, change machine.type from init to controlplane with this command, then reboot the node:",
+            next_step="Remove this worker from the list of nodes to recover."
+            if talos.machine_type.value == "worker"
+            else hint(
+                "Talos would ignore the snapshot and bootstrap an empty cluster.",
+                "Change machine.type from init to controlplane with this command, then reboot the node:",
                 ShellCommand(f"talosctl -n {name} edit machineconfig --mode=staged"),
             ),
         )
