@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from io import StringIO
+from itertools import pairwise
 from typing import Any
 
 import click
@@ -32,8 +33,9 @@ _COMMAND_LINE = re.compile(
 )
 _PLACEHOLDER = re.compile(r"[A-Z][A-Z-]*")
 _RECOMMENDATION = re.compile(
-    r"(?i)\b(?:add|use|specify|pass|set|with|or)(?: the)?(?: flag| option)? `?(--[a-z][a-z-]+)"
+    r"(?i)\b(?:add|use|specify|pass|set|or|(?<!ed )(?<!was run )with)(?: the)?(?: flag| option)? `?(--[a-z][a-z0-9-]+)"
 )
+_NEW_RECOVERY = re.compile("start (again|a new recovery)")
 _MANUAL_COMMANDS = {"docs", "options", "completion"}
 
 # These needs are stated independently of the product's table, so that a mistake in that table fails a test.
@@ -85,11 +87,12 @@ def advice_problems(output: str, run: Run) -> list[str]:
     if run.command in _MANUAL_COMMANDS:
         return []
     problems: list[str] = []
-    for line in _lines(output):
+    for line, following in pairwise([*_lines(output), ""]):
         if match := _COMMAND_LINE.fullmatch(line):
             problems += (f"{problem}: {match['command']}" for problem in _command_problems(match["command"], run))
         elif "--" in line:
-            problems += (f"{run.command} has no {flag}: {line.strip()}" for flag in foreign_flags(line, run.command))
+            flags = foreign_flags(f"{line} {following}" if line.endswith(":") else line, run.command)
+            problems += (f"{run.command} has no {flag}: {line.strip()}" for flag in flags)
     return list(dict.fromkeys(problems))
 
 
@@ -174,9 +177,12 @@ def _flag(option: str) -> str:
 
 
 def foreign_flags(line: str, command: str) -> Iterator[str]:
-    if not command:
-        return
-    for flag in _RECOMMENDATION.findall(line):
-        candidates = (command, *_COMMAND_NAME.findall(line))
-        if flag != "--help" and not any(load_command(name).find_option(flag) for name in candidates):
+    """Yield the recommended flags that belong only to other commands. The flags of other programs are ignored."""
+    for flag in _RECOMMENDATION.findall(line) if command else ():
+        meant = "restore" if _NEW_RECOVERY.search(line) else command
+        if not _any_accepts((meant, *_COMMAND_NAME.findall(line)), flag) and _any_accepts(RUNNABLE_COMMANDS, flag):
             yield flag
+
+
+def _any_accepts(commands: Sequence[str], flag: str) -> bool:
+    return any(load_command(name).find_option(flag) for name in commands)

@@ -51,6 +51,7 @@ def test_detects_the_fault_in_text_and_in_json(advice: str, run: Run, problem: s
         "Run:\n  etcd-dr snapshot list \\\n    --store /b | head",
         "Run:\n  etcd-dr docs outage",
         "Run `etcd-dr recover plan` with --method rebuild.",
+        "Restart etcd with --snapshot-count=1.",
         "To continue, add --allow-data-loss.",
     ],
 )

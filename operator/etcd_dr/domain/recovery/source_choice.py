@@ -373,7 +373,8 @@ def _explain_no_snapshot(catalog: Catalog, skipped: Sequence[str]) -> str:
         return hint(
             problem,
             next_step,
-            "To use a snapshot that you know is genuine, select it by its ID, and add --trust-unsigned ID.",
+            "To use a snapshot that you know is genuine, run:",
+            ShellCommand("etcd-dr restore ID --trust-unsigned ID"),
         )
     if catalog.hidden:
         return hint(

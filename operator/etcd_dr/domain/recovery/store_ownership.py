@@ -53,7 +53,7 @@ def evaluate_store_ownership(inputs: AssessmentInput, members: Sequence[MemberAs
     if is_foreign and unreadable:
         problem = hint(
             f"no readable store matches the nodes, and store {unreadable[0]} may have the right backups",
-            "Make that store readable. If the nodes have new addresses, add --allow-cluster-mismatch instead.",
+            "Make that store readable. If the nodes have new addresses, run `restore` with --allow-cluster-mismatch.",
         )
         return StoreOwnership(is_foreign=True, problem=problem)
     return StoreOwnership(is_foreign=is_foreign)

@@ -326,7 +326,7 @@ def _locked_error(
         next_step = hint(
             f"Recovery {requested.recovery_id} holds the lock in another store. Check the progress of both recoveries:",
             ShellCommand("etcd-dr recover status"),
-            f"Agree with {current.by} on which recovery to abort, then add --force-unlock to the abort command.",
+            f"Agree with {current.by} on which recovery to abort, then add --force-unlock to `recover abort`.",
         )
     else:
         next_step = hint(

@@ -83,7 +83,7 @@ class MemberGuard:
                 raise Busy(
                     f"{other} is in progress on this member",
                     subject=subject,
-                    next_step="Wait for it to finish, or specify another member with --endpoint.",
+                    next_step="Wait for it to finish, or specify another member with `snapshot save --endpoint`.",
                 )
             self._operations[key] = operation
         try:
