@@ -198,7 +198,11 @@ def test_invalid_node_is_a_usage_error(workstation: Workstation, nodes: str) -> 
 
 
 @pytest.mark.parametrize(
-    ("arguments", "hint"), [("etcd.db", "etcd-dr snapshot import etcd.db"), ("-n shop", "etcd-dr objects restore -n")]
+    ("arguments", "hint"),
+    [
+        ("etcd.db", "etcd-dr snapshot import --store STORE --recipient PUBLIC-KEY etcd.db"),
+        ("-n shop", "etcd-dr objects restore -n"),
+    ],
 )
 def test_file_or_namespace_leads_to_the_right_command(tmp_path: Path, arguments: str, hint: str) -> None:
     result = CommandLine(tmp_path)("restore", *arguments.split())

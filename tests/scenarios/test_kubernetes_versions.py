@@ -5,6 +5,7 @@ tests/real/test_kubeadm_rollback.py runs such plans.
 
 from __future__ import annotations
 
+import io
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import timedelta
@@ -16,6 +17,8 @@ from builders.recovery import NODES, RecoveryHarness
 from builders.upgrade import ETCD, NEW, OLD, cluster_objects, manifests, node_object
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.adapters.platforms.manifest import describe_pod
+from etcd_dr.cli.output import Screen, render_to_string
+from etcd_dr.cli.recovery.pages import plan_page
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
@@ -258,6 +261,15 @@ class TestMatchingTheVersion:
         summary = differences(plan_restore(upgraded, match_snapshot_version=True))["kubelet.newer"].summary
 
         assert summary.endswith(f": {NEW} (cp1) and unknown version (worker)")
+
+    @pytest.mark.parametrize(("ignored_checks", "count"), [((), 0), (("kubelet.newer",), 1)])
+    def test_plan_omits_the_advice_of_the_error_and_the_result(self, upgraded, ignored_checks, count) -> None:
+        plan = plan_restore(upgraded, match_snapshot_version=True, ignored_checks=ignored_checks)
+
+        screen = render_to_string(Screen(io.StringIO()), plan_page(plan, is_preview=False))
+
+        assert "newer than kube-apiserver" in screen
+        assert screen.count("apt-get install") == count
 
     def test_newer_kubelet_blocks_until_it_is_downgraded_or_ignored(self, upgraded: RecoveryHarness) -> None:
         blocked = plan_restore(upgraded, match_snapshot_version=True)

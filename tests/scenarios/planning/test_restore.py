@@ -5,7 +5,6 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
-import yaml
 
 from builders.planning import ALL_MEMBERS, CLUSTER_ID, PlanningHarness
 from builders.planning_result import assert_contains_in_order, phase, suggested_commands
@@ -550,7 +549,7 @@ def test_follow_up_tasks_name_the_lost_machines(planning: PlanningHarness) -> No
     assert mentions == {"cp1": 3, "cp2": 3, "cp3": 0}  # Keep them stopped, delete their Nodes, and replace them.
 
 
-def test_suggests_a_configuration_section_if_no_nodes_are_configured(planning: PlanningHarness) -> None:
+def test_suggests_the_ssh_nodes_if_no_nodes_are_configured(planning: PlanningHarness) -> None:
     planning.set_nodes([])
     planning.save_snapshot()
     planning.refuse_connections(*ALL_MEMBERS)
@@ -559,5 +558,4 @@ def test_suggests_a_configuration_section_if_no_nodes_are_configured(planning: P
     restore = planning.assess().candidate(RecoveryMethod.RESTORE)
 
     assert "nodes that run etcd are not configured" in restore.obstacle
-    section = restore.manual_steps[0].partition("control_plane: ")[2].partition("`")[0]
-    assert [node["name"] for node in yaml.safe_load(section)["nodes"]] == ["cp1", "cp2", "cp3"]
+    assert restore.manual_steps[0].count("--ssh-node ") == 3

@@ -26,6 +26,7 @@ from etcd_dr.cli.output import (
 )
 from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.owners import pause_hints
@@ -40,6 +41,7 @@ from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.losses import Loss, describe_loss
+from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep, NodeFix, Step
 from etcd_dr.domain.text import (
@@ -447,8 +449,11 @@ def plan_page(
     if rows:
         yield key_value_table(rows)
     yield _notes(_discarded_writes_notes(plan, is_preview=is_preview))
+    differences = [difference for difference in plan.surroundings if difference.summary not in already_shown]
+    yield _notes(difference.summary for difference in differences if _is_note(difference))
     yield consequences_page(plan, verbose=verbose)
-    yield bullet_list("Environment differences since the snapshot:", [*map(_difference_hint, plan.surroundings)])
+    hints = [_difference_hint(d, plan, is_preview=is_preview) for d in differences if not _is_note(d)]
+    yield bullet_list("Environment differences since the snapshot:", hints)
     if verbose:
         yield ["", _step_rows(plan.steps)]
     if is_preview:
@@ -477,11 +482,19 @@ def _announce_manual_steps(plan: Plan) -> list[HintBlock]:
     return blocks
 
 
-def _difference_hint(difference: EnvironmentDifference) -> str:
+def _is_note(difference: EnvironmentDifference) -> bool:
+    return not (difference.hinders or difference.before or difference.after)
+
+
+def _difference_hint(difference: EnvironmentDifference, plan: Plan, *, is_preview: bool) -> str:
+    """Omit the advice that the same command prints later, in the error of a failed check or in its result."""
+    if not is_preview and any(check.severity is Severity.CRITICAL for check in check_environment(plan, [difference])):
+        return difference.summary
+    is_postponed = not is_preview and difference.hinders and difference.before
     return hint(
         difference.summary,
         f"Before the recovery: {difference.before}" if difference.before else "",
-        f"After the recovery: {difference.after}" if difference.after else "",
+        f"After the recovery: {difference.after}" if difference.after and not is_postponed else "",
     )
 
 

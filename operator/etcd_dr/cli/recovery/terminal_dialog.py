@@ -48,6 +48,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.domain.recovery.version_advice import MATCH_VERSION_FLAG, describe_difference
 from etcd_dr.domain.recovery.version_comparison import VersionComparison
+from etcd_dr.domain.recovery.version_plan import describe_rollback
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
@@ -215,6 +216,7 @@ class TerminalDialog:
             f"With {MATCH_VERSION_FLAG}, the recovery also returns the control plane to Kubernetes {version}.",
             comparison.skew_problem or "Otherwise, it restores only the data, and you must repeat the upgrade.",
         )
+        self._shown.add(describe_rollback(comparison))
         return self._prompter.choose(f"Continue with {MATCH_VERSION_FLAG}?", ("yes", "no")) == "yes"
 
     def ask_to_delete_nodes(self, names: Sequence[str]) -> bool:

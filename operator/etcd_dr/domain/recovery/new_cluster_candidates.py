@@ -624,7 +624,9 @@ def _compare_with_store(
     if survivor.revision == stored_revision:
         return (f"{survivor.name} and {choice.description} are at the same revision",)
     if survivor.revision > stored_revision:
-        return (f"{survivor.name} is {format_count(ahead, 'revision')} ahead of {choice.description}",)
+        lead = f"{survivor.name} is {format_count(ahead, 'revision')} ahead of {choice.description}"
+        is_stated_as_loss = assessment.has_quorum and assessment.regression is None
+        return () if is_stated_as_loss else (lead,)
     return (
         (
             f"{choice.description} is {format_count(ahead, 'revision')} ahead of {survivor.name}, the most up-to-date "

@@ -155,8 +155,9 @@ def _describe_changes(manifests: Mapping[str, FormerManifest], current: Mapping[
     """Name the sources and the affected flags, so that the user notices any edit that would be lost."""
     changed = {path: manifest for path, manifest in manifests.items() if manifest.source}
     for source in dict.fromkeys(manifest.source for manifest in changed.values()):
-        programs = ", ".join(manifest.pod.program for manifest in changed.values() if manifest.source == source)
-        yield f"restore the manifests of {programs} from {source}"
+        programs = [manifest.pod.program for manifest in changed.values() if manifest.source == source]
+        subset = f" of {', '.join(programs)}" if len(programs) < len(manifests) else ""
+        yield f"restore the manifests{subset} from {source}"
     for path, manifest in changed.items():
         old = manifest.pod.flags
         new = FormerManifest(current[path]).pod.flags
@@ -169,9 +170,13 @@ def _describe_changes(manifests: Mapping[str, FormerManifest], current: Mapping[
             yield f"for {manifest.pod.program}, {'; '.join(edits)}"
 
 
+def describe_rollback(comparison: VersionComparison) -> str:
+    return f"{describe_difference(comparison)}. The recovery returns it to the version of the restore point"
+
+
 def _version_difference(plan: Plan, comparison: VersionComparison) -> EnvironmentDifference:
     version = comparison.restored.kubernetes_label
-    summary = f"{describe_difference(comparison)}. The recovery returns it to the version of the restore point"
+    summary = describe_rollback(comparison)
     if not any(ETCD in versions for versions in comparison.running.values()):
         summary += ", except for etcd, which is not a static pod"
     if not plan.kubernetes_gap:
