@@ -35,7 +35,7 @@ def test_diff_does_not_compare_the_cluster_with_itself(shared_cluster: LocalClus
     result = CommandLine(tmp_path, long_timeout_environment(shared_cluster))("keys", "diff", "--all")
 
     assert result.status == 64
-    assert "--at-revision" in result.err
+    assert "--before-deletion" in result.err
 
 
 def test_command_printed_by_list_deleted_restores_the_keys(shared_cluster: LocalCluster, tmp_path: Path) -> None:

@@ -145,16 +145,7 @@ def test_print_value_only_does_not_send_control_sequences_to_a_terminal() -> Non
 
     assert status == 64
     assert written == b""
-    assert "--print-value-only > value.bin" in error
-
-
-@pytest.mark.usefixtures("cli")
-def test_suggested_redirection_does_not_overwrite_a_file() -> None:
-    Path("value.bin").write_text("the value of another key")
-
-    _, _, error = print_value_only(ESCAPED_KEY, Terminal())
-
-    assert "> value-2.bin" in error
+    assert "--print-value-only > NEW-FILE" in error
 
 
 @pytest.mark.parametrize(

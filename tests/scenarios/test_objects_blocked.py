@@ -16,7 +16,7 @@ from fakes.objects import stored_object
 
 def block_namespaces(object_restore: ObjectRestoreHarness, *, webhook_namespace: str) -> None:
     message = f'failed calling webhook "a.example": Post "https://guard.{webhook_namespace}.svc:443/": not found'
-    object_restore.server.fail(api_error(500, message), kind="Namespace", times=1000)
+    object_restore.server.fail(api_error(500, message), kind="Namespace")
 
 
 def test_does_not_advise_relaxing_the_webhook_of_another_namespace(object_restore: ObjectRestoreHarness) -> None:

@@ -99,6 +99,7 @@ def permission_error(error: EtcdError, key_range: KeyRange, permission: Literal[
         next_step=hint(
             "As etcd's root user, grant the permission to one of the user's roles:",
             ShellCommand(f"etcdctl role grant-permission ROLE {grant} {_format_etcdctl_range(key_range)}"),
+            "To connect as another user, specify --user NAME --password-file FILE.",
         ),
         context={**error.context, "permission": permission},
     )

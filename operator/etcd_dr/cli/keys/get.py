@@ -6,7 +6,6 @@ import click
 
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
-from etcd_dr.cli.keys.file_names import unused_file_name
 from etcd_dr.cli.keys.formatting import describe_version, keys_command, source_document, with_query
 from etcd_dr.cli.keys.options import parse_key
 from etcd_dr.cli.keys.parameters import KeySourceOptions, escaped_option, key_argument, source_options
@@ -47,7 +46,7 @@ def get_key(
       etcd-dr keys get /apisix/routes/1 --at 10:42
 
       # Save the exact value of a deleted key to a file
-      etcd-dr keys get /app/config --before-deletion --print-value-only > config
+      etcd-dr keys get /app/config --before-deletion --print-value-only > NEW-FILE
     """
     key = parse_key(key_text, escaped=escaped)
     if print_value_only and invocation.output is not OutputFormat.TABLE:
@@ -94,12 +93,7 @@ def _write_exact_value(invocation: Invocation, past: PastRange, version: KeyVers
             subject=format_line(version.key),
             next_step=hint(
                 "To save the exact bytes, redirect the output:",
-                keys_command(
-                    "get",
-                    past.key_range,
-                    with_query(source, past.pinned),
-                    f"--print-value-only > {unused_file_name('value', '.bin')}",
-                ),
+                keys_command("get", past.key_range, with_query(source, past.pinned), "--print-value-only > NEW-FILE"),
             ),
         )
     invocation.note(f"Read from {past.headline}.")

@@ -89,7 +89,7 @@ def prefix_hint(invocation: Invocation, key_range: KeyRange, source: KeySourceOp
     if not count:
         return ""
     return hint(
-        f"This is a prefix of {format_count(count, 'other key')}. To select a prefix, use --prefix:",
+        f"This is a prefix of {format_count(count, 'other key')}. To list them, run:",
         keys_command("list", prefix, source),
     )
 

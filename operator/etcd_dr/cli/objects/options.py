@@ -113,7 +113,7 @@ def parse_selection(options: ObjectSelectionOptions) -> ObjectSelector:
 def _invalid_name_hint(argument: str) -> str:
     if argument.startswith("/"):
         return PLAIN_KEYS_HINT
-    return "Specify an object such as deployment/web, or a kind such as --kind deployments."
+    return "Specify an object such as deployment/web."
 
 
 def _split_commas(words: Sequence[str]) -> tuple[str, ...]:
