@@ -145,7 +145,7 @@ def test_print_value_only_does_not_send_control_sequences_to_a_terminal() -> Non
 
     assert status == 64
     assert written == b""
-    assert "--print-value-only > value.bin" in error
+    assert "--print-value-only > NEW-FILE" in error
 
 
 @pytest.mark.parametrize(

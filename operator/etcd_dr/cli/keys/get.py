@@ -46,7 +46,7 @@ def get_key(
       etcd-dr keys get /apisix/routes/1 --at 10:42
 
       # Save the exact value of a deleted key to a file
-      etcd-dr keys get /app/config --before-deletion --print-value-only > config
+      etcd-dr keys get /app/config --before-deletion --print-value-only > NEW-FILE
     """
     key = parse_key(key_text, escaped=escaped)
     if print_value_only and invocation.output is not OutputFormat.TABLE:
@@ -92,8 +92,8 @@ def _write_exact_value(invocation: Invocation, past: PastRange, version: KeyVers
             "the value contains binary data or control characters, which are unsafe to write to a terminal",
             subject=format_line(version.key),
             next_step=hint(
-                "To see the escaped value, omit --print-value-only. To save the exact bytes, redirect the output:",
-                keys_command("get", past.key_range, with_query(source, past.pinned), "--print-value-only > value.bin"),
+                "To save the exact bytes, redirect the output:",
+                keys_command("get", past.key_range, with_query(source, past.pinned), "--print-value-only > NEW-FILE"),
             ),
         )
     invocation.note(f"Read from {past.headline}.")
