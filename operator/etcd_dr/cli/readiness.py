@@ -183,6 +183,8 @@ def readiness(invocation: Invocation) -> int:
         reading, differences, nodes, running=running, is_configured=is_configured(invocation, access.cluster)
     )
 
+    if source is not None and source.is_encrypted:
+        invocation.add_identity_to_hints()
     invocation.print_result(ReadinessDocument.of(readiness), _readiness_page(invocation, readiness))
     return readiness.verdict.exit_status
 

@@ -35,9 +35,9 @@ if TYPE_CHECKING:
     from etcd_dr.adapters.talos.talosconfig import TalosContext
 
 _TALOSCONFIG_HINT = hint(
-    "Specify a valid talosconfig that has the os:admin role, or the configuration of a control-plane node:",
+    "Specify a valid talosconfig that has the os:admin role:",
     ShellCommand("etcd-dr restore --talosconfig FILE"),
-    ShellCommand("etcd-dr restore --machine-config FILE"),
+    "If you have none, specify the configuration of a control-plane node with --machine-config FILE.",
 )
 
 

@@ -6,6 +6,7 @@ warning. Problems with an unused CA, such as a leftover from a rotation, are rep
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import timedelta
@@ -20,8 +21,7 @@ from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation
 from etcd_dr.domain.nodes.certificate_chains import is_trusted
 from etcd_dr.domain.nodes.kubeadm_certificates import KUBECONFIGS, KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
-from etcd_dr.domain.nodes.platforms import get_platform, show_certificate_command
-from etcd_dr.domain.nodes.pod_clients import print_key_command
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.domain.text import format_count, format_duration
 from etcd_dr.domain.timestamps import format_rfc3339_exact
@@ -116,7 +116,13 @@ def validity(check: ClusterCheck) -> Iterator[RuleMatch]:
         remaining = certificate.remaining(check.now)
         warning, critical = _expiry_thresholds(check, certificate)
         severity = Severity.CRITICAL
+        next_step = check.commands.renew_certificate_hint(certificate.role)
         if certificate.not_before > check.now:
+            next_step = hint(
+                "Compare the clocks of this machine and of the certificate's issuer. If the issuer's clock was wrong, "
+                "reissue the certificate. To show a machine's clock, run:",
+                ShellCommand("timedatectl"),
+            )
             code = "certificate.not_yet_valid"
             problem = "is not valid yet"
         elif remaining <= timedelta(0):
@@ -131,17 +137,10 @@ def validity(check: ClusterCheck) -> Iterator[RuleMatch]:
             continue
 
         source = certificate.source
-        command = show_certificate_command(source) if "://" in source else check.commands.show_certificate_file(source)
-        if print_command := print_key_command(source):
-            command = f"{print_command} | openssl x509 -noout -subject -dates"
         yield RuleMatch(
             f"the {'CA' if certificate.role == 'ca' else certificate.role} certificate {problem}"
             + ("" if observed.is_in_use else ", but none of the checked certificates was issued by this CA"),
-            hint(
-                check.commands.renew_certificate_hint(certificate.role),
-                "To inspect the certificate, run:",
-                ShellCommand(command),
-            ),
+            next_step,
             member=observed.member or source,
             evidence={
                 "role": certificate.role.value,
@@ -315,7 +314,7 @@ def missing_or_exposed_files(_: HostsObservation, node: NodeReport) -> Iterator[
         elif file.path.endswith(".key") and file.mode & 0o044:
             yield RuleMatch(
                 f"{file.path} has mode {file.mode:04o}, so other users can read the private key",
-                hint("Restrict the permissions:", ShellCommand(node.command(f"chmod 600 {file.path}"))),
+                hint("Restrict the permissions:", ShellCommand(node.command(f"chmod 600 {shlex.quote(file.path)}"))),
                 about=file.path,
                 code="cert.key_readable",
             )
@@ -347,7 +346,9 @@ def name_mismatch(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
                 hint(
                     "Reissue the certificate. Either the node's address or name changed after it was issued, or it "
                     "was copied from another node. To show its subject alternative names, run:",
-                    ShellCommand(node.command(f"openssl x509 -noout -ext subjectAltName -in {certificate.path}")),
+                    ShellCommand(
+                        node.command(f"openssl x509 -noout -ext subjectAltName -in {shlex.quote(certificate.path)}")
+                    ),
                 ),
                 evidence={"holds": comma_separated(sorted(certificate.names))[:300]},
                 about=certificate.path,
@@ -373,7 +374,7 @@ def wrong_issuer(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
                 hint(
                     "Compare the certificate and the CA with those on another node before you replace either file. "
                     "To show the issuer, run:",
-                    ShellCommand(node.command(f"openssl x509 -noout -issuer -in {certificate.path}")),
+                    ShellCommand(node.command(f"openssl x509 -noout -issuer -in {shlex.quote(certificate.path)}")),
                 ),
                 about=certificate.path,
             )

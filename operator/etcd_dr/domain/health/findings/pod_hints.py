@@ -149,7 +149,9 @@ _DELETED_FILES_HINT = hint(
     "Then replace the member, or rebuild the cluster from its data:",
     ShellCommand("etcd-dr restore"),
 )
-_COPY_OPEN_DATABASE = "for f in /proc/[0-9]*/fd/*; do case $(readlink $f) in *snap/db*) cp $f /tmp/etcd.db;; esac; done"
+_COPY_OPEN_DATABASE = (
+    "for f in /proc/[0-9]*/fd/*; do case $(readlink $f) in *snap/db*) cp --backup=numbered $f /tmp/etcd.db;; esac; done"
+)
 
 
 def adapt_to_pods(
@@ -221,7 +223,7 @@ def _hint_commands(report: StatefulSetReport, node: NodeReport, finding: Finding
         "rescue": kubectl(
             *debug, "-c", "rescue", "--", "sh", "-c", f"mkdir -p {directories}; {_COPY_OPEN_DATABASE}; sleep 1d"
         ),
-        "fetch": kubectl("cp", "-c", "rescue", f"{pod}:/tmp/etcd.db", f"{pod}.db"),
+        "fetch": kubectl("cp", "-c", "rescue", f"{pod}:/tmp/etcd.db", "NEW-FILE"),
         "make_room": get_platform("pods").clear_nospace_commands(),
         "node": kubectl("get", "pod", pod, "-o", "wide"),
         "ls": describe,
