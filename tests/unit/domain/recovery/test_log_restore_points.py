@@ -134,7 +134,7 @@ def test_change_log_extends_the_chosen_snapshot() -> None:
     assert choice.at == at(30)
     assert choice.description == "the end of the change log"
     assert "adds 10 changes" in reason
-    assert f"--snapshot {BASE.id}" in reason
+    assert f"select snapshot {BASE.id}" in reason
 
 
 def test_restore_point_without_changes_is_described_as_the_snapshot() -> None:

@@ -80,7 +80,7 @@ def test_suggests_node_addresses_from_the_peer_urls() -> None:
 
     [instruction] = choose_new_members(assessment).preconditions.manual_steps
 
-    assert "{name: cp1, address: 10.0.0.1}, {name: cp2, address: ADDRESS}" in instruction
+    assert "--ssh-node 10.0.0.1 --ssh-node ADDRESS" in instruction
 
 
 @pytest.mark.parametrize(

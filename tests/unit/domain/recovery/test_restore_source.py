@@ -149,7 +149,7 @@ def test_suggests_the_snapshot_from_before_the_latest_of_two_mass_deletions() ->
     [reason] = choose(catalog_of(first, second, snapshot("2026-08-20 04:00", keys=500))).reasons
 
     assert "75% of all keys" in reason
-    assert f"--snapshot {second.id}" in reason
+    assert f"select snapshot {second.id}" in reason
 
 
 def test_small_snapshot_from_before_a_mass_deletion_is_not_reported_as_taken_later() -> None:

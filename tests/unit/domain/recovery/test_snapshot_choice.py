@@ -40,7 +40,7 @@ def test_suggests_the_snapshot_from_before_a_mass_deletion() -> None:
 
     [reason] = choice.reasons
     assert choice.snapshot == after_deletion
-    assert f"--snapshot {BEFORE_DELETION.id}" in reason
+    assert f"select snapshot {BEFORE_DELETION.id}" in reason
     assert choose(catalog_of(BEFORE_DELETION, after_repair)).reasons == ()
     assert choose(catalog_of(replace(BEFORE_DELETION, pin=None), after_deletion)).reasons == ()
 
