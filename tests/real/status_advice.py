@@ -40,11 +40,11 @@ class StatusReader:
         """Wait for the finding, and return its commands."""
         return hint_commands(eventually(self.advice, lambda advice: code in advice)[code])
 
-    def paste(self, command: str, *, method: str = "") -> None:
+    def paste(self, command: str) -> None:
         variables = [f"{name}={value}" for name, value in self.cli.environment.items()]
         script = f'etcd-dr() {{ {shlex.join(PROGRAM)} "$@"; }}\n{command}'
         shell = ["env", "-C", str(self.cli.directory), *variables, "bash", "-c", script]
-        transcript = answer_prompts(shell, method=method)
+        transcript = answer_prompts(shell)
         assert transcript.status == 0, f"{command}\n{transcript.output}"
 
     def assert_cleared(self, *codes: str) -> None:

@@ -110,7 +110,8 @@ def test_diagnoses_a_moved_manifest_and_a_damaged_database(doctor: Doctor) -> No
     findings = doctor.wait_for_findings("pod.etcd_missing", "quorum.no_tolerance")
 
     assert (
-        "mv /mnt/kubernetes/etcd.yaml /mnt/kubernetes/manifests/etcd.yaml" in findings["pod.etcd_missing"]["next_step"]
+        "mv -n /mnt/kubernetes/etcd.yaml /mnt/kubernetes/manifests/etcd.yaml"
+        in findings["pod.etcd_missing"]["next_step"]
     )
     assert findings["quorum.no_tolerance"]["severity"] == "warning"
 
