@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.restore_output import assert_concise
 from etcd_dr.hints import hint_commands
 from real.kubeadm.machines import wait_for
 from real.kubeadm.production import WORKER
@@ -66,6 +67,7 @@ def test_offers_to_undo_the_upgrade_of_a_single_node(make_site: Callable[..., Up
 
     assert result.status == 0, result.output
     assert result.prompts == ["addresses", "condition", "plan"]
+    assert_concise(result.output)
     assert snapshot["kubernetes_versions"] == [site.old.version[1:]]
     assert last_report(user)["kubernetes"]["version"] == f"{site.old.version[1:]} (cp1)"
     assert site.manifests() == manifests

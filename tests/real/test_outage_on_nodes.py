@@ -102,10 +102,13 @@ def test_each_screen_says_each_thing_once(make_site, stock_program, tmp_path: Pa
     site.cluster.boot()
     site.cluster.wait_until_pods_run()
     site.destroy_etcd_data()
+    screens["loss"] = look(first, tmp_path / "loss", until="data.older_than_snapshot")
+    assert "etcd-dr restore" in screens["loss"]["page"]
+    assert "kubectl" not in screens["loss"]["page"]
     restore = first.run_in_terminal(f"{CREDENTIALS}\netcd-dr restore {STORE_FLAG} --identity etcd-dr.key")
     (tmp_path / "restore.txt").write_text(restore.output)
     assert restore.status == 0, restore.output
-    assert_concise(restore.output, max_lines=65)
+    assert_concise(restore.output, max_lines=55)
     site.cluster.wait_until_pods_run()
     site.cluster.kubectl("-n", "kube-system", "rollout", "status", "deployment/etcd-dr", seconds=300)
     screens["restored"] = look(first, tmp_path / "restored", until='"held"')

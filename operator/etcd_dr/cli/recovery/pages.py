@@ -254,13 +254,15 @@ def _member_problems(members: Iterable[MemberAssessment]) -> Iterator[str]:
             nodes = ",".join(member.node for member in affected)
             hosts = ",".join(map(_host, affected))
             summary = problem_summary(masked).replace("NODE", f"{{{nodes}}}").replace("HOST", f"{{{hosts}}}")
+        new_advice = [text for text in map(problem_advice, problems) if text not in shown]
         advice: list[str | ShellCommand] = []
-        for part in hint_parts(hint(*map(problem_advice, problems))):
+        for part in hint_parts(hint(*new_advice)):
             if isinstance(part, ShellCommand):
                 advice.append(part)
             elif part not in shown:
                 advice.append(part)
                 shown.add(part)
+        shown.update(new_advice)
         yield hint(f"{', '.join(member.name or member.node for member in affected)}: {summary}", *advice)
 
 
