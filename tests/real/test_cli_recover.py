@@ -135,7 +135,7 @@ def test_rollback_of_a_serving_cluster_requires_consent_and_the_plan_digest(sing
     [
         pytest.param(signal.SIGINT, r"Choose a method \([^)]*\): ", id="SIGINT at the prompt"),
         pytest.param(signal.SIGTERM, r"Choose a method \([^)]*\): ", id="SIGTERM at the prompt"),
-        pytest.param(signal.SIGINT, "This check makes no changes", id="SIGINT during the assessment"),
+        pytest.param(signal.SIGINT, "inspect the members", id="SIGINT during the assessment"),
     ],
 )
 def test_signal_before_the_confirmation_cancels_without_waiting_for_input(
@@ -143,7 +143,7 @@ def test_signal_before_the_confirmation_cancels_without_waiting_for_input(
 ) -> None:
     single_node.wipe("m1")
 
-    child = single_node.spawn("recover", "run")
+    child = single_node.spawn("recover", "run", term="xterm")
     child.expect(after_output)
     child.kill(signal_number)
 

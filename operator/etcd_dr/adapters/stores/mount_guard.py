@@ -94,7 +94,7 @@ class MountGuard:
             subject=f"file://{self._root}",
             # The confirmation is left to the manual. Pasted into an empty mount point, it would start a new store there.
             next_step="Mount the store's file system again. If you replaced it on purpose, see "
-            "`etcd-dr docs if-the-share-is-unmounted`.",
+            "`etcd-dr docs configure-a-store/if-the-share-is-unmounted`.",
         )
 
 

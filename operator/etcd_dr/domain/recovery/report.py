@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
 from typing import Literal
@@ -360,15 +360,16 @@ def _verdict_label(verdict: str) -> str:
     return MemberVerdict(verdict).label if verdict in tuple(MemberVerdict) else verdict
 
 
-def _markdown_item(text: str) -> str:
+def _markdown_item(text: str, complete_command: Callable[[str], str]) -> str:
     blocks = []
     for is_command, parts in groupby(hint_parts(text), key=lambda part: isinstance(part, ShellCommand)):
-        lines = [part.text if isinstance(part, ShellCommand) else part for part in parts]
+        lines = [complete_command(part.text) if isinstance(part, ShellCommand) else part for part in parts]
         blocks += ["```sh", *lines, "```"] if is_command else lines
     return "- " + "\n  ".join(blocks)
 
 
-def report_markdown(report: RecoveryReport) -> str:
+def report_markdown(report: RecoveryReport, complete_command: Callable[[str], str] = str) -> str:
+    """Format the report. `complete_command` adds the user's options to a suggested command."""
     sections = [
         f"# Recovery {report.recovery_id} of cluster {report.cluster}",
         _format_summary(report),
@@ -380,8 +381,8 @@ def report_markdown(report: RecoveryReport) -> str:
         _format_table("## Snapshot after the recovery", report.snapshot),
         _format_table("## Old data directories (moved aside)", dict(report.set_aside)),
         _format_table("## Safety copies", dict(report.safety_copies)),
-        _format_list("## Remaining manual steps", report.afterwards),
-        _format_list("## General advice", report.advice),
+        _format_list("## Remaining manual steps", report.afterwards, complete_command),
+        _format_list("## General advice", report.advice, complete_command),
         markdown_section(report.workloads) if report.workloads is not None else "",
         "## Timeline\n\n| Time (UTC) | Event | Step | Seconds | Detail |\n| --- | --- | --- | ---: | --- |\n"
         + "\n".join(_timeline_row(entry) for entry in report.timeline),
@@ -418,8 +419,8 @@ def format_actual_loss(report: RecoveryReport) -> str:
     return "" if report.real_loss_revisions is None else format_count(report.real_loss_revisions, "revision")
 
 
-def _format_list(title: str, items: Sequence[str]) -> str:
-    return "\n".join([f"{title}\n", *map(_markdown_item, items)]) if items else ""
+def _format_list(title: str, items: Sequence[str], complete_command: Callable[[str], str]) -> str:
+    return "\n".join([f"{title}\n", *(_markdown_item(item, complete_command) for item in items)]) if items else ""
 
 
 def _format_table(title: str, facts: StepFacts | dict[str, str]) -> str:

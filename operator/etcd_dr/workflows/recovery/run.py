@@ -13,7 +13,6 @@ If a run is interrupted, its journal and lock remain in the store, so another ma
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -93,9 +92,6 @@ _IRREVERSIBLE_STEP_WARNINGS: Mapping[type[steps.PlanStep] | UnionType, str] = {
     ),
     steps.RemoveMemberStep: "Removed members do not rejoin the cluster automatically.",
 }
-
-_REPORT_COMMAND = re.compile(r"(?<=^  )etcd-dr .*[^.:\n]$", re.MULTILINE)
-"""Matches a command in a list item of report.md. Unlike a sentence, it has no final punctuation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -440,10 +436,8 @@ class _RecoveryRun:
         journal = self.execution.ports.journal
         report = compose_report(execution.plan, execution.recorder.entries)
         journal.put_report(execution.recovery_id, "report.json", report.model_dump_json(indent=2).encode())
-        markdown = report_markdown(report)
-        if report.state == RecoveryState.FINISHED:
-            complete = execution.ports.complete_report_command
-            markdown = _REPORT_COMMAND.sub(lambda match: complete(execution.plan, match[0]), markdown)
+        complete = partial(execution.ports.complete_report_command, execution.plan)
+        markdown = report_markdown(report, complete if report.state == RecoveryState.FINISHED else str)
         journal.put_report(execution.recovery_id, "report.md", markdown.encode())
         # Delete the unencrypted working databases. Safety copies are kept.
         for name in ("built",) if self._must_keep_source() else ("source", "built"):
