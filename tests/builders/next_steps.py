@@ -1,6 +1,6 @@
-"""The rule for the findings of `status` and the status page: one next step, for this platform and this state.
+"""The rule for the findings of `status`, `doctor` and the status page: one next step, for this platform and this state.
 
-A finding suggests at most one command. Alternatives and rare cases belong in docs/runbooks. The two tables list the
+A finding suggests at most one command. Alternatives and rare cases belong in docs/runbooks. The tables list the
 exceptions with their numbers of commands.
 """
 
@@ -36,6 +36,41 @@ PROCEDURES = {
 }
 """The only fix needs several commands, all of which must run."""
 
+DOCTOR_EXPLANATIONS = {
+    "backup.none": 2,
+    "etcd.not_bootstrapped": 2,
+    "etcd.readdressed": 2,
+    "kubelet.not_registered": 3,
+    "kubernetes.foreign_endpoint": 2,
+    "kubernetes.node_missing": 2,
+    "log.address": 2,
+    "log.disk_full": 2,
+    "pod.etcd_missing": 3,
+    "recovery.fence": 3,
+}
+"""`doctor` cannot determine which of two common situations applies."""
+
+DOCTOR_PROCEDURES = {
+    "cert.expired": 2,
+    "cert.expiring": 2,
+    "data.damaged": 4,
+    "data.missing": 4,
+    "data.several_clusters": 3,
+    "etcd.flags": 2,
+    "etcd.restore_failed": 2,
+    "host.kubelet": 2,
+    "kubelet.manifest": 2,
+    "kubelet.no_address": 3,
+    "kubernetes.pod_not_ready": 2,
+    "kubernetes.request_waits": 3,
+    "log.certificate_authority": 3,
+    "log.certificate_name": 2,
+    "log.cluster_id": 2,
+    "log.initial_cluster": 2,
+}
+"""The commands form a sequence, or their outputs must be compared."""
+
+_MAX_COMMANDS = TWO_EXPLANATIONS | PROCEDURES | DOCTOR_EXPLANATIONS | DOCTOR_PROCEDURES
 _ALTERNATIVE = re.compile(r"Alternatively|manually instead|To do it manually|On (kubeadm|Talos|systemd)\b")
 _PLATFORMS_BY_PROGRAM = {
     "crictl": {"static-pod"},
@@ -48,7 +83,7 @@ _PLATFORMS_BY_PROGRAM = {
 def assert_one_next_step(finding: Finding, *, platform: str | None = None) -> None:
     commands = hint_commands(finding.next_step)
     context = f"{finding.code} on platform {platform!r}: {finding.next_step!r}"
-    assert len(commands) <= (TWO_EXPLANATIONS | PROCEDURES).get(finding.code, 1), f"several steps in {context}"
+    assert len(commands) <= _MAX_COMMANDS.get(finding.code, 1), f"several steps in {context}"
     assert not _ALTERNATIVE.search(finding.next_step), f"an alternative in {context}"
     for command in commands if platform is not None else ():
         assert platform in _PLATFORMS_BY_PROGRAM.get(command.split()[0], {platform}), f"a foreign command in {context}"

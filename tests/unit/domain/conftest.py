@@ -1,4 +1,4 @@
-"""Holds every health and readiness finding that these tests trigger to the rule in builders/next_steps.py.
+"""Holds every health, readiness and `doctor` finding that these tests trigger to the rule in builders/next_steps.py.
 
 health/findings/test_every_code_is_tested.py requires a test for each code, so a new finding cannot avoid the check.
 """
@@ -13,6 +13,7 @@ import pytest
 from builders.next_steps import assert_one_next_step
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.cluster_check import ClusterCheck
+from etcd_dr.domain.health.control_plane import ControlPlaneObservation
 from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 
@@ -25,7 +26,7 @@ def check_next_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def evaluate_and_check(rule: Rule, subject: object) -> Iterator[Finding]:
         findings = list(evaluate(rule, subject))
-        if isinstance(subject, ReadinessFacts):
+        if isinstance(subject, ReadinessFacts | ControlPlaneObservation):
             for finding in findings:
                 assert_one_next_step(finding)
         elif isinstance(subject, ClusterCheck) and findings:

@@ -170,9 +170,7 @@ CAUSES: tuple[LogCause, ...] = (
         pattern=r"permanently removed from the cluster",
         summary="the member was removed from the cluster",
         next_step=hint(
-            "The other members are not affected. Verify that this member's ID is no longer in the member list:",
-            ShellCommand("etcd-dr members"),
-            "Then rejoin the member with an empty data directory:",
+            "The other members are not affected. Rejoin the member with an empty data directory:",
             ShellCommand("etcd-dr restore"),
         ),
         recovery_impact=RecoveryImpact(is_removed=True),
@@ -430,8 +428,6 @@ CAUSES: tuple[LogCause, ...] = (
         next_step=hint(
             "Compact, defragment one member at a time, and then disarm the alarm. To plan these steps, run:",
             ShellCommand("etcd-dr restore"),
-            "Alternatively, run the steps manually:",
-            ShellCommand("{make_room}"),
         ),
         applies_while_running=True,
         repeated_within=None,
@@ -448,11 +444,8 @@ CAUSES: tuple[LogCause, ...] = (
         pattern=r"certificate has expired|not yet valid|expired certificate",
         summary="a certificate has expired or a clock is wrong",
         next_step=hint(
-            "Check the validity dates:",
-            ShellCommand("{certs}"),
-            "Renew the certificates on every node. etcd loads the new files automatically. On kubeadm, run this "
-            "command and then restart kube-apiserver:",
-            ShellCommand("kubeadm certs renew all"),
+            "If the node's clock is correct, renew the certificates on every node. Follow the steps for your platform:",
+            ShellCommand("etcd-dr docs runbooks/certificates"),
         ),
         talos_next_step=hint(
             "Talos renews these certificates automatically, so check the node's clock first:", ShellCommand("{time}")
@@ -468,12 +461,9 @@ CAUSES: tuple[LogCause, ...] = (
         pattern=r"x509: (certificate is valid for|cannot validate certificate for|certificate is not valid for any)",
         summary="a certificate is not valid for the address in use",
         next_step=hint(
-            "The address has changed, or the certificate never included it. Check the names in the certificates:",
-            ShellCommand("{certs}"),
-            "Reissue the certificate with the correct names. On kubeadm, move its .crt and .key files to another "
-            "directory on this node, then run:",
-            ShellCommand("kubeadm init phase certs etcd-server"),
-            ShellCommand("kubeadm init phase certs etcd-peer"),
+            "The address has changed, or the certificate never included it. Reissue the certificate with the correct "
+            "names. Follow the steps for your platform:",
+            ShellCommand("etcd-dr docs runbooks/certificates"),
         ),
         talos_next_step=hint(
             "Talos reissues the certificates for the node's addresses at boot. Check the addresses:",
@@ -518,8 +508,6 @@ CAUSES: tuple[LogCause, ...] = (
         r"|tls: (private key (type )?does not match|failed to (find|parse) )",
         summary="a file that is required at startup is missing or damaged",
         next_step=hint(
-            "Check the certificate files:",
-            ShellCommand("{certs}"),
             "Restore the affected file from another node or from a snapshot's control-plane files. To download the "
             "control-plane files, run:",
             ShellCommand("etcd-dr snapshot download --control-plane-files NEW-DIRECTORY"),
@@ -571,9 +559,6 @@ CAUSES: tuple[LogCause, ...] = (
         next_step=hint(
             "A learner cannot vote. After the learner has caught up with the leader, promote it:",
             ShellCommand("etcd-dr restore"),
-            "To promote the learner manually, look up its member ID and pass the ID to etcdctl:",
-            ShellCommand("etcd-dr members"),
-            ShellCommand("etcdctl member promote ID"),
         ),
         talos_next_step=hint(
             "Talos promotes learners automatically, but promotion requires quorum. Check which members are "
@@ -589,7 +574,8 @@ CAUSES: tuple[LogCause, ...] = (
         "log.memory",
         "critical",
         "etcd logs `cannot allocate memory`.",
-        "etcd maps its entire database into memory, so the node should have more memory than the database size.",
+        "etcd maps its entire database into memory, so the node should have more memory than the database size. To "
+        "see which processes the kernel killed, run `dmesg`.",
         pattern=r"out of memory|cannot allocate memory|failed to reserve .*memory|oom-kill|killed by the OOM killer",
         summary="the member ran out of memory",
         next_step=hint(

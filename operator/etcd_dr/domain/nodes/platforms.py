@@ -110,17 +110,6 @@ class Platform:
         """
         return self.etcdctl(endpoint, "defrag", "--command-timeout=10m")
 
-    def clear_nospace_commands(self) -> str:
-        revision = (
-            f"$({self.etcdctl_on_any_member('endpoint status -w fields')} | sed -n s/.Revision..:.//p | tail -n 1)"
-        )
-        steps = (
-            f"compaction --physical --command-timeout=10m {revision}",
-            "defrag --cluster --command-timeout=10m",
-            "alarm disarm",
-        )
-        return "\n".join(map(self.etcdctl_on_any_member, steps))
-
     def etcdctl_on_any_member(self, arguments: str) -> str:
         return f"etcdctl {arguments}"
 

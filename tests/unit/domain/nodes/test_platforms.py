@@ -64,7 +64,6 @@ def test_independent_commands_are_on_separate_lines(name: str) -> None:
         platform.process_and_log,
         platform.start_and_log,
         platform.stop_etcd,
-        platform.clear_nospace_commands(),
         platform.etcdctl("https://10.0.0.2:2379", "endpoint", "hashkv"),
     ]
 

@@ -20,7 +20,7 @@ from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation
 from etcd_dr.domain.nodes.certificate_chains import is_trusted
-from etcd_dr.domain.nodes.kubeadm_certificates import KUBECONFIGS, KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
+from etcd_dr.domain.nodes.kubeadm_certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.domain.text import format_count, format_duration
@@ -233,23 +233,11 @@ def file_validity(observation: HostsObservation, node: NodeReport) -> Iterator[R
             )
         yield RuleMatch(
             f"{certificate.path} {problem}",
-            hint(
-                _renewal_hint(observation, node, certificate),
-                "To inspect the certificate, run:",
-                ShellCommand(node.command(_show_dates_command(certificate))),
-            ),
+            _renewal_hint(observation, node, certificate),
             evidence={"not_after": f"{certificate.not_after:%Y-%m-%dT%H:%M:%SZ}", "flag": certificate.flag},
             about=certificate.path,
             code="cert.expired" if is_not_yet_valid or remaining < timedelta(0) else "cert.expiring",
         )
-
-
-def _show_dates_command(certificate: HostCertificate) -> str:
-    if certificate.path == KUBELET_KUBECONFIG:
-        return "openssl x509 -noout -subject -dates -in /var/lib/kubelet/pki/kubelet-client-current.pem"
-    if certificate.path in KUBECONFIGS:
-        return "kubeadm certs check-expiration"
-    return f"openssl x509 -noout -subject -dates -in {certificate.path}"
 
 
 def _renewal_hint(observation: HostsObservation, node: NodeReport, certificate: HostCertificate) -> str:
@@ -305,8 +293,6 @@ def missing_or_exposed_files(_: HostsObservation, node: NodeReport) -> Iterator[
                 hint(
                     "Reissue the file, or restore it from a snapshot's control-plane files:",
                     ShellCommand("etcd-dr snapshot download --control-plane-files NEW-DIRECTORY"),
-                    "To list the existing files, run:",
-                    ShellCommand(node.command("ls -la " + file.path.rpartition("/")[0])),
                 ),
                 about=file.path,
                 code="cert.missing",

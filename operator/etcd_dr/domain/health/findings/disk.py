@@ -329,8 +329,8 @@ def _evaluate_latency(
         "data.not_mounted",
         "critical",
         "After a reboot, a member waits for the other members or starts with empty data.",
-        "The member's data is on an unmounted disk. Mount the disk first. Do not restore a snapshot or "
-        "remove a member.",
+        "The member's data is on an unmounted disk. Mount the disk first. Do not restore a snapshot or remove a "
+        "member. If the mount fails, check that the disk is attached with `lsblk -f` and `dmesg`.",
         "The entries in /etc/fstab, compared with the mounted file systems. This check runs only if the data "
         "directory is empty or newly initialized.",
     )
@@ -355,11 +355,6 @@ def data_not_mounted(observation: HostsObservation, node: NodeReport) -> Iterato
             "Do not restore a snapshot or remove a member until the disk is mounted. Mount the disk so that etcd "
             "can start with its data:",
             ShellCommand(node.command(mount)),
-            "If that fails, check whether the disk is attached:",
-            ShellCommand(node.command("lsblk -f")),
-            ShellCommand(node.command("dmesg | tail -n 30")),
-            "Then check again:",
-            ShellCommand("etcd-dr doctor"),
         ),
         evidence={"mount_point": missing.mount_point},
     )
@@ -399,7 +394,6 @@ def data_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
             first_step,
             "Check that the disk is mounted and that the path is correct:",
             ShellCommand(node.command(f"findmnt -T {shlex.quote(data.directory)}")),
-            ShellCommand(node.command(f"ls -la {shlex.quote(data.directory)}")),
             "At least one other node still has data. If this node's data is permanently lost, plan a recovery:"
             if other_node_has_data
             else "If the data is permanently lost, plan a restore from a snapshot:",
@@ -518,11 +512,11 @@ def disk_space(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     is_out_of_space = is_disk_full(free_bytes=free, free_inodes=None)
     is_out_of_inodes = is_disk_full(free_bytes=None, free_inodes=free_inodes)
     if total and (is_out_of_space or free < min(total * 0.05, 4 * max(256 << 20, 2 * database))):
-        commands = (f"df -h {data.directory}", "du -xh --max-depth 2 /var | sort -h | tail")
-        inspect_commands = "\n".join(map(node.command, commands))
+        mount_point = f"$(findmnt -no TARGET -T {shlex.quote(data.directory)})"
+        inspect_command = node.command(f"du -xh --max-depth 2 {mount_point} | sort -h | tail")
         free_space = f"{free >> 20} MiB of {total >> 20} MiB"
         yield RuleMatch(
-            *describe_fault(Cause.DISK_FULL, free=free_space, directory=data.directory, look=inspect_commands),
+            *describe_fault(Cause.DISK_FULL, free=free_space, directory=data.directory, look=inspect_command),
             evidence={"free_bytes": free, "total_bytes": total, "database_bytes": database},
             code="disk.full",
             severity=Severity.CRITICAL if is_out_of_space else Severity.WARNING,

@@ -47,7 +47,8 @@ _CONTROL_PLANE_PODS = ("kube-apiserver", "kube-controller-manager", "kube-schedu
         "apiserver.down",
         "warning",
         "kubectl reports `connection refused`.",
-        "kube-apiserver exits if etcd is unreachable, so check etcd first.",
+        "kube-apiserver exits if etcd is unreachable, so check etcd first. If there is no log, check the container "
+        "with `crictl ps -a`.",
         "The kube-apiserver process and container.",
     )
 )
@@ -59,9 +60,7 @@ def api_server_down(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch
         yield RuleMatch(
             "kube-apiserver is not running",
             hint(
-                "kube-apiserver cannot run without etcd, so fix any etcd problem first. Then check the container "
-                "and its log:",
-                ShellCommand(node.command("crictl ps -a --name kube-apiserver")),
+                "kube-apiserver cannot run without etcd, so fix any etcd problem first. Then check its log:",
                 ShellCommand(node.command(f"tail -n 30 {logs}")),
             ),
             evidence={"attempts": container.attempt if container else None},
@@ -323,7 +322,9 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         "kubernetes.foreign_endpoint",
         "critical",
         'The node logs `x509: … candidate authority certificate "kubernetes"`.',
-        "The cluster endpoint points to another cluster, or the node was reused without being wiped.",
+        "The cluster endpoint points to another cluster, or the node was reused without being wiped. Wipe the node "
+        "only if a kubelet restart does not help. Wiping a control plane node deletes its etcd data, so first verify "
+        "that the other members have quorum.",
         pattern=r'candidate authority certificate \\*"kubernetes',
         summary="the cluster endpoint presents a certificate from another cluster, or this node was reused without "
         "being wiped",
@@ -335,9 +336,6 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
             "If the endpoint is correct, the kubelet still has files from another cluster. On recent Talos "
             "releases, restarting the kubelet regenerates these files. Restart the kubelet:",
             RESTART_KUBELET,
-            "Wipe the node only if the restart does not help. Wiping a control plane node deletes its etcd data, so "
-            "first verify that the other members have quorum:",
-            ShellCommand("etcd-dr members"),
         ),
         applies_while_running=True,
     ),
@@ -346,16 +344,14 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         "kubernetes.endpoint_silent",
         "warning",
         "Talos repeatedly logs `kubernetes endpoint watch error`.",
-        "An API server is running, but this node cannot reach it through the cluster endpoint. Check the DNS "
-        "record, load balancer or VIP.",
+        "An API server is running, but this node cannot reach it through the cluster endpoint. Check the DNS record, "
+        "load balancer or VIP. If the address is wrong, correct cluster.controlPlane.endpoint on every node.",
         pattern=r"kubernetes endpoint watch error",
         summary="an API server is running, but this node cannot reach it through the cluster endpoint",
         next_step=hint(
             "The log line shows the address and the error. Check the DNS record, load balancer or VIP from this "
             "node. The endpoint must forward to port 6443 on every control plane node. To list the endpoints, run:",
             ShellCommand("talosctl -e {node} -n {node} get endpoints"),
-            "If the address is wrong, correct cluster.controlPlane.endpoint on every node:",
-            ShellCommand(_EDIT_CONFIG_COMMAND),
         ),
         applies_while_running=True,
         min_matches=3,
@@ -391,8 +387,7 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         next_step=hint(
             "Find the file and the error in the kubelet log:",
             ShellCommand("talosctl -e {node} -n {node} logs kubelet --tail 50"),
-            "Correct or remove the configuration that created the file. On Talos versions earlier than 1.3, check "
-            "machine.pods:",
+            "Correct or remove the configuration that created the file. Before Talos 1.3, check machine.pods:",
             ShellCommand(_EDIT_CONFIG_COMMAND),
         ),
         applies_while_running=True,
@@ -402,14 +397,15 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         "node.discovery",
         "info",
         "Talos logs `hello failed` because the discovery service is unreachable.",
-        "Restore access to the discovery service. KubeSpan and the Talos member list use it to find other nodes.",
+        "Restore access to the discovery service. KubeSpan and the Talos member list use it to find other nodes. To "
+        "disable the service, set cluster.discovery.registries.service.disabled to true. Do not disable it if you use "
+        "KubeSpan.",
         pattern=r"DiscoveryServiceController.*hello failed|hello failed.*DiscoveryServiceController",
         summary="this node cannot reach the discovery service",
         next_step=hint(
             "The log line shows the address (discovery.talos.dev:443 by default) and the error. Allow traffic to "
             "that address, or correct cluster.discovery.registries.service.endpoint.",
-            "Alternatively, set cluster.discovery.registries.service.disabled to true. Do not disable the discovery "
-            "service if you use KubeSpan, which needs it to find other nodes. To list the discovered nodes, run:",
+            "To list the discovered nodes, run:",
             ShellCommand("talosctl -e {node} -n {node} get members"),
         ),
         applies_while_running=True,
@@ -435,7 +431,7 @@ _CLIENT_SIGNER = "kubernetes.io/kube-apiserver-client-kubelet"
         "kubelet.down",
         "warning",
         "Nodes are NotReady.",
-        "Check the kubelet log for the cause.",
+        "Check the service state, and then the log (`talosctl logs kubelet`).",
         "The state of the kubelet service.",
     )
 )
@@ -448,8 +444,6 @@ def kubelet_down(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
             hint(
                 "Check what the service is waiting for, or why it exited:",
                 ShellCommand(talosctl(node.host, "service", "kubelet")),
-                "If the kubelet has been started, check its log:",
-                ShellCommand(talosctl(node.host, "logs", "kubelet", "--tail", "50")),
             ),
         )
 

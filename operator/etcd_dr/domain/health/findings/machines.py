@@ -100,7 +100,6 @@ def host_clocks(observation: HostsObservation) -> Iterator[RuleMatch]:
                 "Certificates and leases depend on accurate clocks. Configure the same time servers on all nodes, "
                 "then check each node:",
                 ShellCommand("timedatectl"),
-                ShellCommand("chronyc tracking"),
             ),
             evidence=_clock_offsets(readings),
         )
@@ -170,7 +169,6 @@ def swap(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]
                 "A kubelet that is not configured for swap fails at its next restart. Swapping also makes etcd miss "
                 "heartbeats. Check the swap configuration:",
                 ShellCommand(node.command("swapon --show")),
-                ShellCommand(node.command("grep swap /etc/fstab")),
             ),
         )
 
@@ -398,8 +396,10 @@ def host_versions_differ(observation: HostsObservation) -> Iterator[RuleMatch]:
             + comma_separated(f"{name} {version}" for name, version in versions.items()),
             hint(
                 "Finish the upgrade before you make any other change. A snapshot can be restored only with the same "
-                "or a newer etcd version. On kubeadm, run this command on one node at a time:",
-                ShellCommand("kubeadm upgrade node"),
+                "or a newer etcd version.",
+                hint("Run this command on one node at a time:", ShellCommand("kubeadm upgrade node"))
+                if observation.platform == "static-pod"
+                else None,
             ),
             evidence=versions,
         )

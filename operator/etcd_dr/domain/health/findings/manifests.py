@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.faults import FAULTS, describe_fault
@@ -18,7 +17,7 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.duplicate_manifests import find_duplicates
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig
 from etcd_dr.domain.nodes.misplaced_manifests import ManifestChoice, choose_manifest
-from etcd_dr.domain.nodes.platforms import get_platform, new_node_command, talosctl
+from etcd_dr.domain.nodes.platforms import new_node_command, talosctl
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport, forces_new_cluster
 from etcd_dr.domain.text import format_count
@@ -47,7 +46,7 @@ def fences(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
                 ShellCommand(f"etcd-dr recover status {recovery_id}"),
                 "If the recovery was interrupted, resume it:",
                 ShellCommand(f"etcd-dr recover resume {recovery_id}"),
-                "Alternatively, abort it to undo its changes:",
+                "To undo its changes instead, abort it:",
                 ShellCommand(f"etcd-dr recover abort {recovery_id}"),
             ),
             evidence={"recovery": recovery_id},
@@ -141,9 +140,9 @@ def etcd_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
             choice.caution,
             "First check whether the member's data still exists:",
             ShellCommand(node.command(f"ls {data_dir}/member")),
-            _restore_manifest_hint(observation, node, moved_manifest),
+            _restore_manifest_hint(node, moved_manifest),
             "If the data is missing (for example, after `kubeadm reset`), do not start etcd on this node. It would "
-            "bootstrap a second cluster. Follow the steps below only if the data is missing.",
+            "bootstrap a second cluster.",
             _rejoin_hint(observation, node),
         ),
         evidence={"manifests_dir": node.manifests_dir, "elsewhere": candidates or None},
@@ -151,7 +150,7 @@ def etcd_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
     )
 
 
-def _restore_manifest_hint(observation: HostsObservation, node: NodeReport, moved_manifest: str) -> str:
+def _restore_manifest_hint(node: NodeReport, moved_manifest: str) -> str:
     """Return a hint that explains how to restore a missing etcd static pod manifest.
 
     The hint does not suggest `kubeadm init phase etcd`, because that command always configures the node as the first
@@ -163,22 +162,10 @@ def _restore_manifest_hint(observation: HostsObservation, node: NodeReport, move
             "If the data exists and it is safe to start etcd, move the manifest back:",
             ShellCommand(node.command(shlex.join(["mv", "-n", moved_manifest, path]))),
         )
-    advice = hint(
+    return hint(
         f"If the data exists, restore {path} from a snapshot's control-plane files. This command saves the manifest as "
         f"./companions/{node.name}{path}:",
         ShellCommand("etcd-dr snapshot download latest-verified --control-plane-files ./companions"),
-    )
-    other = next(
-        (candidate for candidate in observation.nodes if candidate is not node and candidate.etcd_manifests), None
-    )
-    if other is None:
-        return advice
-    show_command = other.command(f"cat {other.manifests_dir}/{other.etcd_manifests[0].file}")
-    return hint(
-        advice,
-        f"If there are no control-plane files, copy the manifest from {other.name} and change the name and addresses "
-        "to match this node:",
-        ShellCommand(show_command),
     )
 
 
@@ -187,27 +174,9 @@ def _rejoin_hint(observation: HostsObservation, node: NodeReport) -> str:
 
     The node can rejoin only if the cluster has quorum.
     """
-    quorum_hint = hint(
-        "Members cannot be removed or added without quorum. If quorum is lost, recover the cluster first:",
-        ShellCommand("etcd-dr restore"),
-    )
-    if observation.has_quorum is False:
-        return quorum_hint
-    platform = get_platform(observation.platform)
-    ids_on_nodes = {member.id for other in observation.nodes if (member := observation.member_of(other)) is not None}
-    orphaned_ids = [format_etcd_id(member.id) for member in observation.members if member.id not in ids_on_nodes]
-    running = next((other for other in observation.nodes if other is not node and other.is_running), None)
-    remove = platform.remove_member(orphaned_ids[0] if len(orphaned_ids) == 1 else "ID")
-    steps = platform.rejoin_hint()
-    # `kubeadm reset` has already removed the member if the API server was reachable at the time.
-    if orphaned_ids or not observation.members:
-        steps = hint(
-            "Remove the node's old member:", ShellCommand(running.command(remove) if running else remove), steps
-        )
-    if platform.has_kubelet:
-        automatic = hint("Add the node again as a blank machine:", new_node_command(node.name))
-        steps = hint(automatic, "The remaining steps are the manual alternative.", steps)
-    return steps if observation.has_quorum else hint(quorum_hint, steps)
+    if observation.has_quorum:
+        return hint("Only if the data is missing, add the node again as a blank machine:", new_node_command(node.name))
+    return hint("Only if the data is missing, plan a recovery:", ShellCommand("etcd-dr restore"))
 
 
 @rule.host(
@@ -356,7 +325,8 @@ def same_identity(observation: HostsObservation) -> Iterator[RuleMatch]:
         "warning, critical",
         "etcd exits immediately after its --config-file was edited or moved.",
         "Fix the configuration file. Until then, etcd-dr cannot determine the member's settings or locate its data. "
-        "Do not remove the member or wipe any data.",
+        "Do not remove the member or wipe any data. If the file is lost, copy it from another node and change the "
+        "name and addresses.",
         "The file that --config-file or ETCD_CONFIG_FILE specifies.",
     )
 )
@@ -369,18 +339,16 @@ def config_file(observation: HostsObservation, node: NodeReport) -> Iterator[Rul
     yield RuleMatch(
         f"the etcd configuration file {fault.path} {fault.problem}{suffix}",
         hint(
-            _fix_config_hint(observation, node, fault),
+            _fix_config_hint(node, fault),
             "Do not remove any member or wipe any data until the file is fixed. Without this file, the location of "
             "the data directory is unknown.",
-            "After you fix the file, check again:",
-            ShellCommand("etcd-dr doctor"),
         ),
         evidence={"path": fault.path, "line": fault.line},
         severity=Severity.WARNING if other_node_runs or node.is_running else Severity.CRITICAL,
     )
 
 
-def _fix_config_hint(observation: HostsObservation, node: NodeReport, fault: ConfigFileFault) -> str:
+def _fix_config_hint(node: NodeReport, fault: ConfigFileFault) -> str:
     if fault.line is not None:
         show_command = f"sed -n {max(1, fault.line - 3)},{fault.line + 2}p {fault.path}"
         return hint(
@@ -393,19 +361,9 @@ def _fix_config_hint(observation: HostsObservation, node: NodeReport, fault: Con
             ShellCommand(node.command(f"ls -ld {shlex.quote(fault.path)}")),
         )
     list_command = node.command(f"ls -la {PurePosixPath(fault.path).parent}")
-    advice = hint(
+    return hint(
         "Look for a renamed file or a backup copy in the same directory, and restore it:", ShellCommand(list_command)
     )
-    for other in observation.nodes:
-        path = other.etcd.settings.get("config-file") if other.etcd is not None else None
-        if path:
-            return hint(
-                advice,
-                f"If there is no copy, use the file from {other.name} as a template, and change the name and "
-                "addresses to match this node:",
-                ShellCommand(other.command(f"cat {shlex.quote(path)}")),
-            )
-    return advice
 
 
 @rule.host(

@@ -295,7 +295,8 @@ def unmonitored(check: ClusterCheck) -> Iterator[RuleMatch]:
         "member.no_node",
         "warning",
         "A member has no matching node but still counts toward quorum.",
-        "After you confirm that the node is permanently gone, remove the member by ID.",
+        "After you confirm that the node is permanently gone, replace the machine. To shrink the cluster instead, run "
+        "`etcdctl member remove ID` while the cluster has quorum.",
         "The member list, compared with each node's member ID, peer URLs and name.",
     )
 )
@@ -323,8 +324,7 @@ def members_without_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
                 if member.is_learner
                 else "The member counts toward quorum"
             )
-            remedy = hint(
-                get_platform(observation.platform).replace_machine_hint(member.label),
+            remedy = get_platform(observation.platform).replace_machine_hint(member.label) or hint(
                 "If the node is permanently gone and will not be replaced, remove the member by ID, not by name:",
                 ShellCommand(f"etcdctl member remove {member_id}"),
             )

@@ -18,7 +18,6 @@ from dataclasses import replace
 
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.log_causes import CAUSES, SLOW_DISK
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.hints import ShellCommand, fill_hint, hint
@@ -35,7 +34,7 @@ _NEXT_STEPS: Mapping[str, str] = {
     **{cause.name: cause.next_step for cause in CAUSES},
     **dict.fromkeys(
         _ETCD_DOWN_CODES,
-        hint("Check the pod's log and events for the cause:", ShellCommand("{logs}"), ShellCommand("{describe}")),
+        hint("Check the pod's log for the cause:", ShellCommand("{logs}")),
     ),
     **dict.fromkeys(("cert.expired", "cert.expiring", "log.certificate_expired"), _RENEW_HINT),
     **dict.fromkeys(
@@ -70,8 +69,6 @@ _NEXT_STEPS: Mapping[str, str] = {
         hint(
             "Check the pod:",
             ShellCommand("{describe}"),
-            "Then retry with a longer timeout:",
-            ShellCommand("etcd-dr doctor --timeout 2m"),
         ),
     ),
     "host.denied": (
@@ -110,9 +107,7 @@ _NEXT_STEPS: Mapping[str, str] = {
         SLOW_DISK, _FIND_NODE_HINT, "Then check the disk activity on that node:", ShellCommand("iostat -x 1 5")
     ),
     "data.missing": hint(
-        "Check whether the PVC was recreated:",
-        ShellCommand("{claim}"),
-        "Then check whether the old volume or another copy of the data still exists:",
+        "The PVC may have been recreated. Check whether the old volume or another copy of the data still exists:",
         ShellCommand("etcd-dr restore"),
     ),
     "etcd.forces_new_cluster": hint(
@@ -131,8 +126,6 @@ _NEXT_STEPS: Mapping[str, str] = {
         "The StatefulSet may have been scaled down. If the member's PVC still exists, scale the StatefulSet up "
         "again. List the PVCs:",
         ShellCommand("{claims}"),
-        "To remove the member instead, follow the instructions from this command:",
-        ShellCommand("etcd-dr recover assess"),
     ),
     "recovery.set_aside": hint(
         "Old data directories use disk space and still contain all Secrets from the time of their last use. If you "
@@ -224,7 +217,6 @@ def _hint_commands(report: StatefulSetReport, node: NodeReport, finding: Finding
             *debug, "-c", "rescue", "--", "sh", "-c", f"mkdir -p {directories}; {_COPY_OPEN_DATABASE}; sleep 1d"
         ),
         "fetch": kubectl("cp", "-c", "rescue", f"{pod}:/tmp/etcd.db", "NEW-FILE"),
-        "make_room": get_platform("pods").clear_nospace_commands(),
         "node": kubectl("get", "pod", pod, "-o", "wide"),
         "ls": describe,
     }

@@ -224,7 +224,7 @@ def claim_deleted(observation: StatefulSetObservation, _: StatefulSet) -> Iterat
         "warning",
         "The state of a member's data is unknown.",
         "The utility pod that inspects the PVC needs an image that the cluster can pull, and free capacity on the "
-        "node.",
+        "node. If the pod is only slow to start, run `etcd-dr doctor --timeout 2m`.",
         "A temporary utility pod that mounts the PVC read-only.",
     )
 )
@@ -233,12 +233,7 @@ def claim_not_inspected(_: HostsObservation, node: NodeReport) -> Iterator[RuleM
         events = node.pods.kubectl("get", "events", "--sort-by=.lastTimestamp")
         yield RuleMatch(
             f"cannot inspect the member's data: {node.unknown_reason}",
-            hint(
-                "Check the Kubernetes events:",
-                ShellCommand(events),
-                "If the utility pod is only slow to start, retry with a longer timeout:",
-                ShellCommand("etcd-dr doctor --timeout 2m"),
-            ),
+            hint("Check the Kubernetes events:", ShellCommand(events)),
         )
 
 

@@ -578,7 +578,8 @@ def proposals_failing(check: ClusterCheck, endpoint: EndpointObservation, _: Mem
         "host.incomplete",
         "warning",
         "The login succeeds, but a command hangs.",
-        "Check for a stalled disk or an unresponsive container runtime. Treat a node in this state as down.",
+        "Check for a stalled disk or an unresponsive container runtime. Treat a node in this state as down. If the "
+        "node is only slow, run `etcd-dr doctor --timeout 2m`.",
         "The output of several commands on the node. If a command hangs, etcd-dr uses the output collected so far.",
     ),
     FindingCode(
@@ -608,10 +609,7 @@ def host_unreachable(observation: HostsObservation, node: NodeReport) -> Iterato
             f"the node stopped responding: {failure.message}",
             hint(
                 "The usual cause is a stalled disk or a hung container runtime. Check the node for blocked processes:",
-                ShellCommand(node.command("uptime")),
                 ShellCommand(node.command("ps -eo stat,pid,args | grep ^D")),
-                "Then try again with a longer timeout:",
-                ShellCommand(f"etcd-dr doctor --timeout 30s --node {node.name}"),
             ),
             evidence={"silent_at": node.failed_section or None},
             code="host.incomplete",

@@ -34,7 +34,7 @@ from etcd_dr.domain.health.log_times import last_log_time, lines_since
 from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
-from etcd_dr.domain.nodes.platforms import get_platform, talosctl, wipe_etcd_command
+from etcd_dr.domain.nodes.platforms import talosctl, wipe_etcd_command
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import RECOVERABLE_STATES, TalosReport
 from etcd_dr.domain.text import collapse_whitespace, join_host_port
@@ -110,12 +110,11 @@ def _hint_commands(observation: HostsObservation, node: NodeReport) -> dict[str,
         "ls": f"ls -lan {data_dir} {data_dir}/member",
         "ports": "ss -ltnp\nip -brief address",
         "df": f"df -h {data_dir}\ndf -i {data_dir}",
-        "make_room": get_platform(observation.platform).clear_nospace_commands(),
         "certs": certificate_commands or "ls -la /etc/kubernetes/pki/etcd",
         "ca": f"openssl x509 -noout -fingerprint -sha256 -subject -in {ca_file}",
         "time": "timedatectl",
-        "iostat": f"iostat -x 1 5\ndf {data_dir}",
-        "memory": "free -m\ndmesg | grep -i oom | tail",
+        "iostat": "iostat -x 1 5",
+        "memory": "free -m",
     }
     return {name: _on_node(node, lines) for name, lines in commands.items()}
 
@@ -159,7 +158,6 @@ def _talos_hint_commands(node: TalosReport) -> dict[str, str]:
     connect_command = f"openssl s_client -connect {join_host_port(node.host, 2379)} </dev/null"
     return {name: talosctl(node.host, command) for name, command in arguments.items()} | {
         "ca": f"{connect_command} | openssl x509 -noout -issuer -dates",
-        "make_room": f"{talosctl(node.host, 'etcd defrag')}\n{talosctl(node.host, 'etcd alarm disarm')}",
     }
 
 
@@ -172,7 +170,7 @@ def image_pull_failed(observation: HostsObservation, node: NodeReport) -> Iterat
     if lines := IMAGE_PULL_FAILURE.matching_lines(
         log, read_at=to_remote_time(node.clock, observation.taken_at), is_running=is_kubelet_running
     ):
-        images = _on_node(node, f"crictl images | grep etcd\ngrep image: {node.manifests_dir}/etcd.yaml")
+        images = node.command("crictl images | grep etcd")
         yield describe_log_cause(
             IMAGE_PULL_FAILURE,
             lines,
@@ -193,7 +191,7 @@ _LAST_ERROR_WINDOW = timedelta(minutes=10)
         "warning, critical",
         "Static pods do not start or stop.",
         "Start the kubelet. While the kubelet is down, existing containers keep running, but static pods cannot be "
-        "started or stopped.",
+        "started or stopped. If the kubelet stops again, read its log with `journalctl -u kubelet`.",
         "The output of `systemctl show kubelet`, and the kubelet's journal if the kubelet is down.",
     )
 )
@@ -211,10 +209,9 @@ def kubelet_down(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
         + (f"; last log message: {_last_line(node.kubelet_log)}" if node.kubelet_log else ""),
         crash_hint(node)
         or hint(
-            "Restart the kubelet, then check why it stopped:",
+            "Restart the kubelet:",
             ShellCommand(node.command("systemctl unmask kubelet")) if unit.is_masked else None,
             ShellCommand(node.command("timeout 60 systemctl restart kubelet")),
-            ShellCommand(node.command("journalctl -u kubelet -n 50")),
         ),
         evidence={"active": unit.active, "result": unit.result or None, "restarts": unit.restarts},
         severity=Severity.CRITICAL if node.is_running is False else Severity.WARNING,
@@ -243,14 +240,10 @@ def runtime_down(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
     yield RuleMatch(
         f"the container runtime is not responding: {reason[:200]}",
         hint(
-            "Existing containers keep running, but new containers cannot start. Check the runtime and the free disk "
-            "space:",
-            ShellCommand(node.command(f"systemctl status {name}")),
-            ShellCommand(node.command(f"journalctl -u {name} -n 50")),
-            ShellCommand(node.command("df -h /var/lib")),
-            hint("Then start the runtime:", ShellCommand(node.command(f"systemctl start {name}")))
+            "Existing containers keep running, but new containers cannot start.",
+            hint("Start the runtime:", ShellCommand(node.command(f"systemctl start {name}")))
             if len(inactive_units) == len(units) > 0
-            else "",
+            else hint("Check the runtime's log:", ShellCommand(node.command(f"journalctl -u {name} -n 50"))),
         ),
         evidence={"units": comma_separated(f"{unit.name} {unit.active}" for unit in node.runtime_units) or None},
         severity=Severity.CRITICAL if node.is_running is False else Severity.WARNING,
@@ -262,7 +255,8 @@ def runtime_down(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
         "etcd.down",
         "warning, critical",
         "A member is unreachable.",
-        "Check the etcd log and the other findings for this node, which usually show the cause.",
+        "Check the etcd log and the other findings for this node, which usually show the cause. If the log is empty, "
+        "check the state of the container, pod or systemd unit.",
         "The etcd process, compared with its manifest or systemd unit.",
     ),
     FindingCode(
@@ -278,15 +272,13 @@ def etcd_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleM
         container = node.container("etcd")
         should_run = bool(node.etcd_manifests)
         is_restarting = container is not None and not container.is_running
-        log_commands = "tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log\ncrictl ps -a --name etcd"
+        log_command = "tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log"
     else:
         unit = node.unit
         should_run = (unit is None or unit.exists) and not node.fences
         is_restarting = unit is not None and unit.active in ("activating", "failed")
         name = unit.name if unit is not None else "etcd"
-        log_commands = (
-            f"tail -n 50 {node.log_file}" if node.log_file else f"journalctl -u {name} -n 50\nsystemctl status {name}"
-        )
+        log_command = f"tail -n 50 {node.log_file}" if node.log_file else f"journalctl -u {name} -n 50"
     if node.is_running is None or not should_run:
         return
     attempts = node.restart_count
@@ -294,7 +286,7 @@ def etcd_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleM
     if node.is_running is False and attempts < _MIN_REPORTED_RESTARTS:
         yield RuleMatch(
             "etcd is not running" + (f"; last log message: {last_message}" if last_message else ""),
-            hint(f"Check the etcd log on {node.name}:", ShellCommand(_on_node(node, log_commands))),
+            hint(f"Check the etcd log on {node.name}:", ShellCommand(node.command(log_command))),
             evidence={"attempts": attempts or None},
             code="etcd.down",
             severity=Severity.WARNING if any(other.is_running for other in observation.nodes) else Severity.CRITICAL,
@@ -303,7 +295,7 @@ def etcd_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleM
         yield RuleMatch(
             f"etcd keeps crashing (started {attempts + 1} times)"
             + (f"; last log message: {last_message}" if last_message else ""),
-            hint(f"Check the end of the etcd log on {node.name}:", ShellCommand(_on_node(node, log_commands))),
+            hint(f"Check the end of the etcd log on {node.name}:", ShellCommand(node.command(log_command))),
             evidence={"attempts": attempts},
             code="etcd.restarts",
         )
@@ -337,8 +329,7 @@ def ports(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
                     f"etcd is running but is not listening on its {kind} port {port}",
                     hint(
                         "etcd may still be starting or waiting for the other members, or the node may no longer "
-                        "have the configured address. Check the port and the node's addresses:",
-                        ShellCommand(node.command(f"ss -ltnp | grep :{port}")),
+                        "have the configured address. Check the node's addresses:",
                         ShellCommand(node.command("ip -brief address")),
                     ),
                     about=f"{kind} {port}",
@@ -491,11 +482,7 @@ def service_failed(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch
     ):
         yield RuleMatch(
             f"etcd failed: {message}",
-            hint(
-                "Check the etcd log and the kernel log:",
-                ShellCommand(talosctl(node.host, "logs", "etcd")),
-                ShellCommand(talosctl(node.host, "dmesg")),
-            ),
+            hint("Check the etcd log:", ShellCommand(talosctl(node.host, "logs", "etcd"))),
             code="etcd.failed",
         )
 
@@ -691,7 +678,7 @@ def stuck_preparing(observation: TalosObservation, node: TalosReport) -> Iterato
         "warning",
         "The etcd service is running on some nodes but is in the Preparing state on others.",
         "Members join one at a time. If no other member is joining, check for an incorrect cluster endpoint or a "
-        "stale member.",
+        "stale member. To find a stale member with the same name, run `talosctl etcd members`.",
         "The service state, the data directory, and the member list, including learners.",
     )
 )
@@ -719,9 +706,8 @@ def not_joined(observation: TalosObservation, node: TalosReport) -> Iterator[Rul
         if learner is not None
         else hint(
             "The node cannot find an existing member, or its join request is rejected. Check that the cluster "
-            "endpoint is reachable from this node, and that no stale member has the same name:",
+            "endpoint is reachable from this node:",
             ShellCommand(talosctl(node.host, "get", "endpoints")),
-            ShellCommand("talosctl etcd members"),
         ),
         evidence={"state": service.state, "learner": format_etcd_id(learner.id) if learner else None},
     )

@@ -489,7 +489,7 @@ def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
             "unintentional, stop the client that is deleting keys. See `etcd-dr docs mass-deletion` for the full "
             "procedure.",
             restore_hint(deletion),
-            "If the deletion was intentional, acknowledge it by unpinning the snapshot:",
+            "After you restore the data, or if the deletion was intentional, unpin the snapshot to clear this finding:",
             ShellCommand(f"etcd-dr snapshot unpin {deletion.snapshot_id}"),
         ),
         evidence={

@@ -255,14 +255,6 @@ def test_missing_config_hint_lists_the_directory() -> None:
     assert "ssh 10.0.0.2 'ls -la /etc'" in next_step
 
 
-def test_missing_config_hint_reads_the_file_on_another_node() -> None:
-    observation = TWO_WITHOUT_CONFIG
-
-    next_step = finding_for(observation, "etcd.config_file").next_step
-
-    assert "ssh 10.0.0.1 'cat /etc/etcd.yml'" in next_step
-
-
 def test_invalid_config_hint_shows_the_line() -> None:
     observation = with_third_node(**NO_CONFIG | {"config_fault": INVALID_YAML})
 
@@ -303,14 +295,13 @@ def test_data_directory_is_inferred_from_other_nodes() -> None:
     assert "ls /srv/etcd/member" in next_step
 
 
-def test_old_member_is_removed_before_its_node_rejoins() -> None:
+def test_node_without_data_rejoins_as_a_blank_machine() -> None:
     observation = without_manifest(QuorumVerdict.HELD)
 
     next_step = finding_for(observation, "pod.etcd_missing").next_step
 
-    assert re.search(r"member remove 3.*kubeadm join ... --control-plane", next_step, re.DOTALL)
     assert "etcd-dr restore" not in hint_commands(next_step)
-    assert next_step.index("etcd-dr restore --new-node cp3=ADDRESS") < next_step.index("kubeadm join")
+    assert hint_commands(next_step)[-1] == "etcd-dr restore --new-node cp3=ADDRESS"
 
 
 def test_no_member_is_removed_without_quorum() -> None:
@@ -383,14 +374,13 @@ def test_systemd_unit_is_restarted_after_mounting_the_disk() -> None:
 
 @pytest.mark.parametrize("verdict", [None, *QuorumVerdict])
 def test_missing_manifest_hint_recovers_the_original_manifest(verdict: QuorumVerdict | None) -> None:
-    """The manifest comes from the control-plane files or another node.
+    """The manifest comes from the control-plane files.
 
     A new one from kubeadm would start a second cluster.
     """
     next_step = finding_for(without_manifest(verdict), "pod.etcd_missing").next_step
 
     assert "--control-plane-files ./companions" in next_step
-    assert "ssh 10.0.0.1 'cat /etc/kubernetes/manifests/etcd.yaml'" in next_step
     assert "init phase etcd" not in next_step + finding_codes()["pod.etcd_missing"].remedy
 
 
