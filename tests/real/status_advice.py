@@ -40,12 +40,13 @@ class StatusReader:
         """Wait for the finding, and return its commands."""
         return hint_commands(eventually(self.advice, lambda advice: code in advice)[code])
 
-    def paste(self, command: str) -> None:
+    def paste(self, command: str) -> str:
         variables = [f"{name}={value}" for name, value in self.cli.environment.items()]
         script = f'etcd-dr() {{ {shlex.join(PROGRAM)} "$@"; }}\n{command}'
         shell = ["env", "-C", str(self.cli.directory), *variables, "bash", "-c", script]
         transcript = answer_prompts(shell)
         assert transcript.status == 0, f"{command}\n{transcript.output}"
+        return transcript.output
 
     def assert_cleared(self, *codes: str) -> None:
         eventually(self.advice, lambda advice: advice.keys().isdisjoint(codes))

@@ -9,9 +9,12 @@ from typing import Any
 import pytest
 import yaml
 
+from etcd_dr.hints import hint_commands
+from fakes.polling import eventually
 from real.kubeadm.machines import Machine, wait_for
 from real.kubeadm.sites import CREDENTIALS, KubeadmSite
 from real.kubeadm.user import User
+from real.status_advice import advice_by_code
 
 pytestmark = [pytest.mark.suite("rebuild-faults"), pytest.mark.timeout(1800)]
 
@@ -48,6 +51,26 @@ def recover(user: User, flags: str) -> dict[str, Any]:
     result = user.succeed(f"{CREDENTIALS}\netcd-dr recover run --plan plan.json --yes -o json")
     report: dict[str, Any] = json.loads(result.stdout)["report"]
     return report
+
+
+def advice(user: User) -> dict[str, str]:
+    return advice_by_code(json.loads(user.run(f"{CREDENTIALS}\netcd-dr status -o json").stdout))
+
+
+def test_advice_restores_quorum_after_a_machine_is_destroyed(make_site: Callable[..., KubeadmSite]) -> None:
+    site = make_site(KubeadmSite, 2)
+    root = site.install_and_save_snapshot()
+    root.allow_ssh_to(site.machines[1:], site.network)
+    configure(root, {machine.name: machine for machine in site.machines})
+    site.cluster.kubectl("create", "configmap", "survived")
+    site.cluster.destroy("cp2")
+    [command] = hint_commands(eventually(lambda: advice(root), lambda codes: "quorum.lost" in codes)["quorum.lost"])
+
+    result = root.run_in_terminal(f"{CREDENTIALS}\n{command}")
+
+    assert result.status == 0, result.output
+    assert advice(root).keys().isdisjoint({"quorum.lost", "quorum.unknown", "member.unreachable"})
+    assert site.cluster.get_json("configmap", "survived")
 
 
 def test_rebuilds_from_the_survivor_after_two_of_three_machines_are_destroyed(

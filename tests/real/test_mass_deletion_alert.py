@@ -59,6 +59,8 @@ def test_alert_command_restores_the_keys_after_compaction_and_retention(
         result = command(*shlex.split(hint_commands(alert["next_step"])[0])[1:], "--yes")
         restored = gateway.call("/v3/kv/range", ROUTES).get("kvs", [])
 
+    assert command(*shlex.split(hint_commands(alert["next_step"])[-1])[1:], "--yes").status == 0
+    assert "data.mass_deletion" not in [item["code"] for item in command("health", "-o", "json").document["findings"]]
     assert "mostly under /apisix/routes/" in alert["summary"]
     assert "health --identity FILE" in assessment.out
     assert not any(b"apisix" in path.read_bytes() for path in (tmp_path / "store").rglob("*.json"))

@@ -24,7 +24,9 @@ import yaml
 from cloud_environment import NO_CLOUD_ACCESS
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.hints import hint_commands
 from etcd_dr.wiring.stores import open_store
+from fakes.polling import eventually
 from real.helm_chart import CHART, PODS
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.emulators import azure_container_for, gcs_bucket_for
@@ -33,6 +35,7 @@ from real.kubeadm.pods import UTILITY_IMAGE, EtcdStatefulSet, pause_dns
 from real.kubeadm.store import ExternalS3Server
 from real.recovery_parts import CRASHING_CLI
 from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
+from real.status_advice import advice_by_code
 from real.store_settings import system_context
 from tools.image_archive import build_from_checkout
 
@@ -181,6 +184,17 @@ class Scenario:
         candidates = json.loads(result.stdout)["candidates"]
         return [RecoveryMethod(candidate["way"]) for candidate in candidates if candidate["is_recommended"]]
 
+    def advice(self) -> dict[str, str]:
+        return advice_by_code(json.loads(self.etcd.run("status", "-o", "json").stdout))
+
+    def command_for(self, code: str) -> list[str]:
+        """Wait for a finding, and return the words of its only command."""
+        [command] = hint_commands(eventually(self.advice, lambda advice: code in advice)[code])
+        return shlex.split(command)
+
+    def assert_cleared(self, *codes: str) -> None:
+        eventually(self.advice, lambda advice: advice.keys().isdisjoint(codes))
+
     def allow_loss_since_snapshot(self) -> None:
         self.required_keys = self.snapshot_keys
 
@@ -241,10 +255,12 @@ def test_replaces_a_member_whose_volume_was_deleted(pods_set: Callable[..., Etcd
     scenario = Scenario(pods_set(reclaim="Delete"))
     scenario.lose_follower_pvc("etcd-1")
 
+    assert scenario.etcd.kubectl(*scenario.command_for("pod.crash_loop")[1:])
     assert scenario.recommended_methods() == [RecoveryMethod.REPLACE]
     outcome = scenario.recover()
 
     scenario.assert_recovered(outcome)
+    scenario.assert_cleared("pod.crash_loop", "member.unreachable", "statefulset.held")
 
 
 def test_empty_member_that_rejoined_with_its_old_id_has_all_data_after_a_restart(
@@ -328,9 +344,11 @@ def test_starts_a_statefulset_that_was_scaled_to_zero(pods_set: Callable[..., Et
     scenario.etcd.scale(0)
 
     assert scenario.recommended_methods() == [RecoveryMethod.START]
-    outcome = scenario.recover()
+    transcript = scenario.etcd.run_in_terminal(*scenario.command_for("statefulset.missing")[1:])
 
-    scenario.assert_recovered(outcome)
+    assert transcript.status == 0, transcript.output
+    scenario.assert_recovered()
+    scenario.assert_cleared("statefulset.missing", "pod.missing", "pod.pending", "quorum.unknown")
 
 
 @pytest.mark.parametrize(

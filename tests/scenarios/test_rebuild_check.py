@@ -22,6 +22,7 @@ from builders.kubeadm_files import (
     kubeadm_settings,
     static_pod,
 )
+from builders.upgrade import NEW, OLD, cluster_objects
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.domain.nodes.kubeadm import KubeadmSettings
 from etcd_dr.domain.protobuf import encode_field
@@ -34,6 +35,7 @@ from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import CheckFailed, RecoveryError, UsageError
+from etcd_dr.hints import hint_commands
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.files import GatheredFiles
 from etcd_dr.ports.kubeadm import MachineFile
@@ -334,6 +336,21 @@ def test_settings_that_the_restore_rejects_are_a_reason_after_a_snapshot_and_aft
     assert [reason.code for reason in rebuild.reasons if reason.next_step] == [code]
     assert rebuild.answer is answer
     assert recorded_codes(env) == [code]
+
+
+def test_advice_for_an_interrupted_upgrade_clears_the_version_conflict(tmp_path: Path) -> None:
+    env = FakeEnvironment(tmp_path)
+
+    def advice_after_snapshot(**versions: str) -> dict[str, str]:
+        snapshot = take(env, NODE, cluster_objects(versions))
+        reasons = evaluate_rebuild(snapshot, remote_stores=frozenset({"main"})).reasons
+        return {reason.code: reason.next_step for reason in reasons}
+
+    advice = advice_after_snapshot(cp1=NEW, cp2=OLD)["rebuild.version_conflict"]
+
+    assert advice.startswith("Finish the upgrade")
+    assert hint_commands(advice) == ["etcd-dr snapshot save"]
+    assert advice_after_snapshot(cp1=NEW, cp2=NEW) == {}
 
 
 def test_a_key_that_only_other_resources_need_is_tested_too(tmp_path: Path) -> None:

@@ -33,6 +33,7 @@ from cloud_environment import NO_CLOUD_ACCESS
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import Network, run_checked, wait_for
 from real.kubeadm.store import ExternalS3Server
+from real.kubeadm.user import Transcript, answer_prompts
 from real.peers.local_cluster import EtcdBinaries, to_base64
 from real.peers.s3_server import ADMIN
 from real.slow_machine import HIGH_LATENCY_THRESHOLDS, LONG_ETCD_TIMEOUTS, LONG_HEALTH_TIMEOUTS
@@ -248,10 +249,19 @@ class EtcdStatefulSet:
 
     def run(self, *args: str | Path, program: Sequence[str] = ()) -> subprocess.CompletedProcess[str]:
         """Run etcd-dr on the test host, without checking its exit status. `program` replaces the executable."""
-        environ = {"PATH": f"{self.programs.etcd.parent}:{os.environ['PATH']}", "HOME": str(self.directory)}
-        environ |= {"KUBECONFIG": str(self.kubeconfig), "ETCD_DR_CONFIG": str(self.config), **NO_CLOUD_ACCESS}
+        environ = self._environment()
         command = [*self.cluster.network.enter, *(program or [Path(sys.prefix) / "bin" / "etcd-dr"]), *args]
         return subprocess.run(command, env=environ, cwd=self.directory, capture_output=True, text=True, check=False)
+
+    def run_in_terminal(self, *args: str) -> Transcript:
+        """Run etcd-dr on the test host, and agree to its prompts."""
+        variables = [f"{name}={value}" for name, value in self._environment().items()]
+        env = ["env", "-i", "-C", str(self.directory), "TERM=xterm", *variables]
+        return answer_prompts([*env, *map(str, self.cluster.network.enter), f"{sys.prefix}/bin/etcd-dr", *args])
+
+    def _environment(self) -> dict[str, str]:
+        environ = {"PATH": f"{self.programs.etcd.parent}:{os.environ['PATH']}", "HOME": str(self.directory)}
+        return environ | {"KUBECONFIG": str(self.kubeconfig), "ETCD_DR_CONFIG": str(self.config), **NO_CLOUD_ACCESS}
 
     def kubectl(self, *args: str, stdin: str | None = None) -> str:
         """Run kubectl in the namespace, as the cluster's administrator."""
