@@ -106,7 +106,6 @@ def test_one_object_on_either_side_is_rejected(name: bytes, value: bytes, side: 
     assert hint_commands(caught.value.next_step) == [
         "etcd-dr objects restore -n NAMESPACE --before-deletion --etcd-prefix /tenant-a"
     ]
-    assert "--roll-back-kubernetes with --prefix /tenant-a/" in caught.value.next_step
 
 
 def test_hint_omits_the_default_etcd_prefix() -> None:

@@ -411,7 +411,11 @@ def test_refuses_a_rebuild_that_would_install_an_older_version_than_the_data(rec
         (OLD, "panic", "restart kubelet"),
         (OLD, "failed to parse kubelet flag: unknown flag: --pod-infra-container-image", "downgrade-the-kubelets"),
         (OLD, "kubelet is configured to not run on a host using cgroup v1", "downgrade-the-kubelets"),
-        (NEW, 'could not restore state from checkpoint: delete "/var/lib/kubelet/cpu_manager_state"', "mv /var/lib"),
+        (
+            NEW,
+            'could not restore state from checkpoint: delete "/var/lib/kubelet/cpu_manager_state"',
+            "mv --backup=numbered /var/lib",
+        ),
     ],
 )
 def test_advice_for_a_crashing_kubelet(upgraded: RecoveryHarness, running: str, log: str, advice: str) -> None:

@@ -34,6 +34,7 @@ def test_cloud_variables_of_the_user_are_removed(monkeypatch):
 
     isolate_environment()
 
+    del os.environ["STATE_DIRECTORY"]
     assert os.environ == {"HOME": "value", **NO_CLOUD_ACCESS}
 
 

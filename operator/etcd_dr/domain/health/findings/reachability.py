@@ -197,7 +197,7 @@ def _unreachable_hint(failure: Failure, endpoint: str, commands: Platform) -> st
     if failure.code == MemberTimeout.code:
         return hint(
             "etcd may still be starting. It responds only after it has loaded its database and reached a majority of "
-            "the members, which can take minutes. For other causes, see `etcd-dr docs runbooks/members`.",
+            "the members, which can take minutes. A blocked disk has the same effect.",
             f"Check etcd on {host}:",
             ShellCommand(inspect_command),
         )
