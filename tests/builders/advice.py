@@ -76,6 +76,8 @@ def assert_advice_works(call: ProgramCall, out: str, err: str) -> None:
         [option for option in call.options.specified() if _flag(option) in flags],
         is_configured="--config" in flags or has_configuration(call.process),
     )
+    if "--overwrite" in flags:  # A command may repeat what the user has requested.
+        out, err = (text.replace(" --overwrite", "") for text in (out, err))
     is_plan_file = run.command == "recover plan" and call.options.output in ("json", "yaml")
     # A plan file has no options of this run, because it can be run on another machine.
     problems = advice_problems(out, Run(run.command) if is_plan_file else run) + advice_problems(err, run)

@@ -367,7 +367,7 @@ def test_nospace_repair_requires_the_operator_role_and_etcd_access(
     rejected = harness.resume()
     assert rejected.error["context"]["quota_bytes"] == 2_000_000
     assert "would raise the alarm again" in rejected.err
-    assert "etcd.cacert" in rejected.err
+    assert "quota-backend-bytes" in rejected.err
     assert harness("recover", "abort", "--yes").status == 0
 
     harness.add_etcd()

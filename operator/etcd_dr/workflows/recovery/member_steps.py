@@ -556,6 +556,7 @@ def _check_quota(step: steps.DisarmAlarmsStep, execution: RecoveryExecution) -> 
                     ShellCommand(f"talosctl -n {name} edit machineconfig"),
                     "After you increase the quota, resume the recovery:",
                     ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"),
+                    "To compact the history instead, see `etcd-dr docs runbooks/space`.",
                 ),
                 context={"db_size_bytes": size_bytes, "quota_bytes": quota},
             )
