@@ -135,7 +135,7 @@ def follow_up_tasks(impact: WorkloadImpact, *, source_flags: str) -> Iterator[st
             "Restore the forgotten objects that you still need:",
             *_restore_commands(forgotten, source_flags or "--from DIRECTORY"),
             "" if source_flags else "Replace DIRECTORY with an old data directory or an unpacked safety copy.",
-            "If the objects are encrypted at rest, add --encryption-config FILE.",
+            "If the objects are encrypted at rest, add --encryption-config FILE to `etcd-dr objects restore`.",
         )
 
 
