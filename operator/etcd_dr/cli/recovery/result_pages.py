@@ -141,10 +141,11 @@ def _describe_backups(report: RecoveryReport) -> str:
 def _result_rows(report: RecoveryReport, *, is_loss_shown: bool) -> Iterator[tuple[str, Cell]]:
     if report.recovery_seconds is not None:
         yield "recovery time", _recovery_time(report)
-    if snapshot_id := report.safety_snapshot.get("snapshot_id"):
+    if safety := report.safety_snapshot:
+        contents = f"the replaced data up to revision {safety.get('revision')}"
         yield (
-            "discarded data",
-            f"in safety snapshot {snapshot_id}, which is kept for {SAFETY_SNAPSHOT_PROTECTION.days} days",
+            "safety snapshot",
+            f"{safety['snapshot_id']} ({contents}, kept for {SAFETY_SNAPSHOT_PROTECTION.days} days)",
         )
     if report.real_loss_revisions not in (None, report.planned_loss.revisions):
         yield "data loss", f"{format_actual_loss(report)} (measured after etcd was stopped)"
