@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from builders.restore_output import assert_concise
 from real.kubeadm.applications import Applications
 from real.kubeadm.disasters import ALL_CERTIFICATES, expire_files
 from real.kubeadm.operator_replicas import assert_replicas_are_spread
@@ -90,7 +89,8 @@ def rebuild_on_blank_machines(site: ProductionSite, user: User) -> None:
     assert result.status == 0, result.output
     assert result.prompts == ["addresses", "lost", "condition", "plan"]
     assert "pods.policy.example.com (pods in pod-network)" in " ".join(result.output.split())
-    assert_concise(result.output, max_lines=60)  # This allows for the tasks about pods that are still starting.
+    # The limit allows for the tasks about pods that are still starting.
+    assert sum(not line.startswith("still waiting") for line in result.output.splitlines()) <= 60, result.output
     assert last_report(user)["kubernetes"]["pod_ran_on"] == "new1"
     site.assert_same_cluster({"new1": "cp1", "new2": "cp2", "new3": "cp3"})
     key = (site.machines[0].disk / "etc/kubernetes/pki/ca.key").read_bytes().splitlines()[1]

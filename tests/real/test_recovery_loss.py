@@ -57,7 +57,9 @@ def test_restore_of_an_emptied_cluster_points_to_the_discarded_writes(nodes: Loc
     assert result.status == 0, result.err
     assert "20 revisions so far" in result.out
     assert [path.name for path in tmp_path.glob("state/prod/recoveries/*/work/*")] == [".held"]  # no unencrypted copy
-    [command] = re.findall(r"etcd-dr (snapshot download .*) --to discarded.db", result.out)
+    [report] = tmp_path.glob("state/prod/recoveries/*/report.md")
+    [command] = re.findall(r"etcd-dr (snapshot download .*) --to discarded.db", report.read_text())
+    assert re.search(r"safety snapshot  +(\S+)", result.out)[1] in command
     assert nodes.cli(*shlex.split(command), "--to", tmp_path / "discarded.db").status == 0
     assert b"/registry/later/19" in (tmp_path / "discarded.db").read_bytes()
 
