@@ -17,6 +17,7 @@ from real.readme_sandbox import INSTALL
 _PROMPTS = {
     "addresses": r"Connect to these nodes over SSH\? \(",
     "lost": r"Is the data of .+ permanently lost",
+    "scheduling": r"Block pod scheduling for .+ now\? \(",
     "method": r"Choose a method \(",
     "planned addresses": r"Connect to these nodes\? \(",
     "condition": r"Continue with .+\? \(",
@@ -37,7 +38,7 @@ class Transcript:
 def answer_prompts(command: list[str], *, method: str = "") -> Transcript:
     """Run a command in a terminal, and agree to what it requires. `method` is typed if a method must be chosen."""
     answers = {"addresses": "yes", "planned addresses": "yes", "lost": "l", "method": method, "condition": "yes"}
-    answers["removed nodes"] = "no"
+    answers |= {"removed nodes": "no", "scheduling": "yes"}
     prompts = []
     output = ""
     environment = {**os.environ, "COLUMNS": "200", "TERM": "xterm"}
