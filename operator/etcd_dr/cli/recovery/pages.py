@@ -509,7 +509,8 @@ def _discarded_writes_notes(plan: Plan, *, is_preview: bool) -> Iterator[str]:
         yield later_writes
         yield "this plan takes no safety snapshot. The discarded writes remain only in the old data directories"
         return
-    yield f"{later_writes}. A safety snapshot is stored first, unless you use --no-store-writes"
+    opt_out = "`recover run --no-store-writes`" if is_preview else "--no-store-writes"
+    yield f"{later_writes}. A safety snapshot is stored first, unless you use {opt_out}"
     if is_preview:
         yield hint(
             "the final report shows the snapshot's ID. To download the snapshot, run:",
