@@ -357,7 +357,7 @@ def test_nospace_repair_requires_the_operator_role_and_etcd_access(
     harness.save_snapshot()
     with pytest.raises(GRPCError, match="space exceeded"):
         simulator.run(_write_history(simulator.machines[0]))
-    assert harness.wait_for_finding("alarm.nospace", hint="defrag")
+    assert harness.wait_for_finding("alarm.nospace", hint="etcd-dr restore")
 
     harness.use_roles(READER, ETCD_BACKUP)
     harness.plan()
