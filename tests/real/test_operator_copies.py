@@ -44,8 +44,8 @@ def test_copy_is_completed_after_sigkill_at_any_point(shared_cluster: LocalClust
     cli = CommandLine(tmp_path)
     only_offsite = ("--config", str(operator.config_file), "--store", "offsite", "-o", "json")
 
+    offsite.mkdir()
     for point in KILL_POINTS:
-        offsite.mkdir()
         with OperatorUnderTest(tmp_path, config, through=(sys.executable, killed_copier.__file__, point)) as operator:
             assert operator.process.wait(timeout=DEADLINE_SECONDS) == -signal.SIGKILL, point
         visible = cli("snapshot", "list", *only_offsite).document["snapshots"]
@@ -58,7 +58,7 @@ def test_copy_is_completed_after_sigkill_at_any_point(shared_cluster: LocalClust
                 'copy_lag_seconds{cluster="prod",store="offsite"} 0.0',
             )
         assert cli("snapshot", "verify", "latest", *only_offsite).status == 0, point
-        shutil.rmtree(offsite)
+        shutil.rmtree(offsite / "v1")
 
 
 @pytest.mark.suite("integration")
