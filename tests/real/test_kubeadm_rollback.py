@@ -16,6 +16,7 @@ from real.kubeadm.rebuilds import KILLED, fail, last_report, run, run_until_kill
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG
 from real.kubeadm.upgrades import UpgradeSite
 from real.kubeadm.user import User
+from real.status_advice import advice_by_code
 from tools.node_disk import REGISTRY
 
 pytestmark = [pytest.mark.suite("rollback"), pytest.mark.timeout(2300)]
@@ -167,6 +168,10 @@ def test_restores_only_the_data_and_later_undoes_a_broken_upgrade(make_site: Cal
     node.run("sed", "-i", "/--encryption-provider/d; s/image: .*/&-missing/", f"{manifests}/kube-apiserver.yaml")
     wait_for("etcd to exit", lambda: node.attempt("pgrep", "-x", "etcd").returncode != 0, seconds=120)
     broken = site.manifests()
+    status = f"status --ssh-node {node.address}"
+    outage = advice_by_code(read_json(user, status))
+    [read_log] = hint_commands(outage["endpoint.unreachable"])
+    wait_for("the cause in the log", lambda: "no-such-flag" in node.attempt("sh", "-c", read_log).stdout, seconds=120)
     images = ("ctr", "-n", "k8s.io", "images")
     image = f"{REGISTRY}/kube-scheduler:{site.old.version}"
     node.run(*images, "tag", image, f"{image}-hidden")
@@ -183,3 +188,5 @@ def test_restores_only_the_data_and_later_undoes_a_broken_upgrade(make_site: Cal
     succeed(user, rollback)
     site.assert_runs(site.old)
     site.assert_has_old_data()
+    cleared = outage.keys() - advice_by_code(read_json(user, status)).keys()
+    assert {"quorum.unknown", "endpoint.unreachable", "apiserver.encryption_provider_config"} <= cleared
