@@ -30,7 +30,7 @@ PROCEDURES = {
     "rebuild.identity_missing": 2,
     "secrets.closed": 3,
     "statefulset.began_anew": 2,
-    "statefulset.claim_deleted": 3,
+    "statefulset.claim_deleted": 2,
     "statefulset.disaster_recovery": 2,
     "statefulset.no_volume": 2,
 }

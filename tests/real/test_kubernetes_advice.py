@@ -134,6 +134,39 @@ def test_blocked_pods_are_unblocked(namespace: Namespace) -> None:
     user.assert_cleared("statefulset.held", "pod.gated")
 
 
+def test_missing_permissions_are_granted(namespace: Namespace, kube_cluster: KubeApiserver) -> None:
+    flags = install_etcd(namespace, {}).flags
+    kubeconfig = kube_cluster.service_account_kubeconfig(namespace.name, "default")
+    user = StatusReader(namespace.cli, *flags, "--pods-kubeconfig", kubeconfig)
+    account = f"--serviceaccount={namespace.name}:default"
+
+    assert user.paste(*user.commands("access.local_fault"))
+    namespace.kubectl("create", "rolebinding", "view", "--clusterrole=view", account)
+    assert "data-etcd-0" in user.paste(*user.commands("statefulset.unread"))
+    namespace.kubectl("create", "clusterrole", namespace.name, "--verb=list", "--resource=persistentvolumes")
+    namespace.kubectl("create", "clusterrolebinding", namespace.name, f"--clusterrole={namespace.name}", account)
+
+    user.assert_cleared("statefulset.unread")
+
+
+def test_pod_on_a_powered_off_node_is_replaced(namespace: Namespace) -> None:
+    user = install_etcd(namespace, {})
+    pod = f"/api/v1/namespaces/{namespace.name}/pods/etcd-0"
+    namespace.create(
+        {"apiVersion": "v1", "kind": "Node", "metadata": {"name": namespace.name}},
+        {"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "etcd-0"}, "target": {"name": namespace.name}},
+    )
+    conditions = [{"type": "Ready", "status": "False"}, {"type": "ContainersReady", "status": "True"}]
+    silent = json.loads(namespace.kubectl("get", "--raw", pod))
+    silent["status"]["conditions"] = conditions
+    namespace.kubectl("replace", "--raw", f"{pod}/status", "-f", "-", stdin=json.dumps(silent))
+
+    assert "etcd-0" in user.paste(*user.commands("pod.node_silent"))
+    namespace.kubectl("delete", "pod/etcd-0", f"node/{namespace.name}", "--force")
+
+    user.assert_cleared("pod.node_silent")
+
+
 def test_deleted_objects_are_restored(
     fresh_kube_cluster: Callable[..., KubeApiserver], stock_program: Callable[[str], Path], tmp_path: Path
 ) -> None:

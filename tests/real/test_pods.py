@@ -6,6 +6,7 @@ Tests are distributed to workers by file, so these tests are in one file to shar
 from __future__ import annotations
 
 import contextlib
+import copy
 import json
 import os
 import shlex
@@ -187,10 +188,20 @@ class Scenario:
     def advice(self) -> dict[str, str]:
         return advice_by_code(json.loads(self.etcd.run("status", "-o", "json").stdout))
 
-    def command_for(self, code: str) -> list[str]:
-        """Wait for a finding, and return the words of its only command."""
-        [command] = hint_commands(eventually(self.advice, lambda advice: code in advice)[code])
-        return shlex.split(command)
+    def follow_advice(self, code: str) -> str:
+        """Wait for a finding, run its commands, and return the output of the last one."""
+        commands = hint_commands(eventually(self.advice, lambda advice: code in advice)[code])
+        return [self.paste(command) for command in commands][-1]
+
+    def paste(self, command: str) -> str:
+        program, *arguments = shlex.split(command)
+        if program == "kubectl":
+            return self.etcd.kubectl(*arguments)
+        transcript = self.etcd.run_in_terminal(*arguments)
+        print(command, transcript.output, sep="\n")
+        reports_health = arguments[:2] == ["recover", "assess"]
+        assert transcript.status in ((0, 1, 2) if reports_health else (0,))
+        return transcript.output
 
     def assert_cleared(self, *codes: str) -> None:
         eventually(self.advice, lambda advice: advice.keys().isdisjoint(codes))
@@ -251,11 +262,62 @@ def test_reattaches_the_retained_volume_of_a_deleted_pvc(pods_set: Callable[...,
     scenario.assert_recovered(outcome)
 
 
+def test_advice_saves_the_volume_of_a_terminating_pvc(pods_set: Callable[..., EtcdStatefulSet]) -> None:
+    etcd = pods_set(reclaim="Delete")
+    scenario = Scenario(etcd)
+    data = etcd.data_of("etcd-1")
+    scenario.make_follower("etcd-1")
+    etcd.kubectl("delete", "pvc", "etcd-data-etcd-1", "--wait=false")
+
+    scenario.follow_advice("statefulset.claim_deleted")
+    # The advice continues in the manual.
+    scenario.paste("etcd-dr recover block-pods")
+    etcd.kubectl("delete", "pod", "etcd-1")
+    assert "reattach the previous volume of etcd-1" in scenario.follow_advice("statefulset.released_volume")
+    scenario.paste("etcd-dr restore")
+
+    scenario.assert_recovered()
+    scenario.follow_advice("statefulset.released_volume")
+    scenario.assert_cleared("statefulset.claim_deleted", "statefulset.released_volume", "statefulset.held")
+    assert etcd.data_of("etcd-1") == data
+
+
+def test_advice_moves_the_data_from_an_emptydir_to_a_pvc(pods_set: Callable[..., EtcdStatefulSet]) -> None:
+    etcd = pods_set(size=1, reclaim="Delete")
+    etcd.client.is_paused = True
+    persistent = etcd.get("statefulset", "etcd") | {"metadata": {"name": "etcd"}}
+    ephemeral = copy.deepcopy(persistent)
+    del ephemeral["spec"]["volumeClaimTemplates"]
+    ephemeral["spec"]["template"]["spec"]["volumes"].append({"name": "etcd-data", "emptyDir": {}})
+
+    def reinstall(statefulset: dict[str, Any]) -> None:
+        etcd.kubectl("delete", "statefulset", "etcd", "--cascade=foreground")
+        etcd.kubectl("apply", "-f", "-", stdin=json.dumps(statefulset))
+        etcd.wait_until_ready()
+
+    reinstall(ephemeral)
+    etcd.delete_pvcs("etcd-0")
+    etcd.wait_until_ready()
+    etcd.client.acknowledged.clear()
+    etcd.client.is_paused = False
+    scenario = Scenario(etcd)
+    etcd.client.is_paused = True
+    save, restore = hint_commands(scenario.advice()["statefulset.no_volume"])
+
+    scenario.paste(save)
+    reinstall(persistent)
+    scenario.paste(restore)
+
+    etcd.wait_until_ready()
+    scenario.assert_cleared("statefulset.no_volume", "data.older_than_snapshot")
+    assert etcd.client.missing(etcd.client.acknowledged) == []
+
+
 def test_replaces_a_member_whose_volume_was_deleted(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Delete"))
     scenario.lose_follower_pvc("etcd-1")
 
-    assert scenario.etcd.kubectl(*scenario.command_for("pod.crash_loop")[1:])
+    assert scenario.follow_advice("pod.crash_loop")
     assert scenario.recommended_methods() == [RecoveryMethod.REPLACE]
     outcome = scenario.recover()
 
@@ -323,9 +385,11 @@ def test_reattaches_the_retained_volumes_after_all_pvcs_are_deleted(pods_set: Ca
     scenario.lose_all_pvcs()
 
     assert scenario.recommended_methods() == []
+    assert "--method reserve-volumes" in scenario.follow_advice("statefulset.began_anew")
     outcome = scenario.recover("--method", "reserve-volumes", "--allow-data-loss")
 
     scenario.assert_recovered(outcome)
+    eventually(lambda: scenario.etcd.run("status").stdout, lambda screen: "etcd is healthy" in screen)
 
 
 def test_replaces_a_removed_member_that_still_has_its_data(pods_set: Callable[..., EtcdStatefulSet]) -> None:
@@ -344,9 +408,8 @@ def test_starts_a_statefulset_that_was_scaled_to_zero(pods_set: Callable[..., Et
     scenario.etcd.scale(0)
 
     assert scenario.recommended_methods() == [RecoveryMethod.START]
-    transcript = scenario.etcd.run_in_terminal(*scenario.command_for("statefulset.missing")[1:])
+    scenario.follow_advice("statefulset.missing")
 
-    assert transcript.status == 0, transcript.output
     scenario.assert_recovered()
     scenario.assert_cleared("statefulset.missing", "pod.missing", "pod.pending", "quorum.unknown")
 

@@ -15,6 +15,7 @@ from builders.planning_result import assert_consecutive_phases, assert_contains_
 from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.kubernetes.volumes import StatefulSetVolumes
+from etcd_dr.domain.nodes.statefulset import ABANDONED_ANNOTATION
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
@@ -30,7 +31,6 @@ from etcd_dr.domain.recovery.steps import (
     StopEtcd,
     VerifyCluster,
 )
-from etcd_dr.domain.recovery.volumes import ABANDONED_ANNOTATION
 from etcd_dr.errors import StepFailed
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.run import abort_recovery, resume_recovery, run_plan

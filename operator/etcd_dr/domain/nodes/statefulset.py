@@ -24,6 +24,8 @@ ReferencedData = Mapping[tuple[str, str], Mapping[str, str]]
 
 RECOVERY_GATE = "etcd-dr.io/recovery"
 """The name of the recovery's scheduling gate, and of the annotation that stores the original settings."""
+ABANDONED_ANNOTATION = "etcd-dr.io/given-up"
+"""The annotation that marks a volume as abandoned. Its value records who made the decision."""
 BITNAMI_CONFIG_FILE = "/opt/bitnami/etcd/conf/etcd.yaml"
 """The file that Bitnami's start script passes as --config-file if it exists.
 

@@ -22,7 +22,7 @@ from datetime import datetime, timedelta
 
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
-from etcd_dr.domain.nodes.statefulset import Document, StatefulSetReport
+from etcd_dr.domain.nodes.statefulset import ABANDONED_ANNOTATION, Document, StatefulSetReport
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod
@@ -36,8 +36,6 @@ from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, revision_of
 from etcd_dr.domain.text import format_count, format_timestamp, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
-ABANDONED_ANNOTATION = "etcd-dr.io/given-up"
-"""The annotation that marks a volume as abandoned. Its value records who made the decision."""
 RELEASED_AT_ANNOTATION = "etcd-dr.io/released-at"
 """The annotation that records when a volume was originally released.
 

@@ -14,9 +14,10 @@ from contextlib import AbstractContextManager, closing, suppress
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.statefulset import ABANDONED_ANNOTATION
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import EntryKind, StepFacts
-from etcd_dr.domain.recovery.volumes import ABANDONED_ANNOTATION, RELEASED_AT_ANNOTATION, find_volume_problems
+from etcd_dr.domain.recovery.volumes import RELEASED_AT_ANNOTATION, find_volume_problems
 from etcd_dr.errors import KubernetesError, NodeFault, ResourceConflict, UsageError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.volumes import Volumes

@@ -21,7 +21,13 @@ from etcd_dr.domain.health.findings.rule import RuleMatch, StatefulSetObservatio
 from etcd_dr.domain.nodes.bitnami import DISASTER_RECOVERY, rolling_update_command
 from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.statefulset import RECOVERY_GATE, Document, StatefulSet, StatefulSetReport
+from etcd_dr.domain.nodes.statefulset import (
+    ABANDONED_ANNOTATION,
+    RECOVERY_GATE,
+    Document,
+    StatefulSet,
+    StatefulSetReport,
+)
 from etcd_dr.domain.text import collapse_whitespace, format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
@@ -169,7 +175,7 @@ def rebootstrapped(observation: StatefulSetObservation, statefulset: StatefulSet
         "warning, info",
         "A PVC was deleted, but its volume still exists.",
         "The volume contains the member's data as of the deletion and can be rebound. The severity changes to "
-        "`info` one day after the PVC is recreated.",
+        "`info` when a recovery continues without the volume, or one day after the PVC is recreated.",
         _API_CHECK,
     )
 )
@@ -177,9 +183,17 @@ def released_volumes(observation: StatefulSetObservation, _: StatefulSet) -> Ite
     for volume in _find_released_volumes(observation.report):
         name = volume["metadata"]["name"]
         claim = volume["spec"]["claimRef"]["name"]
+        summary = f"volume {name} is Released and contains the data of the deleted PVC {claim}"
+        if (volume["metadata"].get("annotations") or {}).get(ABANDONED_ANNOTATION):
+            next_step = hint(
+                "Recoveries no longer use this volume. When you are sure that you need none of its data, delete it:",
+                ShellCommand(f"kubectl delete persistentvolume {name}"),
+            )
+            yield RuleMatch(summary, next_step, about=name, severity=Severity.INFO)
+            continue
         successor = observation.report.claims.get(claim)
         yield RuleMatch(
-            f"volume {name} is Released and contains the data of the deleted PVC {claim}",
+            summary,
             hint(
                 "Keep the volume until you have verified that the cluster is not missing any data. To check whether "
                 "the volume is needed, run:",
@@ -211,8 +225,7 @@ def claim_deleted(observation: StatefulSetObservation, _: StatefulSet) -> Iterat
                     "Do not delete any pod yet. Set the volume's reclaim policy to Retain, and take a snapshot:",
                     ShellCommand(_retain_volumes_command(volume)),
                     ShellCommand("etcd-dr snapshot save"),
-                    "Then get instructions for rebinding the volume:",
-                    ShellCommand("etcd-dr recover assess"),
+                    "Then replace the PVC. See `etcd-dr docs recover-etcd-in-pods/a-pvc-is-stuck-in-terminating`.",
                 ),
                 about=name,
             )

@@ -159,6 +159,16 @@ def test_reports_a_released_volume() -> None:
     assert "pv-2 is Released" in findings[0].summary
 
 
+def test_volume_that_a_recovery_replaced_is_only_a_note() -> None:
+    documents = StatefulSetDocuments()
+    documents.make_claim("etcd-2", "new", days=0.1)
+    documents.volumes["pv-2"]["metadata"]["annotations"] = {"etcd-dr.io/given-up": "replaced"}
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert_finding(findings, "statefulset.released_volume", Severity.INFO)
+
+
 def test_reports_that_most_pvcs_are_new() -> None:
     documents = StatefulSetDocuments()
     replace_volumes(documents, "etcd-1", "etcd-2")
