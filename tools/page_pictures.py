@@ -16,12 +16,12 @@ from real.peers.chromium import Chromium, find_chromium
 IMAGES_DIR = Path(__file__).resolve().parents[1] / "docs" / "images"
 MAX_BYTES = 200_000
 
-_STATUS_VIEWPORT = {"width": 1100, "height": 345, "scale": 1.5}
+_STATUS_VIEWPORT = {"width": 1100, "height": 380, "scale": 1.5}
 SCREENSHOTS: dict[str, tuple[str, dict[str, Any]]] = {
     "status-page-answer-light.png": ("clusters/prod", _STATUS_VIEWPORT),
     "status-page-answer-dark.png": ("clusters/prod", {**_STATUS_VIEWPORT, "dark": True}),
-    "status-page-cluster-light.png": ("clusters/prod?range=7d", {"width": 1100, "height": 1235}),
-    "status-page-overview-light.png": ("", {"width": 1100, "height": 815}),
+    "status-page-cluster-light.png": ("clusters/prod?range=7d", {"width": 1100, "height": 1262}),
+    "status-page-overview-light.png": ("", {"width": 1100, "height": 868}),
 }
 
 
