@@ -44,6 +44,7 @@ class FakeJobApi:
         self.deleted: list[Any] = []
         self.is_interrupted = False
         self.request_format = fetcher.FORMAT
+        self.partial_sizes: list[int] = []
 
     def create(self, path: str, body: Any) -> Any:
         resource = json.loads(json.dumps(body))
@@ -66,8 +67,13 @@ class FakeJobApi:
             return job
         secret = self.resources[1]
         request = json.loads(secret["stringData"]["order.json"]) | {"format": self.request_format}
+        directory = Path(job["spec"]["template"]["spec"]["containers"][0]["command"][-1])
+        if self.partial_sizes:
+            if size := self.partial_sizes.pop(0):
+                (directory / "part-0").write_bytes(bytes(size))
+            return {"items": [pod(running={})]}
         try:
-            fetcher.fetch(request, Path(job["spec"]["template"]["spec"]["containers"][0]["command"][-1]))
+            fetcher.fetch(request, directory)
         except EtcdDrError as error:
             return {"items": [pod(terminated={"exitCode": 1, "message": str(error)})]}
         return {"items": [pod(terminated={"exitCode": 0})]}
@@ -79,6 +85,7 @@ class Volume:
     def __init__(self, directory: Path) -> None:
         self.root = directory / "pvc"
         self.api = FakeJobApi()
+        self.progress: list[int] = []
         self._restored = directory / "built"
         for name, body in (("snap/db", RESTORED_DATABASE), ("wal/0.wal", b"log")):
             (self._restored / "member" / name).parent.mkdir(parents=True)
@@ -101,7 +108,7 @@ class Volume:
 
     def install(self, download: Download) -> int:
         """Install the restored data with a Job, and return the number of bytes sent directly to the pod."""
-        self._node.fetch_source(download, recovery_id="r1", deadline=600)
+        self._node.fetch_source(download, self.progress.append, recovery_id="r1", deadline=600)
         sent_bytes = self._node.stage_data(self._restored, recovery_id="r1", deadline=600)
         self._node.place_data(self._restored, recovery_id="r1", deadline=600)
         return sent_bytes
@@ -156,6 +163,14 @@ def test_resume_reuses_the_job_and_sends_only_changed_blocks(volume: Volume, buc
     # Repeating the call has no effect.
     assert volume.install(download) == 0
     assert volume.api.resources == []
+
+
+def test_progress_follows_the_jobs_partial_file(volume: Volume, bucket: ServedBucket) -> None:
+    volume.api.partial_sizes = [0, 100, 100, 250]
+
+    volume.install(upload(bucket, SNAPSHOT))
+
+    assert volume.progress == [100, 150]
 
 
 def assert_install_fails_cleanly(volume: Volume, download: Download, *, match: str) -> None:
@@ -245,7 +260,7 @@ def test_reports_an_image_without_the_fetcher() -> None:
 def test_journal_records_the_transfer_method_and_the_reason(recovery: RecoveryHarness) -> None:
     downloads: list[Download] = []
 
-    def fetch_source(download: Download, **_options: object) -> None:
+    def fetch_source(download: Download, _on_progress: object, **_options: object) -> None:
         downloads.append(download)
 
     for node, min_fetch_bytes in zip(recovery.control_plane.nodes, (0, 0, 1 << 30), strict=True):

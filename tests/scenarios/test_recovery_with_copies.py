@@ -288,7 +288,7 @@ def test_fetch_jobs_use_the_copy_if_the_main_store_fails_after_the_download(
 ) -> None:
     urls = []
 
-    def fetch_source(download, **_options):
+    def fetch_source(download, _on_progress, **_options):
         urls.append(download.presigned.url)
 
     for node in recovery.control_plane.nodes:

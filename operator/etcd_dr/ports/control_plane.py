@@ -337,8 +337,13 @@ class FetchingNode(Protocol):
     def min_fetch_bytes(self) -> int:
         """The minimum database size for which a direct download is worthwhile."""
 
-    def fetch_source(self, download: Download, *, recovery_id: str, deadline: float) -> None:
-        """Download a snapshot in place of `Node.upload_source`, to which the caller can fall back after any error."""
+    def fetch_source(
+        self, download: Download, on_progress: Callable[[int], object], *, recovery_id: str, deadline: float
+    ) -> None:
+        """Download a snapshot in place of `Node.upload_source`, to which the caller can fall back after any error.
+
+        `on_progress` receives the number of bytes that have arrived since its previous call.
+        """
 
 
 class ControlPlane(InspectableControlPlane, Protocol):

@@ -25,12 +25,21 @@ from typing import Any
 from etcd_dr import __version__
 from etcd_dr.adapters import fetcher
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
+from etcd_dr.adapters.platforms import scripts
 from etcd_dr.adapters.platforms.node import ServiceT, ShellNode
 from etcd_dr.adapters.platforms.shell import NodeSession, Shell
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.domain.nodes.statefulset import Document, container_status
 from etcd_dr.domain.text import collapse_whitespace
-from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, KubernetesError, ResourceConflict, ResourceMissing
+from etcd_dr.errors import (
+    Cancelled,
+    ConfigError,
+    EtcdDrError,
+    KubernetesError,
+    NodeError,
+    ResourceConflict,
+    ResourceMissing,
+)
 from etcd_dr.ports.context import Pause
 from etcd_dr.ports.control_plane import FetchingNode
 from etcd_dr.ports.object_store import Download
@@ -39,6 +48,7 @@ _CONTAINER = "fetch"
 _REQUEST_DIR = "/run/etcd-dr-fetch"
 _JOB_TTL_SECONDS = 300
 _POLL_INTERVAL_SECONDS = 0.5
+_PROGRESS_TIMEOUT_SECONDS = 10.0
 _POD_CREATION_TIMEOUT_SECONDS = 20.0
 _POD_START_TIMEOUT_SECONDS = 120.0
 """The time allowed for the pod to start, including the image pull."""
@@ -74,7 +84,9 @@ class FetchingPod(ShellNode[ServiceT], FetchingNode):
     def min_fetch_bytes(self) -> int:
         return self._min_fetch_bytes
 
-    def fetch_source(self, download: Download, *, recovery_id: str, deadline: float) -> None:
+    def fetch_source(
+        self, download: Download, on_progress: Callable[[int], object], *, recovery_id: str, deadline: float
+    ) -> None:
         if not self._image:
             raise ConfigError(
                 "cannot run a download Job because pods.image is not set to the etcd-dr image", subject=self.name
@@ -82,7 +94,9 @@ class FetchingPod(ShellNode[ServiceT], FetchingNode):
         service = self._open_service(deadline, recovery_id)
         job = self._create_job(service.session)
         try:
-            service.data_directory().staging().fetch_source(partial(job.run, download=download))
+            service.data_directory().staging().fetch_source(
+                partial(job.run, download=download, on_progress=on_progress)
+            )
         except Cancelled:
             raise  # leave the Job running so that a resumed recovery can reuse it
         except EtcdDrError:
@@ -123,9 +137,9 @@ class FetchJob:
         self.name = f"{session.node[:40].rstrip('.-')}-fetch-{suffix}"
         self._jobs_path = f"/apis/batch/v1/namespaces/{pods.namespace}/jobs"
 
-    def run(self, directory: str, download: Download) -> None:
+    def run(self, directory: str, download: Download, on_progress: Callable[[int], object]) -> None:
         """Start the Job unless it is already running, and wait for it. Raises NodeFault or KubernetesError."""
-        self._wait(self._start(directory, download))
+        self._wait(self._start(directory, download), directory, on_progress)
 
     def delete(self) -> None:
         """Delete the Job along with its pod and Secret, ignoring API errors.
@@ -182,9 +196,10 @@ class FetchJob:
             },
         }
 
-    def _wait(self, job: Document) -> None:
+    def _wait(self, job: Document, directory: str, on_progress: Callable[[int], object]) -> None:
         selector = ",".join(f"{name}={value}" for name, value in job["spec"]["selector"]["matchLabels"].items())
         started_at = time.monotonic()
+        reported_bytes = 0
         while True:
             pods = self._pods.api.get(self._pods.path_of("pods"), labelSelector=selector)["items"]
             problem = check_job_pod(pods[0] if pods else None, seconds=time.monotonic() - started_at)
@@ -194,7 +209,20 @@ class FetchJob:
                 problem = "the download did not finish in time"
             if problem is not None:
                 raise self._session.fault(f"Job {self.name} (image {self._image}): {problem}")
+            if (received_bytes := self._received_bytes(directory)) > reported_bytes:
+                on_progress(received_bytes - reported_bytes)
+                reported_bytes = received_bytes
             self._pause(_POLL_INTERVAL_SECONDS)
+
+    def _received_bytes(self, directory: str) -> int:
+        """Return the size of the Job's partial file, or 0 if it is unknown. The download does not depend on this."""
+        try:
+            result = self._session.shell.run(
+                scripts.PARTIAL_SOURCE_SIZES, directory, deadline=_PROGRESS_TIMEOUT_SECONDS
+            )
+        except (NodeError, KubernetesError):
+            return 0
+        return max((int(size) for size in result.output.split() if size.isdigit()), default=0)
 
 
 def check_job_pod(pod: Document | None, *, seconds: float) -> str | None:

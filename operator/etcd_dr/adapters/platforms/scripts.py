@@ -171,6 +171,8 @@ if [ -f "$fetched/{SNAPSHOT_FILE_NAME}" ]; then echo whole; else stat -c %s -- "
 """
 )
 
+PARTIAL_SOURCE_SIZES = 'stat -c %s -- "$1"/part-* 2>/dev/null || true\n'
+
 # Continues the upload of the source database. Arguments: FETCHED VERSION BLOCK_BYTES FIRST_BLOCK TOTAL_BYTES. An orphan
 # of an earlier attempt does no harm, because it writes the same bytes to the same positions.
 UPLOAD_SOURCE = f"""\

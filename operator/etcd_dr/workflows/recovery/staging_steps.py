@@ -86,7 +86,10 @@ def fetch_on_node(name: str, execution: RecoveryExecution) -> StepFacts:
     deadline = execution.limits.copy_deadline(_source_bytes(execution))
     try:
         download = _presign_download(fetch, execution, seconds=int(deadline))
-        node.fetch_source(download, recovery_id=execution.recovery_id, deadline=deadline)
+        with execution.context.phase(f"downloading to {name}", total_bytes=download.size_bytes):
+            node.fetch_source(
+                download, execution.context.progress.advance, recovery_id=execution.recovery_id, deadline=deadline
+            )
     except Cancelled:
         raise
     except EtcdDrError as error:
