@@ -75,6 +75,10 @@ class Command(click.Command):
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         return [*GLOBAL_PARAMETERS, *super().get_params(ctx)]
 
+    def get_help_option_names(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
+        # click caches the help option for each command, so its names must not depend on the context.
+        return ["-h", "--help"]
+
     def find_option(self, flag: str) -> click.Parameter | None:
         params = (*self.params, *GLOBAL_PARAMETERS)
         return next((param for param in params if flag in (*param.opts, *param.secondary_opts)), None)

@@ -17,7 +17,7 @@ from etcd_dr.cli.command import Group
         "Setup commands": ("operator", "config"),
         "Other commands": ("docs", "demo", "completion", "version"),
     },
-    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
+    context_settings={"max_content_width": 100},
 )
 def root() -> None:
     """Back up, monitor and recover etcd clusters.
