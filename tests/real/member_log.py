@@ -163,8 +163,7 @@ def new_member(cluster: LocalCluster, name: str) -> EtcdProcess:
         joins_existing=True,
     )
     settings = replace(settings, initial_cluster={**settings.initial_cluster, name: settings.peer_url})
-    with first.gateway(timeout_seconds=REQUEST_SECONDS) as gateway:
-        gateway.call("/v3/cluster/member/add", {"peerURLs": [settings.peer_url], "isLearner": True})
+    cluster.register_learner(settings.peer_url)
     log = cluster.directory / f"{name}.log"
     member = EtcdProcess(settings, binaries=first.binaries, log=log, client_tls=cluster.client_tls)
     member.is_learner = True

@@ -378,7 +378,7 @@ class LocalCluster(local_cluster.LocalCluster):
         [client_port, peer_port] = free_ports(2)
         peer_urls = {member.name: member.settings.peer_url for member in self.members}
         learner = self._make_process(self._make_settings(name, client_port, peer_port))
-        self._register_learner(learner.settings.peer_url, deadline_seconds=deadline_seconds)
+        self.register_learner(learner.settings.peer_url, deadline_seconds=deadline_seconds)
         learner.settings = replace(
             learner.settings,
             initial_cluster={**peer_urls, name: learner.settings.peer_url},
@@ -398,11 +398,12 @@ class LocalCluster(local_cluster.LocalCluster):
                     raise
         return learner
 
-    def _register_learner(self, peer_url: str, *, deadline_seconds: float) -> None:
+    def register_learner(self, peer_url: str, *, deadline_seconds: float = 60.0) -> None:
         """Add the learner to the member list, retrying until the cluster accepts the request.
 
         etcd rejects the request until all members have been connected for 5 s (server.go, HealthInterval). A request
         that an election interrupted may have taken effect, in which case the retry fails because the member exists.
+        A request that is forwarded to a leader that was just removed gets no response.
         """
         deadline = time.monotonic() + deadline_seconds
         was_interrupted = False
